@@ -215,7 +215,7 @@ impl dyn Disk {
 
     /// Atomically replaces a small file: after a crash, it holds either the old or the new contents.
     pub fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let dir = path.parent().expect("the file has a parent directory");
+        let dir = path.parent().expect("the path of a file to replace should have a parent directory");
         let temp_path = path.with_extension("tmp");
         let file = self.open(&temp_path, OpenMode::Create)?;
         file.set_len(0)?;

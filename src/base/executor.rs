@@ -150,6 +150,6 @@ impl dyn Worker {
             let _ = done.send(job());
         }))
         .await;
-        result.await.expect("a worker runs every queued job before it exits")
+        result.await.expect("a worker should run every queued job before it exits")
     }
 }

@@ -84,7 +84,7 @@ pub struct LogEnd {
 
 impl LogEnd {
     pub(crate) const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
-    /// Reported after a recovery of the metadata by a broker that has no directory for the replica.
+    /// The log end that a broker reports after a metadata recovery if it has no directory for the replica.
     pub(crate) const MISSING: Self = Self { epoch: LeaderEpoch(-2), offset: Offset(0) };
 }
 
@@ -168,13 +168,13 @@ number! {
 }
 
 impl RecoveryId {
-    /// The minimum distance between the epochs of two successive recoveries.
+    /// The minimum difference between the leader epochs that two successive metadata recoveries set.
     const EPOCH_GAP: i64 = 1 << 16;
     /// The start of 2026, in seconds since 1970.
     const CLOCK_ORIGIN: i64 = 1_767_225_600;
 
-    /// Creates the id of a recovery that follows every leader epoch up to `highest_known`. Returns `None` if that would
-    /// leave too few epochs.
+    /// Creates the id of a metadata recovery whose epoch is above the leader epoch `highest_known`. Returns `None` if
+    /// too few leader epochs would remain for later elections.
     ///
     /// The epochs of the lost history are unknown, and may include other recoveries from the same backup. The new epoch
     /// is therefore at least the number of seconds since 2026.
@@ -197,8 +197,8 @@ impl RecoveryId {
         i64::from(self.epoch().0) - i64::from(earlier.epoch().0) >= Self::EPOCH_GAP / 2
     }
 
-    /// Returns whether a log that ends in `log_epoch` holds only records from before this recovery, although its
-    /// partition has since moved on to `leader_epoch`.
+    /// Returns whether a log whose last epoch is `log_epoch` was written entirely before this recovery, while its
+    /// partition's current `leader_epoch` dates from the recovery or later.
     pub(crate) fn separates(self, log_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
         self.has_happened() && (LeaderEpoch(0)..self.epoch()).contains(&log_epoch) && leader_epoch >= self.epoch()
     }
@@ -348,7 +348,11 @@ mod tests {
             }
             assert!(ours.check_peer(&[]).is_err());
         }
-        assert_eq!(legacy.encode(), [1; 16].as_slice(), "older releases compare these bytes to their cluster id");
+        assert_eq!(
+            legacy.encode(),
+            [1; 16].as_slice(),
+            "a legacy identity should encode as the plain cluster id that older releases expect"
+        );
     }
 
     #[test]

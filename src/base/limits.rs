@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Bytes of its tail that a log without followers caches. Consumers need only the last few records, and the page cache
-/// holds the rest. A larger cache would make every append write to cold memory.
+/// Bytes of recent records that a log without followers caches in memory. Consumers need only the last few, and the
+/// page cache holds the rest. A larger cache would make every append write to cold memory.
 pub(crate) const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
 
 /// Total memory for the cached tails of all logs on a node. Followers read older data from the page cache.
@@ -12,10 +12,10 @@ pub(crate) const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
 /// Capacity of a worker's job queue. A longer queue would only hide that the disk cannot keep up.
 pub(crate) const MAX_QUEUED_JOBS: usize = 1024;
 
-/// Timeout for a new connection to the peer port to send the byte that selects its lane.
+/// Timeout for a new connection to the peer port to send its first byte, which selects the kind of traffic (lane).
 pub(crate) const LANE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Accepted connections queued for a server. Further connections wait in the kernel's backlog.
+/// Maximum number of accepted connections queued for a server. Further ones wait in the kernel's backlog.
 pub(crate) const MAX_QUEUED_CONNECTIONS: usize = 64;
 
 /// Bytes of recent Raft entries cached in memory, so that replication does not read them from disk.
@@ -31,7 +31,7 @@ pub(crate) const MAX_RAFT_APPEND_BYTES: usize = 256 * 1024;
 /// Raft appends of at least this size use a separate connection, so that they do not delay heartbeats.
 pub(crate) const MIN_RAFT_BULK_BYTES: usize = 32 * 1024;
 
-/// A connection whose calls time out is treated as slow, not dead, for this long after its last response.
+/// How long after its last response a peer connection is still treated as slow, not dead, when calls time out.
 pub(crate) const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
 
 /// The lowest expected transfer rate between controllers, used to extend the timeout of large Raft requests.
@@ -40,10 +40,10 @@ pub(crate) const MIN_RAFT_BYTES_PER_SECOND: u64 = 128 * 1024;
 /// Chunk size for sending a snapshot to another controller.
 pub(crate) const RAFT_SNAPSHOT_CHUNK_BYTES: usize = 128 * 1024;
 
-/// How long a snapshot transfer to another controller may make no progress.
+/// How long a snapshot transfer to another controller may make no progress before it times out.
 pub(crate) const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The lowest expected rate at which a controller installs a snapshot. It extends the stall timeout.
+/// The lowest expected rate at which a controller installs a snapshot, used to extend `SNAPSHOT_STALL_TIMEOUT`.
 pub(crate) const MIN_INSTALL_BYTES_PER_SECOND: u64 = 1024 * 1024;
 
 /// Maximum size of a message between nodes. Metadata entries are far smaller, so no valid peer exceeds it.
@@ -69,7 +69,7 @@ pub(crate) const MAX_QUEUED_COMMANDS: usize = 1024;
 /// Maximum number of commands batched into one entry of the metadata log.
 pub(crate) const MAX_COMMANDS_PER_ENTRY: usize = 512;
 
-/// Size at which a metadata log entry accepts no further commands. A single command may exceed it.
+/// Once a metadata log entry has this size, no more commands are added to it. A single command may be larger.
 pub(crate) const MAX_ENTRY_BYTES: usize = 1024 * 1024;
 /// Maximum size of one command's records. An entry too large for a peer message would block the quorum forever.
 pub const MAX_COMMAND_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
@@ -77,7 +77,7 @@ pub const MAX_COMMAND_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 /// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
 pub(crate) const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
 
-/// Delay between successive voters' attempts to replace a dead leader. It allows for a few round trips.
+/// Delay between the elections that successive voters start after the Raft leader dies: a few round trips.
 pub(crate) const ELECTION_STAGGER: Duration = Duration::from_millis(25);
 
 /// Backoff before reconnecting to another voter.
@@ -89,16 +89,16 @@ pub(crate) const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Leadership is not transferred to a voter that has not responded to the leader for this long.
 pub(crate) const MAX_TRANSFER_TARGET_SILENCE: Duration = Duration::from_millis(500);
 
-/// A Raft leader reports itself as leader to brokers for this long after a quorum last confirmed it.
+/// How long a Raft leader keeps reporting itself as leader to brokers after a quorum last confirmed it.
 pub(crate) const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
 
 /// A voter that has had no contact with the leader for this long counts as absent from the quorum.
 pub(crate) const MAX_VOTER_SILENCE: Duration = Duration::from_secs(1);
 
-/// Age of its applied metadata at which a controller warns brokers that it may be stale.
+/// How old a controller's applied metadata may get before the controller warns brokers that it may be stale.
 pub(crate) const MAX_STALENESS: Duration = Duration::from_secs(1);
 
-/// Entries that a learner may lag and still become a voter. It catches up before its vote is needed.
+/// Maximum lag, in Raft entries, for promoting a learner to voter. It catches up before its vote is needed.
 pub(crate) const MAX_LEARNER_LAG: u64 = 1_000;
 
 /// How often the active controller checks whether the voter set should change.
@@ -107,7 +107,7 @@ pub(crate) const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a node with the controller role asks to join the quorum.
 pub(crate) const QUORUM_JOIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long an outgoing voter waits for a replacement, which needs time to join and copy the metadata log.
+/// How long a voter that is leaving the quorum waits for a replacement to join and copy the metadata log.
 pub const VOTER_REPLACEMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a stopping leader waits for the leadership transfer to complete.
@@ -132,39 +132,40 @@ pub(crate) const MAX_SNAPSHOT_FRAME_RECORDS: usize = 64;
 /// How long the metadata feed may be idle before the controller sends a keepalive.
 pub(crate) const FEED_KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// Minimum time that a broker stays subscribed to a controller that may be stale. While no controller is active, all of
-/// them may be stale.
+/// Minimum time that a broker follows a possibly stale controller's metadata feed before it tries another. While no
+/// controller is active, all of them may be stale.
 pub(crate) const MIN_SUBSCRIPTION: Duration = Duration::from_secs(1);
 
-/// Capacity of the session event queue. Each open session reserves a slot, so its close event is never lost.
+/// Capacity of the controller's queue of broker session events. Each open session reserves a slot to report its end.
 pub(crate) const MAX_QUEUED_SESSION_EVENTS: usize = 16 * 1024;
 
 /// Timeout for connecting to the port of a node that may be dead.
 pub(crate) const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Pause between two port probes, because a restarting process refuses connections for a moment.
+/// Pause between two probes of a node's port, because a restarting process refuses connections for a moment.
 pub(crate) const PORT_PROBE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Delay before probing a node again if its stream broke but its port was still open. The kernel closes the sockets of
 /// a dead process one by one, and the listener may be the last.
 pub(crate) const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
 
-/// Timeout of a liveness probe. It is counted in ticks of the probing node, so that time during which that node gets no
-/// CPU does not count.
+/// Timeout of a liveness probe, as a number of timer ticks. Counting ticks instead of elapsed time excludes periods in
+/// which the probing node gets no CPU.
 pub(crate) const PROBE_TICKS: u32 = 20;
 pub(crate) const PROBE_TICK: Duration = Duration::from_millis(20);
 
-/// Maximum number of concurrent liveness probes. If more nodes are silent, the prober's own network has failed.
+/// Maximum number of concurrent liveness probes. If more nodes are unreachable, the fault is in this node's network.
 pub(crate) const MAX_PROBES: usize = 16;
 
 /// Timeout for a seed node's response during cluster bootstrap.
 pub(crate) const SEED_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a sole seed listens for its former cluster before it bootstraps. Raft retries at least every 500 ms.
+/// How long a cluster's only seed node waits before it bootstraps, in case it was wiped and its former cluster contacts
+/// it. Raft retries at least every 500 ms.
 pub(crate) const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
 
-/// How many ids of deleted topics the metadata keeps: 1.6 MB in a snapshot. A replica whose tombstone was evicted is
-/// set aside instead of deleted.
+/// How many ids of deleted topics (tombstones) the metadata keeps: 1.6 MB in a snapshot. Once a topic's tombstone is
+/// evicted, its leftover replicas are set aside instead of deleted.
 pub(crate) const MAX_TOPIC_TOMBSTONES: usize = 100_000;
 
 /// A broker that lags by more entries than this receives a metadata snapshot instead of the log.
@@ -173,7 +174,7 @@ pub(crate) const MAX_FEED_REPLAY_ENTRIES: u64 = 10_000;
 /// Maximum number of partitions listed in one log message. The rest are only counted.
 pub(crate) const MAX_LOGGED_PARTITIONS: usize = 10;
 
-/// Limits on logging: rejected partitions per request, and characters of a client-chosen name.
+/// Maximum number of rejected partitions logged per request, and of characters logged of a client-chosen name.
 pub(crate) const MAX_LOGGED_REJECTIONS: u8 = 10;
 pub(crate) const MAX_LOGGED_NAME_CHARS: usize = 255;
 
@@ -184,10 +185,10 @@ pub(crate) const SEED_RETRY: Duration = Duration::from_millis(50);
 /// takes when no address has changed.
 pub(crate) const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long each initial voter waits for the preceding ones to bootstrap the cluster. This is enough if they are up.
+/// How long each initial voter lets the ones before it try to bootstrap the cluster. Enough if they are running.
 pub(crate) const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
 
-/// How long client connections are held during startup. They are then closed, so that clients try other nodes.
+/// How long a starting node keeps client connections waiting. It then closes them, so that clients try other nodes.
 pub(crate) const MAX_STARTUP_HOLD: Duration = Duration::from_secs(5);
 
 /// How often a node logs what it is still waiting for.
@@ -199,8 +200,8 @@ pub(crate) const MAX_INITIAL_VOTERS: usize = 15;
 /// Partitions that one request may create, as in Kafka. A larger metadata entry would delay all other entries.
 pub(crate) const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
-/// How long other replicas are preferred as leaders after a broker restarts. Clients back off from a broker that
-/// refused their connections: librdkafka for up to 10 s, and it resets the backoff after as long without a retry.
+/// How long after a broker restarts other replicas are preferred as leaders, because clients back off from a broker
+/// that refused connections. librdkafka backs off for up to 10 s, and resets that after 10 s without a retry.
 pub(crate) const RESTART_COOLDOWN: Duration = Duration::from_secs(15);
 
 /// Leader changes per step of a preferred leader election, so that brokers and clients can follow gradually.
@@ -219,14 +220,14 @@ pub(crate) const REASSIGNMENT_BATCH_SIZE: usize = 50;
 /// Pause between the steps of a preferred leader election.
 pub(crate) const REBALANCE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Producers that one partition remembers, because clients choose their producer ids freely. Beyond this, those that
-/// have been idle the longest are evicted, but never one with an open transaction or an uncommitted batch.
+/// Maximum number of producers tracked per partition, as clients can choose any producer id. Beyond it, those idle the
+/// longest are evicted, but never one with an open transaction or an uncommitted batch.
 pub(crate) const MAX_PRODUCERS_PER_PARTITION: usize = 10_000;
 
 /// How long a producer may keep retrying a batch: the `delivery.timeout.ms` of Kafka's clients.
 pub(crate) const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
 
-/// Partitions per connection for which a rejected batch is tracked, so that later batches cannot overtake it.
+/// Maximum number of partitions per connection that remember a rejected batch to stop later ones overtaking it.
 pub(crate) const MAX_SEQUENCE_GAPS: usize = 4_096;
 
 /// Timeout for one attempt to send a command to a controller. The next attempt uses another controller.
@@ -250,7 +251,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Capacity of a session's queue of outgoing messages.
 pub(crate) const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
 
-/// How long a broker is suspected to be dead after a connection to it broke, unless an update about it arrives.
+/// How long a broker is suspected to be dead after a connection to it broke, unless newer information arrives.
 pub(crate) const SUSPICION_MS: u64 = 1_000;
 
 /// How long a fenced broker is still advertised, so that its clients can learn the new leaders and coordinators. Kafka
@@ -266,25 +267,25 @@ pub(crate) const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
 /// How long a Metadata request waits for an update on a suspected leader. It covers an election on a busy machine.
 pub(crate) const METADATA_ELECTION_WAIT: Duration = Duration::from_millis(500);
 
-/// How long a Metadata request waits for a first sign of a leader failure, which a client may detect slightly earlier
-/// than this broker.
+/// How long a Metadata request waits in case a leader is about to be suspected dead. A client may notice the failure
+/// slightly earlier than this broker does.
 pub(crate) const METADATA_SUSPICION_WAIT: Duration = Duration::from_millis(10);
 
 /// How long a Metadata request waits while all brokers are fenced, as they are after startup. A response without
 /// brokers is useless, but a client that tries several nodes must not wait too long for any one of them.
 pub(crate) const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long ListOffsets relies on one check that the broker's metadata is current. It bounds the load that clients can
-/// put on the controller, and is shorter than it takes to replace a frozen leader.
+/// How long ListOffsets reuses the controller's confirmation that this broker's metadata is current. This bounds the
+/// load that clients can put on the controller, and is shorter than it takes to replace a frozen leader.
 pub(crate) const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 
-/// How long ListOffsets waits for that check. It is the added latency while no controller is active.
+/// How long ListOffsets waits to confirm that the metadata is current: its added latency if no controller is active.
 pub(crate) const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often high watermarks and recovery points are checkpointed. Later progress is recovered from the logs.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A full log directory is usable again once the smaller of these two amounts of disk space is free.
+/// A full log directory is usable again once this percentage of its disk, or `MIN_FREE_BYTES` if less, is free.
 pub(crate) const MIN_FREE_PERCENT: u64 = 5;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -300,7 +301,7 @@ pub(crate) const FLUSH_INTERVAL_MS: u64 = 1_000;
 
 /// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
 pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
-/// How long a broker delays new metadata so that the partitions which it creates are ready when clients learn of them.
+/// How long a broker delays publishing metadata that creates partitions, so that they are ready when clients see them.
 pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
 /// Threads that flush logs. Concurrent flushes share one write of the file system's journal.
@@ -312,7 +313,7 @@ pub(crate) const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 /// How long a partition must be idle before it releases its memory and file descriptors.
 pub(crate) const PARTITION_IDLE: Duration = Duration::from_secs(60);
 
-/// The longest interval between maintenance checks of a non-empty partition, in case the clock was changed.
+/// The longest interval between maintenance checks of a non-empty partition, in case the wall clock jumps.
 pub(crate) const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;
 
 /// How long a broker waits for its registration, and then for a new block of producer ids.
@@ -328,28 +329,29 @@ pub(crate) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 /// request or response may exceed it.
 pub(crate) const MAX_IN_FLIGHT_BYTES: usize = 32 * 1024 * 1024;
 
-/// Length of a string in a request, as in Kafka. Older protocol versions and coordinator records store the length in 16
-/// bits, so a longer string could not be returned to other clients or written to a log.
+/// Maximum length of a string in a request, as in Kafka. Older protocol versions and coordinator records store the
+/// length in 16 bits, so a longer string could not be returned to other clients or written to a log.
 pub(crate) const MAX_KAFKA_STRING_BYTES: usize = i16::MAX as usize;
 
 /// Estimated memory that one array element of a request needs while it is handled, although it may take one byte on the
 /// wire.
 pub(crate) const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
 
-/// Estimated memory of all array elements of one request (see `wire/reader.rs`): about 250,000 topics and partitions.
+/// Limit on the estimated memory of a request's arrays (see `wire/reader.rs`): about 250,000 topics and partitions.
 pub(crate) const MAX_DECODED_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 
-/// Size of an encoded message without its record batches, which `fetch.max.bytes` limits. This is Kafka's default limit
-/// on requests, and holds the metadata of more than a million partitions.
+/// Maximum size of an encoded message, not counting record batches (`fetch.max.bytes` limits those). This is Kafka's
+/// default limit on requests, and holds the metadata of more than a million partitions.
 pub(crate) const MAX_KAFKA_MESSAGE_BYTES: usize = 100 * 1024 * 1024;
 
-/// Groups in one DescribeConfigs request. Any name is a valid group, and each adds kilobytes to the response.
+/// Maximum number of groups per DescribeConfigs request. Any name is valid, and each adds kilobytes to the response.
 pub const MAX_DESCRIBED_GROUP_CONFIGS: usize = 2_000;
 
-/// Rejected records that one Produce response explains. A compressed record takes a byte or two, its error hundreds.
+/// Maximum number of per-record errors in a Produce response. A compressed record may take only a byte or two, but its
+/// error takes hundreds.
 pub(crate) const MAX_KAFKA_RECORD_ERRORS: usize = 50_000;
 
-/// Appends to one partition that are batched under its lock. This exceeds what clients usually have in flight.
+/// Maximum number of appends batched under one partition lock. This exceeds what clients usually have in flight.
 pub(crate) const MAX_BATCHED_APPENDS: usize = 64;
 
 /// Threads that decompress large batches. Each thread may hold one decompressed batch in memory.
@@ -361,8 +363,8 @@ pub(crate) const REQUEST_ALLOWANCE_BYTES: usize = 192 * 1024;
 /// Request memory shared by all Kafka connections beyond their own allowance. Connections wait if it runs out.
 pub(crate) const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
 
-/// Response memory shared by all Kafka connections. Above it, each connection gets one response at a time and reads are
-/// kept small.
+/// Response memory shared by all Kafka connections. When it is used up, each connection gets one response at a time and
+/// reads are kept small.
 pub(crate) const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
 /// Unsent response bytes that a connection may hold even when the shared response memory is far exceeded.
 pub(crate) const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
@@ -394,26 +396,26 @@ pub(crate) const MAX_FETCH_SESSION_PARTITIONS: usize = 1_000_000;
 /// How long a configuration change waits for an active controller. These requests carry no timeout.
 pub(crate) const ALTER_CONFIGS_TIMEOUT_MS: i32 = 30_000;
 
-/// Protocols that a member of a classic group may offer. Selecting a common protocol takes quadratic time.
+/// Maximum number of protocols that a classic group member may offer. Selecting a common one takes quadratic time.
 pub(crate) const MAX_GROUP_PROTOCOLS: usize = 64;
 
-/// Size of the metadata of a classic group member, which is kept until the member leaves. Much more would not fit in
+/// Maximum size of a classic group member's metadata, which is kept until the member leaves. Much more would not fit in
 /// the coordinator's log.
 pub(crate) const MAX_GROUP_MEMBER_BYTES: usize = 1024 * 1024;
 
-/// Bytes that a request may add to a group and still use the part of `dohle.group.member.memory.bytes` that is reserved
-/// for ordinary consumers. This is enough to subscribe to several hundred topics.
+/// Part of `dohle.group.member.memory.bytes` is reserved for ordinary consumers: requests that add at most this many
+/// bytes to a group. This is enough to subscribe to several hundred topics.
 pub(crate) const MAX_SMALL_MEMBER_BYTES: usize = 64 * 1024;
 
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
 pub(crate) const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
 
-/// Distinct subscription patterns in one consumer group, and their total length. All of them are compiled and matched
-/// under the coordinator's lock when topics change. Members normally share one pattern, or two during a rollout.
+/// Maximum number and total length of a consumer group's distinct subscription patterns. All are compiled and matched
+/// under the coordinator's lock when topics change. Members normally share one, or two during a rollout.
 pub(crate) const MAX_GROUP_PATTERNS: usize = 16;
 pub(crate) const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
 
-/// Member ids per group that have been assigned but not yet used to join.
+/// Maximum number of member ids per group that have been assigned but not yet used to join.
 pub(crate) const MAX_PENDING_GROUP_MEMBERS: usize = 10_000;
 
 /// How long a coordinator waits for its records to commit before responding: Kafka's `offsets.commit.timeout.ms`.
@@ -425,7 +427,7 @@ pub(crate) const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits for a coordinator that is being loaded.
 pub(crate) const COORDINATOR_LOAD_TIMEOUT_MS: u64 = 1_000;
 
-/// Bytes of its log that a coordinator replays at a time, while holding its lock.
+/// Bytes of log that a coordinator replays each time that it takes its lock.
 pub(crate) const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
 
 /// Maximum number of uncommitted records per coordinator. Further writes are rejected.
@@ -441,7 +443,7 @@ pub(crate) const STANDBY_REPLAY_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) const PEER_REQUEST_TIMEOUT: Duration =
     Duration::from_millis(2 * COORDINATOR_LOAD_TIMEOUT_MS).saturating_add(COORDINATOR_COMMIT_TIMEOUT);
 
-/// Transactions whose markers are written concurrently. Further transactions are queued.
+/// Maximum number of transactions whose markers are written concurrently. Further transactions are queued.
 pub(crate) const MAX_COMPLETING_TRANSACTIONS: usize = 256;
 
 /// Maximum number of partitions in one request to write transaction markers.
@@ -454,7 +456,7 @@ pub(crate) const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 /// How long the first request that needs an internal topic waits for an active controller to create it.
 pub(crate) const INTERNAL_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the creation of an internal topic waits for the brokers of a new cluster, to assign replicas to them.
+/// How long internal topic creation waits for a new cluster's brokers to join, so that they can be given replicas.
 pub(crate) const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a request about the quorum waits for an active controller. These requests carry no timeout.
@@ -469,7 +471,7 @@ pub(crate) const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
 /// producer and partition, so it could not detect duplicates among more.
 pub(crate) const MAX_IN_FLIGHT_PRODUCE_REQUESTS: usize = 5;
 
-/// The largest response that the built-in client accepts. Fetches request far less, but a first batch is never split.
+/// The largest response that the built-in client accepts. It fetches far less, but always gets the first batch whole.
 pub(crate) const MAX_CLIENT_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 /// Capacity of the built-in producer's input queue, in records.
@@ -493,7 +495,7 @@ pub(crate) const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
 /// The frame size for throttled replication. Many short bursts of work delay clients less than a few long ones.
 pub(crate) const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 
-/// HTTP/2 window sizes on a replication lane. They cover the credit, so that only the credit limits the flow.
+/// HTTP/2 window sizes for replication. They are at least `REPLICATION_CREDIT_BYTES`, so that only it limits the flow.
 pub(crate) const REPLICATION_STREAM_WINDOW_BYTES: u32 = REPLICATION_CREDIT_BYTES;
 pub(crate) const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STREAM_WINDOW_BYTES;
 
@@ -515,7 +517,7 @@ pub(crate) const MAX_REPLICATION_BACKOFF_MS: u64 = 1_000;
 /// How long a follower keeps a connection that has no open streams.
 pub(crate) const REPLICATION_LINGER: Duration = Duration::from_secs(10);
 
-/// Maximum number of partitions waiting to be opened on one replication lane.
+/// Maximum number of partitions whose replication streams are waiting to be opened on one lane.
 pub(crate) const MAX_PENDING_STREAM_OPENS: usize = 1024;
 
 /// Maximum number of partitions in one frame of acknowledgements or high watermarks.
@@ -526,10 +528,10 @@ pub(crate) const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
 /// Maximum number of concurrent disk reads per replication lane.
 pub(crate) const MAX_REPLICATION_COLD_READS: usize = 4;
-/// Cluster events that a node keeps for later readers, at about 200 bytes each.
+/// Number of recent cluster events that a node keeps for clients to read later, at about 200 bytes each.
 pub(crate) const MAX_RETAINED_EVENTS: usize = 4_096;
 
-/// Events published before yielding to other tasks. One broker failure may produce 100,000 events.
+/// How many cluster events are published before yielding to other tasks. One broker failure may produce 100,000.
 pub(crate) const EVENT_BATCH_SIZE: usize = 256;
 
 /// Maximum number of clients that watch a node's events at the same time.
@@ -547,17 +549,17 @@ pub(crate) const HEALTH_POLL: Duration = Duration::from_secs(1);
 /// How often cluster health is checked while no controller is active.
 pub(crate) const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
 
-/// Connect and response timeouts of the command line. They outlast a node's wait for an active controller.
+/// Connect and response timeouts of admin commands. They are longer than a node waits for an active controller.
 pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Limits on the committed offsets in a metrics scrape and on the length of group ids, since clients control both.
+/// Maximum number of committed offsets, and length of a group id, in a metrics scrape. Clients control both.
 pub(crate) const MAX_METRIC_OFFSETS: usize = 100_000;
 pub(crate) const MAX_METRIC_LABEL_BYTES: usize = 255;
 
-/// The number of partitions whose sizes a rebalance considers. The largest ones are taken.
+/// Maximum number of partitions whose size a rebalance plan takes into account. The largest are chosen.
 pub(crate) const MAX_REBALANCE_SIZES: usize = 10_000;
-/// The number of exchanges of replicas in one rebalance. Each one takes a pass over all sizes.
+/// Maximum number of replica swaps between brokers in a rebalance plan. Finding each one scans all partition sizes.
 pub(crate) const MAX_REBALANCE_EXCHANGES: usize = 200;
-/// Replicas are not exchanged for a smaller gain than this.
+/// A rebalance swaps two replicas only if that evens out their brokers' disk usage by at least this many bytes.
 pub(crate) const MIN_REBALANCE_GAIN_BYTES: u64 = 64 << 20;

@@ -10,7 +10,7 @@
 pub enum Mutant {
     /// The leader acknowledges a write before any follower has replicated it.
     AckBeforeReplication,
-    /// The leader accepts an acknowledgement from a follower's outdated stream (R6).
+    /// The leader accepts an acknowledgement from a follower's outdated replication stream (R6).
     AckOfOldStream,
     /// A follower joins the ISR before it has reached the start offset of the leader's epoch (R8).
     JoinBelowEpochStart,
@@ -34,7 +34,7 @@ pub enum Mutant {
     StaleBrokerEpoch,
     /// Recovery after a machine crash skips the checksum and keeps a partially written batch.
     TornBatchAccepted,
-    /// A snapshot is stored in two steps, and is treated as complete after the first.
+    /// A snapshot is stored in two steps instead of atomically, and is treated as complete after the first.
     HalfSnapshotKept,
     /// A controller that lost the leadership proposes its outdated metadata records again in its next term.
     StaleProposal,
@@ -96,7 +96,7 @@ pub enum Mutant {
     LearnerVotes,
     /// A broker deletes replicas of topics that the metadata does not know.
     UnknownTopicDeleted,
-    /// Clusters have no bootstrap id, so a wiped seed's new cluster is mistaken for the old one.
+    /// Clusters have no bootstrap id, so a cluster that a wiped seed node bootstraps is mistaken for the old one.
     BootstrapIdOmitted,
     /// After a power loss, the last leader is elected without comparing the logs.
     LastLeaderElected,
@@ -104,7 +104,7 @@ pub enum Mutant {
     FixedRaftTimeouts,
     /// A replaced leader returns OFFSET_OUT_OF_RANGE without confirming that it still leads.
     StaleLeaderOutOfRange,
-    /// A restored assignment counts as evidence that a replica was moved away.
+    /// A broker trusts an assignment from restored metadata as proof that its replica was moved to another broker.
     RolledBackMoveDeleted,
 }
 

@@ -30,6 +30,7 @@ impl Rng {
     }
 
     /// Returns one of `choices`, which must not be empty.
+    #[cfg(test)]
     pub(crate) fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }

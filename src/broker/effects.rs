@@ -269,8 +269,8 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
     }
 }
 
-/// Copies the records from offset `from` on, if they were written before the metadata was recovered. The new leader may
-/// have been elected without this replica, so they may be acknowledged records that exist nowhere else.
+/// Saves a copy of the records from offset `from` on, if they predate a metadata recovery. The new leader may have been
+/// elected without this replica, so they may be acknowledged records that exist nowhere else.
 fn save_if_from_before_recovery(
     broker: &Broker,
     partition: &Partition,
@@ -291,13 +291,13 @@ fn save_if_from_before_recovery(
     Ok(())
 }
 
-/// The log size from which resetting a log frees more disk space than creating the empty log needs.
+/// Resetting a log of at least this size frees more disk space than the new, empty log needs.
 const MIN_RESET_BYTES: u64 = 64 * 1024;
 
 async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {
     let replica = Arc::clone(&partition);
     let job = move || {
-        // On a full disk, the reset may be the only way to free space, as the leader has deleted all these records.
+        // Reset a large log even on a full disk. The leader has deleted its records, and nothing else may free space.
         if replica.size() < MIN_RESET_BYTES {
             broker.check_free_space(&replica)?;
         }

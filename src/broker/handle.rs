@@ -39,7 +39,7 @@ use crate::partition::{BrokerContext, NotLeaderReason, Partition, PartitionError
 use crate::replication::{ReplicationFollower, ReplicationLeader};
 use crate::rpc::controller::{Member, QuorumState};
 
-/// The number of changed partitions from which all `openers` share the work. Fewer do not justify waking the threads.
+/// Logs are opened in parallel only if at least this many partitions changed. Fewer do not justify waking threads.
 const MIN_PARALLEL_OPENS: usize = 8;
 
 /// A shared handle to this node's broker.
@@ -55,9 +55,9 @@ pub(super) struct Inner {
     pub(super) link: ControllerLink,
     /// The latest metadata that this broker has applied and published.
     pub(super) image: watch::Sender<Arc<Image>>,
-    /// The image that the partitions' roles come from. It is locked while roles change, and published afterwards.
+    /// The image from which the partitions got their current roles. Locked while roles change, then published.
     pub(super) applied: Mutex<Arc<Image>>,
-    /// When the last completed [`Broker::refresh_metadata`] started, by [`BrokerContext::now`].
+    /// The start time of the last completed [`Broker::refresh_metadata`], on the clock of [`BrokerContext::now`].
     pub(super) metadata_refreshed_at: AtomicU64,
     pub(super) recently_fenced: RecentlyFenced,
     pub(super) peers: Peers,
@@ -120,8 +120,7 @@ impl Broker {
         self.0.image.subscribe()
     }
 
-    /// Returns the image after a bounded wait for it to list a serving broker and no active broker that is suspected
-    /// dead.
+    /// Returns the image once it lists a serving broker and no active broker is suspected dead, or after a timeout.
     pub(crate) async fn stable_image(&self) -> Arc<Image> {
         drop(timeout(METADATA_BROKER_WAIT, self.wait_for_serving_broker()).await);
         let context = &self.0.context;
@@ -134,7 +133,7 @@ impl Broker {
     pub(crate) async fn wait_until_caught_up(&self) {
         let is_registered =
             |image: &Arc<Image>| image.nodes().get(self.node()).is_some_and(|me| self.is_this_incarnation(me));
-        // The sender lives as long as the broker.
+        // This cannot fail, because the image channel stays open while the broker exists.
         drop(self.images().wait_for(is_registered).await);
     }
 
@@ -169,7 +168,7 @@ impl Broker {
     /// Waits until this broker has applied the metadata log through `index`.
     pub async fn wait_for_index(&self, index: MetadataIndex) {
         let mut images = self.0.image.subscribe();
-        // This cannot fail, because `self` holds the sender.
+        // This cannot fail, because the image channel stays open while the broker exists.
         drop(images.wait_for(|image| image.applied() >= index).await);
     }
 
@@ -177,7 +176,7 @@ impl Broker {
     pub(crate) async fn image_after(&self, index: MetadataIndex) -> Arc<Image> {
         let mut images = self.0.image.subscribe();
         let newer = images.wait_for(|image| image.applied() > index).await.map(|image| Arc::clone(&image));
-        newer.expect("the broker holds the sender")
+        newer.expect("the image channel should stay open while the broker exists")
     }
 
     /// Submits a command to the active controller, then waits up to `max_wait` for this broker to apply the result.
@@ -286,7 +285,7 @@ impl Broker {
         let is_registered = |image: &Image| self.registration_in(image).is_some();
         let topics = changed_topics(&old, &new, &delta);
         if is_registered(&new) {
-            // Metadata from before this process registered has not been applied to partitions yet, so apply it all now.
+            // Partitions ignore metadata until this process has registered, so at that point apply the whole image.
             let (before, delta) = match is_registered(&old) {
                 true => (Arc::clone(&old), delta),
                 false => (Arc::default(), Delta::between(&Image::default(), &new)),
@@ -468,8 +467,8 @@ impl Broker {
     /// dirty pages. The directory is never trusted or written again, and its leaderships move to other brokers. The
     /// node stops if no other log directory is left. Blocks on disk I/O.
     pub(super) fn fail_log_dir(&self, dir: &Path, cause: &LogError) {
-        // Mark the directory first, so that a partition being opened concurrently either sees the mark or enters the
-        // table in time for `fail_dir`.
+        // Mark the directory as failed first. A partition that is being opened concurrently then either sees the
+        // failure itself, or is in the partition table when `fail_dir` takes it offline.
         if !self.0.log_dirs.fail(dir, &cause.to_string()) {
             return;
         }
@@ -595,16 +594,16 @@ pub struct JoinInfo {
     pub previous_epoch: Option<BrokerEpoch>,
     /// Persists the new broker epoch. Called before anything is written in that epoch.
     pub save_epoch: EpochWriter,
-    /// Replaces `save_epoch` if the logs may be torn. The next start recovers them again unless this process stops
-    /// cleanly.
+    /// Used instead of `save_epoch` if the logs may have partial writes. The next start then recovers them again,
+    /// unless this process stops cleanly.
     pub save_unrecovered: EpochWriter,
     /// Records that this process's writes are unreliable, so that the next start recovers as after a machine crash.
     pub mark_untrusted: EpochWriter,
 }
 
 impl JoinInfo {
-    /// Adds directory ids to the registration. If one is missing at the next start, all of this node's replicas are
-    /// suspect.
+    /// Adds directory ids to the registration. If one of these directories is missing at the next start, the controller
+    /// assumes that any of this node's replicas may have lost records.
     pub(crate) fn with_directories(mut self, ids: impl Iterator<Item = DirectoryId>) -> Self {
         let known = &mut self.registration.directories;
         for id in ids {

@@ -66,7 +66,8 @@ impl RunningBroker {
         let mut log_dirs = log_dirs.with_saved_ids(&identity.data_dir);
         let mut join_info = identity.join_info.with_directories(log_dirs.ids());
         if log_dirs.load_last_run(identity.cluster, identity.expected_last_run) {
-            // The controller then no longer assumes that this broker's replicas are complete.
+            // A log directory is outdated. Omit the epoch, so that the controller assumes that replicas may lack
+            // records.
             join_info.previous_epoch = None;
         }
         if log_dirs.may_be_torn() {

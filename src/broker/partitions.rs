@@ -173,10 +173,9 @@ impl Partitions {
         new_leaders
     }
 
-    /// Deletes or sets aside the replicas that are not assigned to this broker. Runs once, after startup has opened the
-    /// rest.
+    /// Deletes or sets aside replicas not assigned to this broker. Runs once at startup, after the assigned ones open.
     pub fn remove_strays(&self, image: &Image, recovery: RecoveryId) {
-        // An offline replica may have a damaged topic id, so the id in its directory proves nothing.
+        // Match by topic name, because the topic id in an offline replica's directory may be damaged.
         let is_in_use = |name: &str, index| {
             let topic = image.topics().named(name).map(|topic| topic.id);
             topic.is_some_and(|id| self.get(id, index).is_some() || self.offline_reason(id, index).is_some())
@@ -233,7 +232,7 @@ impl Partitions {
     pub(super) fn open_queued(&self, image: &Image, key: PartitionKey) -> Option<OpenedLog> {
         let topic = image.topics().get(key.0)?;
         topic.partition(key.1)?.position(self.context.me)?;
-        // A failing partition leaves the table and goes offline atomically, so checking in this order misses neither.
+        // A failing partition moves atomically from the table to the offline set, so check the table first.
         if self.get(key.0, key.1).is_some() || self.needs_restart(key) {
             return None;
         }
@@ -264,12 +263,12 @@ impl Partitions {
 
     fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> OpenResult {
         let Some(assigned) = topic.partition(index) else { return Ok(None) };
-        // Do not restore a stray for a replica that a reassignment adds, because it would be truncated to match the
+        // Restore a stray copy, unless a reassignment is adding this replica: it would be truncated to match the
         // leader.
         if assigned.awaits_recovery() || assigned.original_replicas().any(|node| node == self.context.me) {
             self.log_dirs.restore_stray((topic.id, &topic.name, index), assigned.state.leader_epoch)?;
         }
-        // Metadata that has since been lost moved or deleted this replica. Do not create an empty log in its place.
+        // The replica was moved or deleted by metadata that the recovery lost. Do not create an empty log for it.
         if assigned.awaits_recovery() && self.log_dirs.lacks(topic.id, &topic.name, index)? {
             return Ok(None);
         }
@@ -277,7 +276,7 @@ impl Partitions {
         let settings = TopicSettings::resolve(topic.id, image, self.context.me, &self.node);
         let partition =
             self.log_dirs.open_partition(&self.context, (topic.id, Arc::clone(&topic.name), index), settings)?;
-        // Replication would truncate such a log, or append to it in epochs that were already used.
+        // Reject a log that is newer than the metadata: replication would truncate it, or reuse its leader epochs.
         if partition.end_with_epoch().epoch > assigned.state.leader_epoch {
             return Err(PartitionError::NewerThanMetadata);
         }
@@ -428,8 +427,8 @@ impl Partitions {
     }
 }
 
-/// Returns whether a log may be left over from before its replica was reassigned away and back. In between, compaction
-/// may have removed a transaction marker or a tombstone that the log lacks, so it must be copied again.
+/// Returns whether a log may date from before its replica was moved off this broker and later back. In between,
+/// compaction may have removed a transaction marker or a tombstone that the log lacks, so it must be copied again.
 fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
     assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
 }

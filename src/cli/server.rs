@@ -219,7 +219,8 @@ fn load_config(args: &ServerArgs, world: &World, console: &mut Console) -> Optio
     let file = text.as_deref().map(|text| ConfigFile { name: &name, text });
     let (config, load_problems) = NodeConfig::load(file, host::environment(), &overrides);
     problems.extend(load_problems);
-    // `dohle config check` reports notes on files. Keep those on environment variables, which no other command checks.
+    // Drop note-level problems, since `dohle config check` shows those. Keep the notes about environment variables,
+    // because no other command reports them.
     problems.retain(|problem| problem.level > Level::Note || matches!(problem.origin, Origin::Variable(_)));
     if problem::has_errors(&problems) {
         for problem in &problems {

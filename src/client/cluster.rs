@@ -1,4 +1,4 @@
-//! The client's handle to a cluster. Caches metadata and sends the requests that any broker can handle.
+//! The client's handle to a cluster. Caches metadata, and sends requests that do not need a specific broker.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,14 +25,14 @@ struct ClusterInner {
     bootstrap: Vec<String>,
     client_id: Text,
     cache: Mutex<MetadataCache>,
-    /// The broker that currently receives the requests that any broker can handle.
+    /// The broker in use for requests that can go to any broker, such as Metadata.
     current: Mutex<CurrentBroker>,
 }
 
 #[derive(Default)]
 struct CurrentBroker {
     connection: Option<BrokerConnection>,
-    /// The number of failovers to another broker so far. Selects the next address to try.
+    /// How many times the client has switched brokers after a failure. Used as the index of the next address to try.
     failovers: usize,
 }
 

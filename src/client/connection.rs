@@ -25,8 +25,8 @@ use crate::wire::header::ResponseHeader;
 use crate::wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
 
-/// Supported by every broker since Kafka 2.4. A newer version could be rejected, which uses a different response
-/// format.
+/// The ApiVersions version to send, supported by every broker since Kafka 2.4. A broker might reject a newer one, and
+/// the rejection would arrive in a different response format.
 const API_VERSIONS_VERSION: i16 = 3;
 
 const RECEIVE_BYTES: usize = 64 * 1024;
@@ -106,7 +106,7 @@ impl BrokerConnection {
         if response.error_code.is_error() {
             return Err(ClientError::rejected("ApiVersions", response.error_code, None));
         }
-        // Cannot fail: this runs only once, before `open` returns the connection.
+        // `set` cannot fail, because versions are negotiated only once, before `open` returns the connection.
         let _ = self.0.versions.set(common_versions(&response));
         Ok(())
     }

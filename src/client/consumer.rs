@@ -34,7 +34,7 @@ const MAX_FETCH_WAIT: Duration = Duration::from_millis(250);
 /// The fetch timeout. A live leader responds soon after `MAX_FETCH_WAIT`.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The interval for checking whether a backoff has expired.
+/// How often the consumer checks whether a partition's retry backoff has expired.
 const TICK: Duration = Duration::from_millis(20);
 
 /// The minimum interval between metadata refreshes.
@@ -205,7 +205,7 @@ impl Fetcher {
                 partition_max_bytes: MAX_CONSUMER_PARTITION_BYTES,
                 ..Default::default()
             };
-            topics.last_mut().expect("the topic was pushed above").partitions.push(part);
+            topics.last_mut().expect("`topics` should end with this partition's topic").partitions.push(part);
         }
         FetchRequest {
             max_wait_ms: MAX_FETCH_WAIT.as_millis() as i32,
@@ -234,7 +234,7 @@ impl Fetcher {
                     position.failures = 0;
                     position.next = fetched.next;
                     if !fetched.records.is_empty() {
-                        let _ = self.out.send(Ok(fetched)).await; // `run` exits if the consumer was dropped
+                        let _ = self.out.send(Ok(fetched)).await; // if the consumer is gone, `run` exits
                     }
                 }
                 Err(error) if error.is_retriable() => {
@@ -244,7 +244,7 @@ impl Fetcher {
                 }
                 Err(error) => {
                     self.positions.remove(&partition);
-                    let _ = self.out.send(Err(error)).await; // `run` exits if the consumer was dropped
+                    let _ = self.out.send(Err(error)).await; // if the consumer is gone, `run` exits
                 }
             }
         }
@@ -260,7 +260,7 @@ impl Fetcher {
             response.responses.iter().filter(|topic| is_same_topic(&partition.topic, id, &topic.topic, topic.topic_id));
         let mut parts = topics.flat_map(|topic| &topic.partitions);
         let Some(part) = parts.find(|part| part.partition_index == partition.index.0) else {
-            return Err(ClientError::NoLeader(partition.to_string())); // the response had no space for it
+            return Err(ClientError::NoLeader(partition.to_string())); // omitted because the response was full
         };
         if part.error_code.is_error() {
             let (node, epoch) = (part.current_leader.leader_id, part.current_leader.leader_epoch);
@@ -280,7 +280,7 @@ impl Fetcher {
         let cluster = self.cluster.clone();
         self.events.push(Box::pin(async move {
             let topics: Vec<Text> = topics.into_iter().collect();
-            // Ignore errors: a leader that is still unknown triggers another refresh.
+            // Ignore a failed refresh. If a leader is still unknown, the metadata is refreshed again.
             let _ = cluster.refresh(&topics).await;
             FetcherEvent::Refreshed
         }));

@@ -66,7 +66,7 @@ impl KafkaCluster {
                 break;
             }
             let topics: BTreeSet<&Text> = failed.iter().map(|partition| &partition.topic).collect();
-            // If the refresh fails, the retry goes to the old leaders.
+            // If the metadata refresh fails, the next attempt uses the cached leaders.
             let _ = self.refresh(&topics.into_iter().cloned().collect::<Vec<_>>()).await;
             sleep(backoff(failures)).await;
             offsets.extend(self.query_leaders(&failed, spec).await);

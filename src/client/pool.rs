@@ -41,7 +41,7 @@ impl ConnectionPool {
         let entry = self.0.entry(node).or_default();
         let is_open = entry.connection.as_ref().is_some_and(BrokerConnection::is_open);
         let is_due = entry.retry_at.is_none_or(|retry_at| retry_at <= now);
-        // Wait for the old connection's requests to complete, so that they are not counted against the new one.
+        // Reconnect only after the old connection's requests complete, or they would use up the new in-flight limit.
         let should_dial = !is_open && !entry.is_connecting && entry.sent.is_empty() && is_due;
         entry.is_connecting |= should_dial;
         should_dial

@@ -104,7 +104,7 @@ impl PendingRecord {
     }
 }
 
-/// The sender for a record's result, and the buffer capacity that the record holds until it completes.
+/// The channel for a record's result, and the record's share of the producer's buffer, released on completion.
 struct Completion {
     sender: oneshot::Sender<Result<Offset, ClientError>>,
     _permit: OwnedSemaphorePermit,

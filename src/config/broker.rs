@@ -112,7 +112,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     Scope::ClusterWide,
     [
         text("dohle.durability", "replicated").one_of(DURABILITY).doc(
-            "Guarantee that an acknowledged write has in topics that do not set durability: replicated, interval \
+            "Default durability of acknowledged writes, for topics that do not set their own: replicated, interval \
              or fsync.",
         ),
         int("min.insync.replicas", 1)
@@ -126,7 +126,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .doc("Maximum size of a produced record batch, as sent over the network."),
         text("compression.type", "producer")
             .one_of(COMPRESSION)
-            .doc("Codec that batches are stored with. The value producer keeps the producer's codec."),
+            .doc("Compression codec for stored batches. Set to `producer` to keep the codec that the producer used."),
         boolean("dohle.compression.validation.enable", true).doc(
             "Whether the broker validates the records inside compressed batches when they are produced. Topics can \
              override this with compression.validation.enable.",
@@ -134,10 +134,8 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         int("compression.gzip.level", -1)
             .allow(Constraint::WithinOr(1, 9, -1))
             .doc("Compression level if compression.type is gzip. -1 selects the codec's default."),
-        int("compression.lz4.level", 9).allow(Constraint::Within(1, 17)).doc("Level used if compression.type is lz4."),
-        int("compression.zstd.level", 3)
-            .allow(Constraint::Within(-131_072, 22))
-            .doc("Level used if compression.type is zstd."),
+        int("compression.lz4.level", 9).allow(Constraint::Within(1, 17)).doc("Compression level for lz4."),
+        int("compression.zstd.level", 3).allow(Constraint::Within(-131_072, 22)).doc("Compression level for zstd."),
         list("log.cleanup.policy", "delete")
             .one_of(CLEANUP)
             .doc("Cleanup of old segments: delete, compact (keep the last record per key), both, or empty for none."),

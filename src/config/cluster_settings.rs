@@ -1,4 +1,4 @@
-//! Settings that must be identical on all nodes, because they decide what is committed and who may lead.
+//! Settings that must be the same on all nodes, because they affect when writes commit and which replicas may lead.
 //!
 //! They are read only from the cluster metadata. A node's startup value is stored there if the cluster has none yet.
 
@@ -15,7 +15,7 @@ pub(crate) const CLUSTER_SETTING_KEYS: [&str; 3] =
 /// Returns the cluster settings that this node's startup configuration sets, as key-value pairs.
 pub(crate) fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {
     let value = |key| match key {
-        // Flushing after every record is how Kafka configures fsync durability.
+        // Kafka users get fsync durability by setting log.flush.interval.messages=1, so treat that as `fsync`.
         DURABILITY if settings.number(key!("log.flush.interval.messages")) == 1 => Some("fsync".to_owned()),
         _ => settings.setting(key).filter(|it| it.origin != Origin::Default).map(|it| it.value.to_string()),
     };

@@ -1,7 +1,8 @@
 //! The reasons shown to an operator who sets a Kafka key or environment variable that Dohle ignores.
 //!
-//! A trailing `*` matches any suffix. A rule is a warning if the operator probably expects behaviour that Dohle lacks,
-//! and a note if the key only tunes Kafka internals. Types and defaults of these keys are in `ignored_keys.rs`.
+//! Each rule lists name patterns, where a trailing `*` matches any suffix. A rule prints a warning if the operator
+//! probably expects behaviour that Dohle lacks, and a note if the key only tunes Kafka internals. The types and
+//! defaults of ignored keys are in `ignored_keys.rs`.
 
 use super::table;
 
@@ -24,7 +25,7 @@ pub fn ignore_reason(name: &str) -> Option<&'static str> {
     rule_for_key(name).or_else(inherited).map(|rule| rule.reason)
 }
 
-/// Returns the ignore rule for a non-key environment variable that Kafka's scripts or images read.
+/// Returns the ignore rule for an environment variable that configures Kafka's scripts or images, not the broker.
 pub(super) fn rule_for_variable(name: &str) -> Option<&'static IgnoreRule> {
     VARIABLES.iter().find(|rule| rule.matches(name))
 }

@@ -39,7 +39,7 @@ pub const TRANSACTION_STATE: InternalTopic = InternalTopic {
     replicas: key!("transaction.state.log.replication.factor"),
     segment_bytes: key!("transaction.state.log.segment.bytes"),
     min_isr: Some(key!("transaction.state.log.min.isr")),
-    // After an unclean election, the leader might not know a transaction's outcome and commit it only partially.
+    // Unclean elections are disabled: a stale leader could miss a transaction's outcome and commit only part of it.
     configs: &[
         ("cleanup.policy", "compact"),
         ("compression.type", "producer"),

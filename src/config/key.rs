@@ -89,7 +89,7 @@ pub enum Constraint {
     Format(&'static str, fn(&str) -> bool),
 }
 
-/// A server key that a topic or group key inherits from. `factor` converts the server key's unit.
+/// A server key that a topic or group key inherits from. Its value is multiplied by `factor` to convert the unit.
 #[derive(Clone, Copy, Debug)]
 pub struct Synonym {
     pub name: &'static str,
@@ -262,7 +262,7 @@ impl Key {
         }
     }
 
-    /// Validates a string and returns its canonical spelling. `choices` applies unless the key lists its own choices.
+    /// Validates a string and returns its canonical spelling. The key's own allowed values, if any, override `choices`.
     fn parse_string(&self, text: &str, choices: &[&str]) -> Option<String> {
         let choices = if let Constraint::OneOf(choices) = self.constraint { choices } else { choices };
         let is_valid = match self.constraint {
@@ -509,7 +509,7 @@ pub(super) const fn synonym(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
 }
 
-/// Creates a synonym for a server key whose unit is `factor` times larger.
+/// Creates a synonym for a server key in a larger unit, such as hours. Its value is multiplied by `factor`.
 pub(super) const fn scaled_synonym(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }

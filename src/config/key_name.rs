@@ -39,7 +39,7 @@ macro_rules! config_key {
 }
 pub use config_key as key;
 
-// The namespaces are numbers, because a const parameter cannot be an enum.
+// The key namespaces are `u8` constants, because a const generic parameter cannot be an enum.
 const SERVER: u8 = 0;
 const TOPIC: u8 = 1;
 const GROUP: u8 = 2;
@@ -70,7 +70,10 @@ impl<T: KeyType, const NAMESPACE: u8> KeyName<T, NAMESPACE> {
             ValueType::Class | ValueType::Password => ValueType::Text,
             kind => kind,
         };
-        assert!(kind as u8 == T::KIND as u8, "the configuration key has another type");
+        assert!(
+            kind as u8 == T::KIND as u8,
+            "the configuration key should be declared with the type that the getter reads"
+        );
         Self(name, PhantomData)
     }
 }
@@ -86,7 +89,7 @@ impl<T, const NAMESPACE: u8> KeyName<T, NAMESPACE> {
     }
 }
 
-// The derived implementations would require `T: Copy`.
+// `Copy` and `Clone` are implemented by hand, because deriving them would put the same bounds on `T`.
 impl<T, const NAMESPACE: u8> Copy for KeyName<T, NAMESPACE> {}
 
 impl<T, const NAMESPACE: u8> Clone for KeyName<T, NAMESPACE> {
@@ -103,7 +106,7 @@ impl<T, const NAMESPACE: u8> fmt::Display for KeyName<T, NAMESPACE> {
 
 /// A Rust type that a key's value can be read as.
 pub trait KeyType {
-    /// The matching value type. `Long` stands for all integer types, and `Text` for all string types.
+    /// The declared key type that this Rust type reads. `Long` covers all integer types, and `Text` all string types.
     const KIND: ValueType;
 }
 

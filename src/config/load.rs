@@ -39,11 +39,11 @@ pub struct Setting {
 #[derive(Clone, Debug)]
 pub struct ResolvedConfig {
     settings: BTreeMap<String, Setting>,
-    /// The origin of `zookeeper.connect`, if set. The key is ignored, but is used to detect a missing `dohle.seeds`.
+    /// Where `zookeeper.connect` was set, if at all. Its presence helps detect a cluster that lacks `dohle.seeds`.
     pub(super) zookeeper: Option<Origin>,
 }
 
-/// `DOHLE_` variables that the command line reads and that are not config keys.
+/// The `DOHLE_` environment variables that configure the command-line tool instead of setting a config key.
 const RESERVED_VARIABLES: &[&str] = &["DOHLE_ADMIN", "DOHLE_LOG_LEVEL"];
 
 /// The variables that Kafka's container images use for the id of a new cluster.
@@ -142,7 +142,7 @@ impl Loader {
             return self.load_cluster_id(value, origin);
         }
         let Some(key) = name.strip_prefix("KAFKA_") else { return };
-        let key = key.strip_prefix("CFG_").unwrap_or(key).to_ascii_lowercase(); // Bitnami's prefix
+        let key = key.strip_prefix("CFG_").unwrap_or(key).to_ascii_lowercase(); // Bitnami images use `KAFKA_CFG_`
         let key = key.replace("___", "-").replace("__", "\0").replace('_', ".").replace('\0', "_");
         if table::server_key(&key).is_none() && ignore_reasons::rule_for_key(&key).is_none() {
             return self.problems.push(Problem::warning(origin, unknown_key_message(&key)));
@@ -347,7 +347,7 @@ impl ResolvedConfig {
     }
 }
 
-/// Converts a value to a smaller unit. Negative numbers mean "no limit" and are not scaled.
+/// Multiplies a value by `factor` to convert its unit. Negative numbers mean "no limit" and are left unchanged.
 fn scale(value: &Value, factor: i64) -> Value {
     match *value {
         Value::Integer(number) if number > 0 => Value::Integer(number.saturating_mul(factor)),

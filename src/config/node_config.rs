@@ -47,7 +47,7 @@ pub struct NodeConfig {
     pub seeds: SeedConfig,
     /// The directory for the node's identity and the cluster metadata.
     pub data_dir: PathBuf,
-    /// The old default data directory, which may still hold the data. Set if `data_dir` was derived from Kafka's keys.
+    /// The former default data directory, which may still hold data. Set only if `data_dir` comes from a Kafka key.
     pub legacy_data_dir: Option<PathBuf>,
     /// The directories that store partitions. Never empty.
     pub log_dirs: Vec<PathBuf>,
@@ -179,13 +179,13 @@ impl<'a> Validator<'a> {
         roles
     }
 
-    /// Returns the peer listen address. By default it is no more exposed than the client listeners.
+    /// Returns the peer listen address. By default it binds all interfaces only if a client listener does.
     fn peer_listen(&self, roles: Roles, listeners: &[ListenerConfig], seeds: &SeedConfig) -> Address {
         if let Some(named) = self.explicit_peer_listen() {
             return named;
         }
         let preferred = Address { host: self.listener_host(), port: PEER_PORT };
-        // The other initial voters connect to the port in their seed list, so it must not move to a free port.
+        // An initial voter must keep the default port even if it is taken, because the other seeds connect to it.
         let is_fixed = roles.controller && matches!(seeds, SeedConfig::Peers(_));
         let taken: Vec<&Address> = listeners.iter().map(|listener| &listener.bind).collect();
         if is_fixed { preferred } else { next_free_address(preferred, &taken) }
@@ -368,11 +368,11 @@ impl<'a> Validator<'a> {
         let first = listeners.first().map_or("PLAINTEXT", |listener| &listener.name).to_owned();
         for (name, address) in self.parse_listeners(KEY, &first) {
             if for_controllers.contains(&name) {
-                continue; // handled by `peer_advertised`
+                continue; // `peer_advertised` handles the controller listeners
             }
             let listener = listeners.iter_mut().find(|listener| listener.name == name);
             if address.host.is_empty() && listener.as_ref().is_some_and(|known| known.bind.port == address.port) {
-                continue; // an empty host with the same port is the default
+                continue; // the entry only repeats the listener's default advertised address
             }
             if address.is_wildcard() || address.port == 0 {
                 self.error(
@@ -412,7 +412,7 @@ impl<'a> Validator<'a> {
         SeedConfig::Peers(self.parse_peers(SEEDS, entries.iter().map(String::as_str)))
     }
 
-    /// Rejects a multi-broker ZooKeeper config without seeds. Each broker would silently form its own cluster.
+    /// Rejects a multi-broker ZooKeeper config without seeds, in which each broker would silently form its own cluster.
     fn check_zookeeper_config(&mut self, seeds: &SeedConfig) {
         let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == SeedConfig::Alone) else { return };
         let implies_cluster = |key: &KeyName<i64>| {
@@ -532,7 +532,7 @@ impl<'a> Validator<'a> {
     }
 }
 
-/// Returns `preferred` with the first port, starting at its own, that does not conflict with `taken`.
+/// Returns `preferred`, with its port raised as far as needed to avoid a conflict with the `taken` addresses.
 fn next_free_address(preferred: Address, taken: &[&Address]) -> Address {
     let at = |port| Address { host: preferred.host.clone(), port };
     let mut ports = (preferred.port..=u16::MAX).map(at);

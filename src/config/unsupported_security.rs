@@ -80,12 +80,12 @@ mod tests {
         const READ_WITH_LISTENERS: &str = "listener.security.protocol.map";
         for key in table::server().filter(|key| SECURITY_TERMS.iter().any(|term| key.name.contains(term))) {
             let is_safe = unsupported_reason(key).is_some() || key.name == READ_WITH_LISTENERS;
-            assert!(is_safe, "security key {} is neither rejected nor listed as harmless", key.name);
+            assert!(is_safe, "security key {} should be in UNSUPPORTED or match HARMLESS_PREFIXES", key.name);
         }
         for (name, off, _) in UNSUPPORTED {
             let key = table::server_key(name).unwrap_or_else(|| panic!("{name} is not declared"));
-            assert_eq!(rejection_reason(key, &key.default()), None, "the default value of {name} is rejected");
-            assert!(off.iter().all(|off| key.parse(off).is_ok()), "{name} has an invalid value for disabling it");
+            assert_eq!(rejection_reason(key, &key.default()), None, "the default value of {name} should be accepted");
+            assert!(off.iter().all(|off| key.parse(off).is_ok()), "every value that disables {name} should parse");
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
     draft.record(MetadataRecord::ClusterCreated { cluster: id });
     let mut level = features::initial_level(draft);
     if !bootstrap.0.is_zero() {
-        // Every initial voter supports this level, or the cluster would have no bootstrap id.
+        // A bootstrap id is set only if every initial voter supports the `DATA_PROTECTION` feature level.
         level = level.max(FeatureLevel::DATA_PROTECTION);
         let next = first_producer_id(bootstrap);
         draft.record(MetadataRecord::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next });
@@ -46,8 +46,8 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
 
 /// Returns a random first producer id, small enough to be represented exactly in JSON.
 ///
-/// Logs adopted from an earlier bootstrap still contain its producer ids. If this cluster reused them, a new batch
-/// could be mistaken for a duplicate and dropped.
+/// Logs adopted from an earlier cluster still contain that cluster's producer ids. If this cluster reused them, a new
+/// batch could be mistaken for a duplicate and dropped.
 fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
     let random = (u128::from_be_bytes(bootstrap.0.0) & 0xf_ffff) as i64;
     ProducerId((random + 1) << 32)

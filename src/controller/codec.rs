@@ -207,8 +207,8 @@ pub fn encode_reply(reply: &Reply) -> Kind {
     }
 }
 
-/// Decodes a reply or a rejection. The caller must already have handled `NotActive` and `UnknownOutcome`, which carry
-/// no decision.
+/// Decodes the controller's reply or rejection. The caller must handle `NotActive` and `UnknownOutcome` first, because
+/// they do not contain the result of the command.
 pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejection>, MalformedRecord> {
     Ok(Ok(match reply.ok_or(MalformedRecord::UnknownKind)? {
         Kind::Rejection(error) => return decode_rejection(error).map(Err),

@@ -129,7 +129,7 @@ fn new_values(
 fn find_scope(draft: &Draft<'_>, target: &ConfigTarget) -> Result<ConfigScope, Rejection> {
     match target {
         ConfigTarget::Cluster => Ok(ConfigScope::Cluster),
-        // Controller-only nodes have an id but no registration.
+        // Look up the node's directory id instead of its registration, because controller-only nodes never register.
         ConfigTarget::Node(node) if draft.image().nodes().directory_of(*node).is_some() => Ok(ConfigScope::Node(*node)),
         ConfigTarget::Node(node) => draft.registered(*node).map(|node| ConfigScope::Node(node.id)),
         ConfigTarget::Topic(name) => {

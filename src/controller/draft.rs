@@ -16,7 +16,7 @@ pub(super) struct Draft<'a> {
     pub env: &'a Env<'a>,
     image: Image,
     records: Vec<MetadataRecord>,
-    /// The generators of the high and the low half of new topic ids.
+    /// The random number generators for new topic ids: one for the high 64 bits and one for the low 64 bits.
     id_rngs: [Rng; 2],
 }
 
@@ -126,8 +126,8 @@ impl Changes {
 
 /// The inputs to a controller decision other than the command and the metadata image.
 pub struct Env<'a> {
-    /// The log index at which the records are expected to be appended. Epochs are derived from it, and stay unique and
-    /// increasing even if the actual index is higher.
+    /// The metadata log index at which the command's records are expected to be appended. Epochs are derived from this
+    /// index, and stay unique and increasing even if the records are appended at a higher one.
     pub index: MetadataIndex,
     /// The current wall-clock time. It only affects preferences, such as the choice among equally safe leaders.
     pub now: WallMillis,
@@ -157,8 +157,8 @@ pub type ConfigValues<'a> = BTreeMap<&'a str, &'a str>;
 /// The defaults for new topics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Defaults {
-    /// `num.partitions`
+    /// The default partition count (`num.partitions`).
     pub partitions: usize,
-    /// `default.replication.factor`
+    /// The default replication factor (`default.replication.factor`).
     pub replication_factor: usize,
 }

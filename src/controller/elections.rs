@@ -25,9 +25,9 @@
 //! disk space and are not draining are tried first. A leader that is full, draining or shutting down ranks below the
 //! other ISR members.
 //!
-//! Otherwise, replicas are tried in assignment order, with one exception. Clients back off from a failed broker for
-//! several seconds, even if it is already back, so its partitions would appear offline. Recently registered nodes
-//! therefore rank last, in order of registration.
+//! Otherwise, replicas are tried in assignment order, except that recently registered nodes rank last, in order of
+//! registration. Clients avoid a failed broker for several seconds even if it is already back, so partitions led by a
+//! broker that has just restarted would appear offline.
 
 use super::draft::{Changes, Draft};
 use super::{PartitionOutcome, Rejection, RejectionCode, features};
@@ -47,7 +47,7 @@ pub(super) struct ChangePlan {
     pub isr: ReplicaSet,
     /// Replicas that may have lost committed records. They are removed from the ELR.
     pub lost: ReplicaSet,
-    /// Whether the `lost` replicas may have lost their entire log, which disqualifies them as last known leader.
+    /// Whether the `lost` replicas may have lost their entire log. If so, they cannot remain the last known leader.
     pub wiped: bool,
     pub offline: ReplicaSet,
     pub recovery: LeaderRecovery,
@@ -127,7 +127,8 @@ impl<'a> Elector<'a> {
         let mut new = PartitionState { isr: plan.isr, offline: plan.offline, recovery: plan.recovery, ..*old };
         new.elr = old.elr.without(plan.lost).without(plan.isr);
         let clean = self.elect(index, partition, &mut new, plan.election);
-        // After a metadata recovery, keep the last known leader: the reported log ends show which logs are missing.
+        // Forget a last known leader whose log was wiped, unless the partition awaits its first leader after a metadata
+        // recovery. In that case, the reported log ends already show which logs are missing.
         if plan.wiped
             && !partition.awaits_recovery()
             && new.last_known_leader.is_some_and(|node| partition.only(node) == plan.lost)
@@ -140,19 +141,19 @@ impl<'a> Elector<'a> {
         } else {
             old.elr.with(old.isr).without(new.isr).without(plan.lost)
         };
-        // Without `fsync`, the ISR may commit records that are only in memory. The ELR takes no part in commits.
+        // Without `fsync`, only ELR members stay flushed: the ISR may commit further records that are only in memory.
         new.flushed = plan.flushed.and(if self.uses_fsync { new.isr.with(new.elr) } else { new.elr });
         if !clean {
-            new.flushed = ReplicaSet::EMPTY; // the new leader's log may not be on disk either
+            new.flushed = ReplicaSet::EMPTY; // after an unclean election, even the leader's log may be unflushed
         }
         if new == *old {
             return None;
         }
         if new.leader != old.leader {
-            new.leader_epoch = old.leader_epoch.next(); // R11
+            new.leader_epoch = old.leader_epoch.next(); // rule R11: a new leader gets a new epoch
         }
         if !clean {
-            new.unclean_epoch = Some(new.leader_epoch); // R3
+            new.unclean_epoch = Some(new.leader_epoch); // rule R3: record the epoch of an unclean election
         }
         new.partition_epoch = old.partition_epoch.next();
         Some(new)
@@ -172,7 +173,7 @@ impl<'a> Elector<'a> {
             return true;
         }
         if !new.isr.is_empty() {
-            // ISR members have every committed record, so wait until one of them is active again or all are fenced.
+            // Only ISR members are safe leaders, so stay leaderless until one is active again or all are fenced.
             clear_leader(new);
             return true;
         }
@@ -230,8 +231,8 @@ impl<'a> Elector<'a> {
         existing.or_else(|| self.pick(partition, usable.active, usable))
     }
 
-    /// Picks the first leader after a metadata recovery. A replica that the recovered metadata lists as complete must
-    /// still exist. Otherwise, the records are on a lost disk or on a broker that has not registered yet.
+    /// Picks the first leader after a metadata recovery. Requires a log on a replica that the recovered metadata lists
+    /// as complete; without one, the records are on a lost disk or on a broker that has not registered yet.
     fn pick_after_recovery(
         &self,
         index: PartitionIndex,
@@ -245,7 +246,7 @@ impl<'a> Elector<'a> {
             && partition
                 .members(partition.all().without(usable.active))
                 .all(|node| self.image.nodes().get(node).is_none());
-        // Trust a crashed last leader only if its log can be compared with those of all other replicas.
+        // The last leader may have crashed, so trust its log only if all replicas are active and can be compared.
         let trusted = if usable.active == partition.all() { new.elr.with(last_leader) } else { new.elr };
         let may_elect =
             partition.members(if self.unclean { usable.active } else { trusted.and(usable.active) }).any(has_log);
@@ -268,7 +269,7 @@ impl<'a> Elector<'a> {
         usable: &Suitability,
     ) -> Option<usize> {
         let reported_end = |node: NodeId| Some((node, self.reported_end(node, index, partition)?));
-        // A broker with a full disk may be unable to open its log. Do not let it block a manual unclean election.
+        // A manual unclean election does not wait for a broker with a full disk, which may be unable to open its log.
         let is_full = |node| election == Election::Unclean && self.image.nodes().get(node).is_some_and(Node::is_full);
         let awaited = partition.members(usable.active).filter(|node| !is_full(*node) || reported_end(*node).is_some());
         let ends: Vec<(NodeId, LogEnd)> = awaited.map(reported_end).collect::<Option<_>>()?;
@@ -302,7 +303,7 @@ impl<'a> Elector<'a> {
         pick_among(usable.favored).or_else(|| pick_among(usable.active))
     }
 
-    /// Picks the first replica in `set` whose node did not register recently, or else the earliest to register.
+    /// Picks the first replica in `set` whose node did not register recently, or else the one that registered first.
     fn pick_stable(&self, partition: &Partition, set: ReplicaSet) -> Option<usize> {
         let candidates = || partition.members(set).filter_map(|node| self.image.nodes().get(node));
         let is_stable = |node: &&Node| !registered_recently(node, self.now);
@@ -554,8 +555,8 @@ fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partit
     })
 }
 
-/// Raises the leader epoch of new partitions above the recovery epoch. The lost metadata may have had partitions with
-/// the same indexes, and their records must not be mistaken for new ones.
+/// Starts new partitions at a leader epoch above the last metadata recovery's epoch. The metadata lost in the recovery
+/// may have had the same partitions, whose old records must not be mistaken for new ones.
 pub(super) fn skip_lost_epochs(draft: &Draft<'_>, partitions: &mut [Partition]) {
     let first_epoch = draft.env.recovery.epoch().next();
     for state in partitions.iter_mut().map(|partition| &mut partition.state) {

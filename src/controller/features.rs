@@ -81,7 +81,8 @@ pub(crate) fn supported_levels(image: &Image, controllers: &[ControllerLevel]) -
     let mut levels: BTreeMap<_, _> =
         image.nodes().iter().map(|node| (node.id, node.registration.max_feature_level)).collect();
     for (node, reported) in controllers {
-        // A downgraded node reports its level as a controller before it registers again, so use the lower value.
+        // After a rollback, a node reports its lower level as a controller before it registers again, so take the
+        // minimum.
         let lowest = levels.get(node).copied().into_iter().chain(*reported).min();
         levels.insert(*node, lowest.unwrap_or(current));
     }

@@ -39,7 +39,8 @@ pub struct AlterPartition {
     pub partition_epoch: PartitionEpoch,
     pub isr: Vec<IsrMember>,
     pub recovery: LeaderRecovery,
-    /// Whether the proposed members have flushed all committed records, and will flush new ones before they commit.
+    /// Whether the proposed ISR has flushed all committed records, and will flush each new record before it is
+    /// committed.
     pub flushed: bool,
 }
 

@@ -21,7 +21,7 @@
 //! - After a late tick, silence is measured from that tick, because the controller was not processing heartbeats.
 //! - If more than half of the nodes (and at least two) go silent together, the likely cause is the controller's own
 //!   network. During such an outage, no node is fenced for silence until a quorum has confirmed this controller twice.
-//! - A verdict only requests fencing. Each request is decided on a draft that includes the previous ones.
+//! - A verdict is only a request to fence. The controller decides each one with the earlier ones already applied.
 //!
 //! The caller supplies the time, and this state is not replicated. Every controller tracks liveness, so that a new
 //! active controller already knows which nodes are alive.
@@ -32,12 +32,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The number of refused connections after which a process is considered dead.
+/// The number of times that a node's peer port must refuse a connection before the node is considered dead.
 const MIN_REFUSED_CONNECTS: u32 = 2;
-/// The number of other nodes that must report a silent node as unreachable.
+/// The number of other nodes that must report a silent node as unreachable to fence it before its session times out.
 const MIN_PEER_REPORTS: usize = 2;
-/// The number of quorum confirmations required during an outage before silent nodes are fenced. They need not be
-/// consecutive, because ticks are more frequent than Raft heartbeats.
+/// How often a quorum must confirm this controller as leader, after most nodes went silent, before they are fenced. The
+/// confirmations need not be on consecutive ticks, because ticks are more frequent than Raft heartbeats.
 const MIN_CONFIRMATIONS: u32 = 2;
 
 /// The timeouts of the failure detector.
@@ -45,19 +45,20 @@ const MIN_CONFIRMATIONS: u32 = 2;
 pub struct FailureDetectorConfig {
     /// How long a node may be silent before it is probed.
     pub suspect_after: Duration,
-    /// How long a stream may stay broken if another node has also lost its connection to that node.
+    /// How long a node's session stream may stay broken before it is fenced, if another node also lost its stream to
+    /// it.
     pub broken_stream: Duration,
-    /// How long a node may be silent if two other nodes cannot reach it either.
+    /// How long a node may be silent before it is fenced, if two other nodes cannot reach it either.
     pub corroborated_silence: Duration,
-    /// How long a node may be silent without other evidence of failure (`broker.session.timeout.ms`).
+    /// How long a node may be silent before it is fenced without other evidence (`broker.session.timeout.ms`).
     pub session_timeout: Duration,
     /// The interval between calls to [`Liveness::tick`].
     pub tick: Duration,
     /// How late a tick may be before the detector assumes that the controller stalled, and restarts its timeouts.
     pub max_tick_delay: Duration,
-    /// How long another node's failure report stays valid.
+    /// How long a report that a node is unreachable counts as evidence of its failure.
     pub report_ttl: Duration,
-    /// The window within which nodes must go silent to count towards the same outage.
+    /// Nodes that go silent within this time of each other are treated as part of the same outage.
     pub outage_window: Duration,
 }
 
@@ -131,7 +132,7 @@ pub(crate) struct Liveness {
     last_tick: Option<Millis>,
     /// The time of the last late tick. Silence before this time is ignored.
     trusted_since: Millis,
-    /// The number of quorum confirmations since most nodes went silent, or `None` if there is no such outage.
+    /// How often a quorum has confirmed this controller since most nodes went silent. `None` outside such an outage.
     outage: Option<u32>,
 }
 

@@ -77,7 +77,7 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
     let before = draft.image().nodes().last_registration(*node).cloned();
     if let Some(before) = &before {
         if is_registered && before.registration.incarnation == registration.incarnation {
-            return Ok(before.epoch); // a retry after a lost response
+            return Ok(before.epoch); // the same incarnation is retrying after a lost response
         }
         if *previous_epoch != Some(before.epoch) {
             check_disconnected(draft, before)?;
@@ -140,8 +140,8 @@ fn validate(draft: &Draft<'_>, request: &Register) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Fails if the previous incarnation is still connected. A registration that does not know its epoch may be a delayed
-/// request from a dead process, and must not replace a live one.
+/// Fails if the node's previous incarnation is still connected. A registration without that incarnation's epoch may be
+/// a delayed request from a dead process, and must not replace a live process.
 fn check_disconnected(draft: &Draft<'_>, previous: &Node) -> Result<(), Rejection> {
     if !(draft.env.is_connected)(previous) {
         return Ok(());

@@ -37,7 +37,7 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreatePartitions) -> Resul
     placement::check_active_broker(draft.image())?;
     let added = |topic: &NewPartitions| {
         let current = draft.image().topics().named(&topic.name)?.partition_count();
-        // A topic that exceeds the limit by itself is rejected separately, so it does not count towards the total.
+        // A topic that alone exceeds the per-request partition limit is rejected later, so leave it out of the total.
         usize::try_from(topic.count).ok()?.checked_sub(current).filter(|added| *added <= MAX_PARTITIONS_PER_REQUEST)
     };
     let total: usize = request.topics.iter().filter_map(added).sum();

@@ -59,16 +59,17 @@ impl Assignment {
         let build = |index| {
             let mut replicas = placer.replicas(index, replication_factor);
             if !replicas.iter().any(|node| image.nodes().is_active(*node)) {
-                replicas[replication_factor - 1] = active[index % active.len()].id; // ensure a leader
+                replicas[replication_factor - 1] = active[index % active.len()].id; // the leader must be active
             }
-            // Put the best leader first: active and favored, then active. The sort is stable.
+            // Sort the best leader to the front: prefer active nodes, and among them those that accept new load.
             replicas.sort_by_key(|node| (!image.nodes().is_active(*node), !is_favored(*node)));
             new_partition(image, &replicas)
         };
         Ok(Self { partitions: partitions.filter_map(build).collect() })
     }
 
-    /// Validates a manual assignment. Each partition must have `factor` replicas, or else as many as the first.
+    /// Validates a manual assignment. Each partition needs `factor` replicas (by default, as many as the first one
+    /// has).
     pub fn manual(image: &Image, replicas: &[&[NodeId]], factor: Option<usize>) -> Result<Self, Rejection> {
         let factor = factor.or_else(|| replicas.first().map(|first| first.len())).unwrap_or(0);
         let mut partitions = Vec::with_capacity(replicas.len());
@@ -116,7 +117,7 @@ pub(super) fn check_factor(replication_factor: usize) -> Result<(), Rejection> {
 
 pub(super) fn check_replicas(image: &Image, replicas: &[NodeId], factor: usize) -> Result<(), Rejection> {
     if replicas.len() > MAX_REPLICAS {
-        return check_factor(replicas.len()); // avoids the quadratic duplicate check below
+        return check_factor(replicas.len()); // fail early, because the duplicate check below is quadratic
     }
     let unknown = |node: &&NodeId| !image.nodes().get(**node).is_some_and(Node::is_broker);
     let duplicate = replicas.iter().enumerate().find(|(slot, node)| replicas[..*slot].contains(node));
@@ -188,7 +189,8 @@ impl ReplicaPlacer {
     }
 }
 
-/// Returns the offset of a partition's `lap`-th replica in a rack from its first one there. Each lap's offset differs.
+/// Returns how many nodes after a partition's first replica in a rack to place its replica number `lap` in that rack.
+/// Each `lap` gets a different offset, so no node is chosen twice.
 fn offset_in_rack(lap: usize, round: usize, rack_len: usize) -> usize {
     if lap == 0 { 0 } else { 1 + (lap - 1 + round) % (rack_len - 1) }
 }

@@ -56,7 +56,7 @@ pub(crate) fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -
     let replicas = replicas.min(eligible_brokers(image).count());
     let mut partitions = image.topics().get(topic).into_iter().flat_map(Topic::partitions);
     if partitions.all(|(_, partition)| partition.original_replicas().count() >= replicas) {
-        return Vec::new(); // the common case, which avoids scanning the whole cluster
+        return Vec::new(); // usually no replica is missing, so skip scanning the whole cluster
     }
     let mut planner = Planner::new(image, &BTreeSet::new());
     let lacking =
@@ -66,7 +66,7 @@ pub(crate) fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -
         while planner.targets[&key].len() < replicas
             && let Some(node) = planner.pick_dest(key, |_| true)
         {
-            planner.targets.get_mut(&key).expect("the key was taken from targets").push(node);
+            planner.targets.get_mut(&key).expect("the partition should still be in the planner's targets").push(node);
             *planner.loads.entry(node).or_default() += 1;
         }
     }
@@ -95,7 +95,8 @@ fn initial_replicas(
         return can_cancel(partition, image.configs().min_insync_replicas(topic))
             .then(|| partition.original_replicas().collect());
     }
-    // Only replace an unavailable existing replica if its broker is being evacuated, or the same move would recur.
+    // An unavailable existing replica restarts a reassignment only if its broker is being evacuated. Otherwise, the new
+    // plan would repeat the same move.
     let target = partition.after_reassignment().replicas;
     let is_abandoned = |node: &NodeId| evacuated.contains(node) && is_unavailable(*node);
     (!partition.is_reassigning() || target.iter().any(is_abandoned)).then(|| target.to_vec())
@@ -108,7 +109,7 @@ struct Planner<'a> {
     image: &'a Image,
     /// The replica count of each broker that may receive replicas.
     loads: BTreeMap<NodeId, usize>,
-    /// The replica count of each of those brokers, per topic.
+    /// The replica count of each broker that may receive replicas, per topic.
     topic_loads: BTreeMap<TopicId, BTreeMap<NodeId, usize>>,
     /// The disk size of each broker in `loads`. Empty unless all of them have reported it.
     sizes: BTreeMap<NodeId, u64>,
@@ -172,7 +173,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns how a move changes the brokers' total deviation from their share of a topic. Negative is better.
+    /// Returns how moving one replica from `source` to `dest` changes the topic's imbalance. Negative means more even.
     fn imbalance_change(&self, topic: TopicId, source: NodeId, dest: NodeId) -> i128 {
         let loads = &self.topic_loads[&topic];
         let size = |node: &NodeId| i128::from(self.sizes.get(node).copied().unwrap_or(1));
@@ -241,7 +242,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns each broker's bytes above its fair share, and the excess that is tolerated.
+    /// Returns two byte counts per broker: how far it is above its fair share, and how far above it is allowed to be.
     fn excess_bytes(&self, by_size: &[(u64, PartitionKey)]) -> BTreeMap<NodeId, (i128, i128)> {
         let mut held: BTreeMap<NodeId, i128> = self.loads.keys().map(|node| (*node, 0)).collect();
         for (bytes, key) in by_size {
@@ -316,8 +317,11 @@ impl<'a> Planner<'a> {
     }
 
     fn move_replica(&mut self, key: PartitionKey, from: NodeId, to: NodeId) {
-        let target = self.targets.get_mut(&key).expect("the partition should be movable");
-        let slot = target.iter().position(|node| *node == from).expect("the source should hold a replica");
+        let target = self.targets.get_mut(&key).expect("the partition to move should be in the planner's targets");
+        let slot = target
+            .iter()
+            .position(|node| *node == from)
+            .expect("the source broker should hold a replica of the partition to move");
         target[slot] = to;
         adjust(&mut self.loads, from, -1);
         adjust(&mut self.loads, to, 1);
@@ -344,7 +348,7 @@ impl<'a> Planner<'a> {
         let reassignment = |((id, partition), target): (PartitionKey, Vec<NodeId>)| {
             let topic = self.image.topics().get(id)?;
             let is_changed = topic.partition(partition)?.after_reassignment().replicas[..] != target[..];
-            // A removed node keeps its replicas, but a reassignment that lists such a node would be rejected.
+            // Skip replica lists that still include a removed node, because the controller would reject them.
             let is_valid = target.iter().all(|node| self.image.nodes().get(*node).is_some());
             (is_changed && is_valid).then(|| Reassignment {
                 topic: topic.name.to_string(),
@@ -352,7 +356,7 @@ impl<'a> Planner<'a> {
                 replicas: Some(target),
             })
         };
-        // Put data moves first, because the preferred leaders of the other partitions depend on their outcome.
+        // List the moves that copy data first, because the best preferred leaders elsewhere depend on their outcome.
         let (copied, others): (Vec<_>, Vec<_>) =
             self.targets.into_iter().partition(|(key, target)| adds_replica(self.image, *key, target));
         copied.into_iter().chain(others).filter_map(reassignment).collect()

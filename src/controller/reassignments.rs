@@ -52,7 +52,7 @@ pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterReassignments) -> Vec<
 
 fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_factor: bool) -> Result<(), Rejection> {
     let (topic, partition) = draft.find_partition(&change.topic, change.partition)?;
-    // The only copy of the records may be on any of the replicas, including one that is being added.
+    // After a metadata recovery, any replica may hold the only copy of the records, even one that is being added.
     if partition.awaits_recovery() {
         let reason = "the partition is waiting for its first leader after a metadata recovery: see docs/recovery.md";
         return Err(RejectionCode::InvalidReplicaAssignment.because(reason));
@@ -96,7 +96,7 @@ fn merge_replicas(partition: &Partition, original: &[NodeId], target: &[NodeId])
     placement::check_factor(replicas.len())?;
     let mut merged = partition.with_replicas(&replicas);
     let set = |nodes: &mut dyn Iterator<Item = NodeId>| {
-        merged.set_of(nodes).expect("the replica list includes both old and target replicas")
+        merged.set_of(nodes).expect("the merged replica list should include all old and target replicas")
     };
     let adding = set(&mut target.iter().copied().filter(|node| !original.contains(node)));
     let removing = set(&mut leaving());

@@ -79,7 +79,7 @@ rejection_codes! {
 }
 
 impl RejectionCode {
-    /// Returns whether the same command should succeed shortly without any intervention.
+    /// Returns whether the error is temporary, so that retrying the same command should soon succeed.
     pub(crate) fn is_transient(self) -> bool {
         self == Self::BrokerNotAvailable
     }

@@ -31,8 +31,8 @@ pub trait CoordinatorLog {
 
     /// Appends a record even if it exceeds the topic's `max.message.bytes`.
     ///
-    /// This is for records that end a transaction or a group generation. Rejecting one would keep that state for ever,
-    /// because every retry has the same size. The caller must bound the size by other means.
+    /// This is for records that end a transaction or a group generation. If one were rejected, every retry would be
+    /// too, and the transaction or generation could never end. The caller must bound the size by other means.
     fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError>;
 
     /// Appends records that take effect when the producer's transaction commits. Fails on a non-transactional log.
@@ -96,7 +96,7 @@ pub(crate) fn collect_batch(
     Ok(records)
 }
 
-/// Writes items that need not be atomic in chunks, halving any chunk that is too large for one batch.
+/// Writes `items` in chunks, so the write is not atomic. A chunk that is too large for one batch is split in half.
 ///
 /// # Errors
 /// Fails at the first chunk that cannot be written. All earlier items have been written.

@@ -26,7 +26,7 @@ use crate::base::ids::{Offset, PartitionIndex};
 
 pub use log::{AppendError, CoordinatorLog, LogRecord};
 
-/// A response that may be sent once the log is committed up to and including `after`.
+/// A response that must be held back until the log record at offset `after` is committed.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Reply<T> {
     pub response: T,

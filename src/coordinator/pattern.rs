@@ -1,15 +1,15 @@
-//! Compiles regular expressions for topic names. Clients use RE2 syntax, as in Kafka, which is translated for `regex`.
+//! Compiles regular expressions for topic names, translating Kafka's RE2 syntax into that of the `regex` crate.
 //!
-//! Topic names contain only ASCII letters, digits, dots, dashes and underscores. The Unicode tables are therefore
-//! omitted, and each Unicode class is replaced by those of these characters that it contains.
+//! Topic names contain only ASCII letters, digits, dots, dashes and underscores. The crate's Unicode tables are
+//! therefore omitted, and each Unicode class, such as `\p{Lu}`, is replaced by its ASCII equivalent.
 
 use regex::bytes::{Regex, RegexBuilder};
 
 /// The length of the longest pattern that fits in a log record.
 const MAX_PATTERN_BYTES: usize = i16::MAX as usize;
 
-/// The base size limit of a compiled pattern, which grows with the pattern's length. Larger patterns, such as nested
-/// repetitions, would be slow to match against every topic.
+/// A compiled pattern may use this many bytes, plus an allowance per character of its source. The limit rejects
+/// patterns, such as nested repetitions, that would be slow to match against every topic.
 const BASE_COMPILED_BYTES: usize = 256 * 1024;
 const COMPILED_BYTES_PER_CHARACTER: usize = 64;
 
@@ -27,7 +27,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
         built.map_err(|error| error.to_string())
     };
     let pattern = translate(pattern)?;
-    build(&pattern)?; // check it unwrapped first, because wrapping would make `a)(b` valid
+    build(&pattern)?; // validate the bare pattern, since the parentheses added below would make `a)(b` valid
     build(&format!("^(?:{pattern})$"))
 }
 

@@ -1,7 +1,7 @@
 //! Starts and controls child processes, usually further Dohle nodes.
 //!
-//! A child must not outlive its parent, so dropping its handle kills it. A killed parent drops nothing, so a child that
-//! is given its parent's pid also asks the kernel to kill it when the parent dies ([`die_with_parent`]).
+//! A child must not outlive its parent, so dropping its handle kills it. A parent that is killed runs no destructors,
+//! so a child that knows its parent's pid also asks the kernel to kill it when the parent dies ([`die_with_parent`]).
 
 use std::fs::File;
 use std::io;
@@ -26,7 +26,7 @@ impl Child {
         Self::spawn(command, log)
     }
 
-    /// Starts a shell command like [`Self::start`], except that it survives if the parent is killed.
+    /// Starts a shell command like [`Self::start`], except that the command keeps running if this process is killed.
     pub fn shell(line: &str, log: &Path) -> io::Result<Self> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", line]);
@@ -90,7 +90,7 @@ pub(crate) struct ChildExit {
 /// Asks the kernel to kill this process when its parent dies. Fails if `parent` is not the parent's pid.
 pub(crate) fn die_with_parent(parent: u32) -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    // If the parent died before the call above, this process has already been reparented.
+    // If the parent died before the call above, no signal will come. Detect that by the changed parent pid.
     if getppid().map(Pid::as_raw_pid) == i32::try_from(parent).ok() {
         Ok(())
     } else {

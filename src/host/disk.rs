@@ -24,7 +24,7 @@ const RAMFS: u32 = 0x8584_58f6;
 
 #[derive(Default)]
 pub(super) struct SystemDisk {
-    /// Set after the missing `RWF_NOWAIT` support has been logged once.
+    /// Whether the lack of `RWF_NOWAIT` support has been logged, so that it is logged only once.
     fallback_logged: Arc<AtomicBool>,
 }
 
@@ -121,9 +121,9 @@ struct OpenFile {
 /// The behaviour of `read_at_cached` on a file system without `RWF_NOWAIT`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReadFallback {
-    /// Read normally, because the file system is in memory. As with any memory, swapped-out pages may block.
+    /// Do a normal read, because the file system is in memory. This can block only on swapped-out pages.
     Read,
-    /// Always return `WouldBlock`. Overlayfs and many others cannot report whether a read would block.
+    /// Always return `WouldBlock`, because the file system (such as overlayfs) cannot report whether a read blocks.
     WouldBlock,
 }
 
@@ -181,7 +181,7 @@ impl File for OpenFile {
                     let found = self.choose_fallback()?;
                     *self.fallback.get_or_init(|| found)
                 }
-                read => return Ok(read?), // EAGAIN is `WouldBlock`
+                read => return Ok(read?), // `?` converts EAGAIN to `WouldBlock`
             },
         };
         match fallback {

@@ -88,8 +88,8 @@ impl Worker for WorkerHandle {
 }
 
 /// Builds the runtime of the control plane: Raft, sessions, the metadata feed and the admin API. It is separate from
-/// the reactors, so that neither plane starves the other. It is single-threaded, because two threads would wake each
-/// other hundreds of times per second just to hand over the I/O driver.
+/// the reactors, so that control and data traffic cannot starve each other. It is single-threaded, because two threads
+/// would wake each other hundreds of times per second just to hand over the I/O driver.
 pub(crate) fn control_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs `cause` and returns the reason of the failure that it triggers.
+    /// Runs `cause` on an executor and returns the failure message that the executor reports.
     async fn failure_reason(cause: impl AsyncFnOnce(Arc<dyn Executor>)) -> String {
         let threads: Arc<dyn Executor> = Arc::new(ThreadExecutor::default());
         cause(Arc::clone(&threads)).await;

@@ -44,7 +44,7 @@ struct SystemClock;
 
 impl WallClock for SystemClock {
     fn now(&self) -> WallMillis {
-        // A time before 1970 is reported as 0. It is wrong either way, and safety does not depend on it.
+        // A clock set before 1970 is reported as 0. This is harmless, because safety does not depend on wall time.
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         WallMillis(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
     }

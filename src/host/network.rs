@@ -35,7 +35,7 @@ impl Network for TcpNetwork {
     }
 }
 
-/// Addresses reserved for documentation. No host uses them, so they select the default route.
+/// Addresses for finding the default route. They are reserved for documentation, so no real host uses them.
 const ROUTE_PROBE_V4: &str = "192.0.2.1:9";
 const ROUTE_PROBE_V6: &str = "[2001:db8::1]:9";
 
@@ -66,12 +66,12 @@ impl Listener for TcpListener {
 
 /// Wraps a socket and disables Nagle's algorithm, because every write is a complete, latency-sensitive message.
 fn into_connection(socket: TcpStream, from: Option<SocketAddr>) -> Connection {
-    // This fails if the peer has already disconnected, which the first read reports more clearly.
+    // Ignore the error: it means that the peer has disconnected, which the first read reports more clearly.
     let _ = socket.set_nodelay(true);
     Box::new(Socket(socket, from))
 }
 
-/// A TCP stream and, if it was accepted, its peer address, which the kernel no longer reports after a reset.
+/// A TCP stream and, for an accepted connection, the peer address, saved because the kernel forgets it on a reset.
 struct Socket(TcpStream, Option<SocketAddr>);
 
 impl ByteStream for Socket {
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
-    /// An acceptor treats errors as a lack of file descriptors and backs off, so frequent resets would block the port.
+    /// A reset must not fail `accept`: the accept loop pauses after an error, so frequent resets would block the port.
     #[tokio::test]
     async fn reset_before_accept_fails_on_first_read() {
         let mut listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();

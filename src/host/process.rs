@@ -105,7 +105,7 @@ pub(crate) fn write_back_times() -> io::Result<BTreeMap<u32, Duration>> {
     Ok(times)
 }
 
-/// The required fields of `/proc/<pid>/stat`.
+/// The fields of `/proc/<pid>/stat` that this module uses.
 struct ProcStat<'a> {
     name: &'a str,
     parent: u32,
@@ -167,7 +167,7 @@ pub(crate) async fn wait_for_stop_signal() -> io::Result<&'static str> {
     }
 }
 
-/// Calls `on_signal` for each SIGHUP, which then no longer ends the process. Returns only if that cannot be set up.
+/// Calls `on_signal` on each SIGHUP instead of exiting. Returns only if the signal handler cannot be installed.
 pub(crate) async fn handle_sighup(on_signal: impl Fn()) -> io::Error {
     let mut hangup = match signal(SignalKind::hangup()) {
         Ok(hangup) => hangup,

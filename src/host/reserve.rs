@@ -20,10 +20,10 @@ use crate::base::limits::{STORE_RESERVE_BYTES, STORE_RESERVE_RETRY};
 
 const FILE_NAME: &str = ".reserve";
 
-/// The unit of `st_blocks`.
+/// The size of the blocks that `stat` counts in `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
-/// The reserve of a store that is being opened.
+/// The state of the reserved disk space while the metadata store is being opened.
 pub(super) struct Reserve {
     path: PathBuf,
     released_bytes: u64,
@@ -35,7 +35,7 @@ pub(super) struct Refill {
 }
 
 impl Reserve {
-    /// Gives the reserve in `directory` back to the file system if the store might not open otherwise.
+    /// Frees the reserved space in `directory` if the disk is so full that the metadata store might fail to open.
     pub fn release_if_needed(directory: &Path) -> Self {
         let path = directory.join(FILE_NAME);
         let is_low = statvfs(directory).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < 2 * STORE_RESERVE_BYTES);
@@ -56,12 +56,12 @@ impl Reserve {
         self.released_bytes > 0
     }
 
-    /// Reserves the remainder of the released space again, before partitions can fill it. The rest of the reserve is
-    /// allocated in the background as soon as there is enough free space.
+    /// Takes back the released space that the store did not use, before partitions can fill it. A background thread
+    /// grows the reserve to its full size as soon as there is enough free space.
     pub fn restore(self) -> io::Result<Refill> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
         if self.is_released() {
-            // If this fails, the thread below tries again.
+            // If this allocation fails, the refill thread tries again.
             let _ = allocate(&file, self.released_bytes.min(free_bytes(&file)));
         }
         let (stop, stopped) = mpsc::sync_channel(0);
@@ -73,7 +73,7 @@ impl Reserve {
     }
 }
 
-/// Allocates the whole reserve unless that takes more than half of the free space. Returns `false` to be called again.
+/// Grows the reserve to full size unless that takes over half of the free space. Returns `false` if a retry is needed.
 fn try_refill(file: &File) -> bool {
     let held_bytes = file.metadata().map_or(0, |file| file.blocks() * BLOCK_BYTES);
     let missing_bytes = STORE_RESERVE_BYTES.saturating_sub(held_bytes);

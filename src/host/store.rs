@@ -15,8 +15,8 @@ use crate::base::store::{KeyValue, Store, StoreBatch, StoreChange, StoreFactory,
 
 const MIB: usize = 1024 * 1024;
 
-/// The size of the block cache that all tables share. Data is read only once, at startup or for a lagging voter, so
-/// RocksDB's default would allocate 6 MB per table and never use it.
+/// The size of the block cache that all tables share. It is small because data is read only once, at startup or for a
+/// lagging voter. RocksDB's default would waste 6 MB per table.
 const CACHE_BYTES: usize = MIB;
 
 pub(super) struct RocksStoreFactory;
@@ -25,7 +25,7 @@ impl StoreFactory for RocksStoreFactory {
     fn open(&self, dir: &Path) -> io::Result<Arc<dyn Store>> {
         let reserve = Reserve::release_if_needed(dir);
         let database = open_database(dir, reserve.is_released());
-        // The store works without a reserve, and a failed attempt must not lose the reserve either.
+        // Restore the reserve even if opening failed. Ignore errors, because the store works without a reserve.
         let _refill = reserve.restore().ok();
         Ok(Arc::new(RocksStore { database: database.map_err(to_io_error)?, _refill }))
     }
@@ -34,13 +34,13 @@ impl StoreFactory for RocksStoreFactory {
 fn open_database(dir: &Path, is_disk_full: bool) -> Result<DB, rocksdb::Error> {
     let cache = Cache::new_lru_cache(CACHE_BYTES);
     let tables = Table::ALL.map(|table| (table.name(), table_options(table, &cache)));
-    // The default table is unused, but the largest write buffer decides how much a write-ahead log preallocates.
+    // Shrink the unused default table's write buffer, since the largest buffer sets the WAL's preallocation size.
     let mut unused = options_with_cache(&cache);
     unused.set_write_buffer_size(MIB);
     let tables = tables.into_iter().chain([(DEFAULT_COLUMN_FAMILY_NAME, unused)]);
     let database = DB::open_cf_with_opts(&database_options(&cache), dir, tables)?;
     if is_disk_full {
-        // The first write preallocates the write-ahead log. Later writes, such as a topic deletion, use that space.
+        // An empty write preallocates the write-ahead log now, so that later writes, such as a topic deletion, fit.
         database.write(WriteBatch::default())?;
     }
     Ok(database)
@@ -51,8 +51,8 @@ fn database_options(cache: &Cache) -> Options {
     let mut options = options_with_cache(cache); // also applies to the default column family
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // Recover complete batches in order up to the first corruption, as `Store` guarantees. RocksDB also silently
-    // disables WAL recycling in the other modes.
+    // Recover complete batches in order up to the first corruption, as `Store` guarantees. This mode is also needed for
+    // WAL recycling, which RocksDB silently disables in the other modes.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_recycle_log_file_num(4);
     options.set_atomic_flush(true);
@@ -68,7 +68,7 @@ fn table_options(table: Table, cache: &Cache) -> Options {
     options.set_write_buffer_size(if table == Table::Log { 16 * MIB } else { 4 * MIB });
     options.set_compression_type(match table {
         Table::Image => DBCompressionType::Lz4,
-        Table::Log | Table::HardState => DBCompressionType::None, // short-lived or tiny
+        Table::Log | Table::HardState => DBCompressionType::None, // too short-lived or too small to compress
     });
     options
 }
@@ -87,7 +87,7 @@ struct RocksStore {
 
 impl RocksStore {
     fn table(&self, table: Table) -> &ColumnFamily {
-        self.database.cf_handle(table.name()).expect("every table was opened with the store")
+        self.database.cf_handle(table.name()).expect("every table should have a column family in the open database")
     }
 }
 

@@ -3,8 +3,8 @@
 //!
 //! Epochs strictly increase and start offsets never decrease. An epoch without records may have an entry.
 //!
-//! An entry at the log end shows that the log has every record that the epoch's leader started with. That leader can
-//! commit older records without writing any itself, so elections rank the log by this epoch (Raft's "figure 8").
+//! Elections compare logs by their last epoch, even if it has no records. Such an entry shows that the log has every
+//! record that the epoch's leader started with, which that leader can commit without writing any (Raft's "figure 8").
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -67,8 +67,8 @@ impl EpochCache {
         self.expected = epochs;
     }
 
-    /// Records the epoch of the next batch. First adds the expected epochs that start before the batch, which either
-    /// had no records or lost them to compaction.
+    /// Records the epoch of the next batch. First adds any earlier epochs that the leader announced. Those have no
+    /// batches, because they never had records or because compaction removed them.
     pub(super) fn advance_to_batch(&mut self, epoch: LeaderEpoch, base: Offset) {
         let last = self.last();
         let is_known = |entry: &&EpochStart| last.is_some_and(|last| entry.epoch <= last.epoch);
@@ -80,7 +80,7 @@ impl EpochCache {
         self.begin(epoch, base);
     }
 
-    /// Adds the expected epochs that begin at `log_end`.
+    /// Adds the epochs that the leader announced and that begin at `log_end`.
     pub(super) fn advance_to_end(&mut self, log_end: Offset) {
         let first = self.expected.partition_point(|entry| entry.start < log_end);
         for index in first..self.expected.partition_point(|entry| entry.start <= log_end) {
@@ -191,8 +191,8 @@ impl EpochRebuilder {
 
     pub(super) fn add_batch(&mut self, epoch: LeaderEpoch, base: Offset, next: Offset) {
         while let Some(entry) = self.pending.pop_front_if(|entry| entry.start <= base) {
-            // Drop an entry that starts inside a batch or is newer than the next batch. An entry in an offset gap is
-            // valid, because compaction may have removed its records.
+            // Drop a checkpoint entry that starts inside a batch or has a newer epoch than the next batch. Keep one
+            // that starts in an offset gap, because compaction may have removed its records.
             if entry.start >= self.end && entry.epoch <= epoch {
                 self.rebuilt.begin(entry.epoch, entry.start);
             }

@@ -18,7 +18,7 @@ use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::Offset;
 
-/// The range size at which a binary search stops and reads all remaining entries at once.
+/// Once a binary search has narrowed its range to this many bytes, it reads the remaining entries in one call.
 const BLOCK_BYTES: usize = 4096;
 
 /// A fixed-size index entry. Offsets are encoded relative to the segment's base offset.
@@ -44,7 +44,7 @@ pub(super) struct Index<E> {
     file: Option<Arc<dyn File>>,
 }
 
-/// A lookup of the last matching index entry: either already resolved, or a file to search without the mutex.
+/// An index lookup: either its result, or the index file to search after the partition mutex is released.
 pub(super) enum IndexLookup<E> {
     Resolved(Option<E>),
     OnDisk(IndexFile),

@@ -29,7 +29,7 @@ pub struct DirMeta {
     pub cluster: String,
     pub node: NodeId,
     pub directory: DirectoryId,
-    /// The id of the cluster bootstrap whose metadata describes the partitions in this directory.
+    /// Identifies the bootstrap (initial creation) of the cluster that this directory's partitions belong to.
     pub bootstrap: BootstrapId,
 }
 
@@ -40,7 +40,7 @@ pub(crate) enum CheckpointKind {
     HighWatermark,
     LogStart,
     Cleaned,
-    /// A number that identifies the topic of each partition. Kafka has no such file.
+    /// Stores a fingerprint of each partition's topic in place of an offset. Kafka has no such file.
     TopicFingerprint,
 }
 
@@ -200,7 +200,7 @@ impl LogDir {
         self.write(kind.file_name(), &offsets.encode())
     }
 
-    /// Reads the record of the last broker process that used this directory.
+    /// Reads `last-run.json`, which identifies the last broker process that used this directory.
     pub fn read_last_run(&self) -> Result<Option<Vec<u8>>, LogError> {
         self.read(LAST_RUN_FILE)
     }

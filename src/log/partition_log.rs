@@ -51,7 +51,7 @@ pub struct Log {
     pub(super) recovery_point: Offset,
     /// The offset up to which the log has been compacted.
     pub(super) cleaned_to: Offset,
-    /// The offset up to which a compaction pass has started to rewrite the log.
+    /// The offset up to which compaction, including an unfinished pass, may have rewritten the log.
     pub(super) cleaning_to: Offset,
     /// The base offsets of compacted segments that are about to replace the originals.
     pub(super) staged: Vec<Offset>,
@@ -258,7 +258,7 @@ impl Log {
         let is_first = active.size() == 0;
         active.write(dir, batches, &options)?;
         self.dir_changes += u64::from(is_first);
-        // Report the roll with the segment's first write, since a full disk can fail the append that rolled.
+        // Report a roll on the new segment's first successful write, because the append that rolled may have failed.
         Ok(is_first && self.segments.len() > 1)
     }
 
@@ -304,8 +304,8 @@ impl Log {
         self.epochs.entries_from(offset).to_vec()
     }
 
-    /// Prepares to replicate from a leader whose epochs, from this log's end offset onwards, are `epochs`. They replace
-    /// any empty epochs at the end of this log, because the next record may belong to an earlier epoch.
+    /// Stores the leader's epochs from this log's end offset onwards, before replication starts. They replace any
+    /// epochs without records at the end of this log, because the next record may belong to an earlier epoch.
     pub(crate) fn expect_epochs(&mut self, epochs: Vec<EpochStart>) {
         self.epochs.truncate_end(self.log_end);
         self.epochs.set_expected(epochs);
@@ -321,9 +321,9 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a new epoch to disk if an election after a power loss may need it: if it can commit the records above
-    /// `high_watermark`, or if a truncation may have removed the epoch that committed the last record. Idle partitions
-    /// therefore write nothing in a failover.
+    /// Writes a new leader epoch to disk only if an election after a power loss may depend on it. That is the case if
+    /// the log has records above `high_watermark`, which the new epoch can commit, or if a truncation may have removed
+    /// the epoch that committed the last record. Idle partitions therefore write nothing in a failover.
     pub(crate) fn store_epochs_if_needed(&mut self, high_watermark: Offset) {
         if high_watermark < self.log_end || self.generation > 0 {
             self.store_epochs();
@@ -448,8 +448,8 @@ impl Log {
         Ok(LogRead::File(ColdRead { view: source, request: *request }))
     }
 
-    /// Starts a read for a caller that only forwards the batches. Uses the tail cache only if the result is small and
-    /// complete.
+    /// Starts a read for a caller that only forwards the batches. Uses the tail cache only if the whole result is small
+    /// enough to copy.
     pub(crate) fn locate(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
         let capped = ReadRequest { max_bytes: request.max_bytes.min(MAX_COPY_BYTES), ..*request };
         match self.read(&capped)? {

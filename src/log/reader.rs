@@ -49,7 +49,7 @@ impl ReadRequest {
 pub struct LogSlice {
     pub parts: Vec<Bytes>,
     pub size: usize,
-    /// The next offset to read. It can advance in an empty slice if compaction removed the requested records.
+    /// The next offset to read. It can advance even if no batches are returned, when compaction removed the records.
     pub next: Offset,
 }
 
@@ -83,7 +83,7 @@ pub(crate) enum ReadOutcome {
 pub enum ReadLocation {
     /// A small result that is already in memory.
     Memory(LogSlice),
-    /// A large file range, which may not be in the page cache, and an exclusive upper bound on its offsets.
+    /// A large file range, which may not be in the page cache, and an offset that is past all records in that range.
     File(FileRange, Offset),
     /// The index or batch headers are not in the page cache, so a worker must locate the batches.
     Cold(ColdRead),
@@ -162,7 +162,7 @@ pub(super) struct SegmentView {
     pub next: Offset,
     /// The last index entry at or before the first requested offset.
     pub floor: IndexLookup<OffsetEntry>,
-    /// A later index entry near the end of the read. If it is already resolved, no file search is needed.
+    /// An index entry near the end of the read, or the index file in which to search for one.
     pub ceiling: IndexLookup<OffsetEntry>,
 }
 
@@ -216,8 +216,8 @@ impl SegmentView {
         Ok(self.read(&capped, wait)?.map(ReadLocation::Memory))
     }
 
-    /// Returns the end position of the batches from position `first` that fit within `limit` and `until`, and an upper
-    /// bound on their offsets. At least one batch must fit. The scan is bounded, so it may stop early.
+    /// Finds where a read that starts at file position `first` ends, given `limit` and `until`. Returns that position
+    /// and an upper bound on the offsets read. At least one batch must fit. The scan is bounded, so it may stop early.
     fn find_end(
         &self,
         first: u64,
@@ -298,7 +298,7 @@ impl SegmentView {
     }
 }
 
-/// Returns whether a batch starts at or after `from` and has a valid offset range. Otherwise it is corrupt.
+/// Returns whether a batch starts at or after `from` and has a valid offset range. `false` means corruption.
 fn is_in_order(from: Option<Offset>, header: &BatchHeader) -> bool {
     from.is_none_or(|from| header.base_offset >= from) && header.last_offset() >= header.base_offset
 }

@@ -135,7 +135,7 @@ struct Recovery<'a> {
     params: RecoveryParams,
     segments: Vec<Segment>,
     epochs: EpochRebuilder,
-    /// The index of the first segment to validate, and whether the validated segments' indexes are rebuilt.
+    /// The index of the first segment to validate. If `rebuild` is set, validation also rebuilds segment indexes.
     first: usize,
     rebuild: bool,
     /// The end offset of the data validated so far.
@@ -154,7 +154,7 @@ impl<'a> Recovery<'a> {
         now: WallMillis,
     ) -> Result<Self, LogError> {
         if params.recovery_point <= params.log_start {
-            params.recovery_point = Offset(0); // all durable records are below the log start, so none need to exist
+            params.recovery_point = Offset(0); // all flushed records are below the log start, so none are required
         }
         let deleted =
             files.logs.windows(2).take_while(|pair| matches!(pair, [_, next] if *next <= params.log_start)).count();
@@ -315,7 +315,8 @@ impl<'a> Recovery<'a> {
         // Delete an emptied segment unless its base offset is the new log end offset.
         let kept = if position == 0 && self.segments[index].base() != end { index } else { index + 1 };
         while self.segments.len() > kept {
-            let mut later = self.segments.pop().expect("the loop condition ensures a segment exists");
+            let mut later =
+                self.segments.pop().expect("there should be a segment to pop, as the loop condition checked");
             later.rewind_to_start();
             bytes += later.truncate_rest(self.dir)?;
             for kind in FileKind::SEGMENT {
@@ -357,10 +358,10 @@ impl<'a> Recovery<'a> {
         }
         log.log_end = end;
         let (active, dir) = log.active();
-        active.truncate_aborted(dir, end)?; // a truncation may have stopped before the transaction index
+        active.truncate_aborted(dir, end)?; // a crash may have left a truncation half done
         log.log_start = log.segments[0].base().max(self.params.log_start);
         log.recovery_point = self.params.recovery_point.min(end);
-        log.is_dir_durable = log.recovery_point > log.log_start; // true only if a flush has completed
+        log.is_dir_durable = log.recovery_point > log.log_start; // a completed flush has synced the directory too
         log.snapshots = snapshots;
         if log.log_start > end {
             log.reset_to(log.log_start, now)?; // no readable records survived, so restart at the log start offset
@@ -373,14 +374,14 @@ impl<'a> Recovery<'a> {
         }
         log.remove_snapshots_outside()?;
         if let Some(marker) = self.first_marker.filter(|_| self.params.shutdown == LastShutdown::MachineCrash) {
-            log.remove_snapshots(|offset| offset > marker)?; // makes the replay cover this marker and all later ones
+            log.remove_snapshots(|offset| offset > marker)?; // so that the producer replay includes this marker
         }
         Ok(log)
     }
 }
 
-/// Ignores a retriable error, so that a log on a full disk stays readable. The data is kept in memory and written
-/// later.
+/// Ignores a retriable write error, so that a log on a full disk can still be opened and read. The unwritten data stays
+/// in memory and is written later.
 fn ignore_retriable(stored: Result<(), LogError>) -> Result<(), LogError> {
     stored.or_else(|error| if error.is_retriable() { Ok(()) } else { Err(error) })
 }

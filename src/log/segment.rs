@@ -35,7 +35,7 @@ pub(super) struct Segment {
     times: Index<TimeEntry>,
     /// The transaction index, which only segments with aborted transactions have. See `txn_index.rs`.
     pub(super) aborted: Option<Box<Index<AbortedTransaction>>>,
-    /// The largest timestamp, if it is not simply the last entry of the time index.
+    /// The segment's largest timestamp, or `None` if the last entry of the time index already holds it.
     largest: Option<TimeEntry>,
     /// The cached maximum timestamp of the first batch, from which the segment's age is measured.
     first_timestamp: Option<WallMillis>,
@@ -136,7 +136,7 @@ impl Segment {
         Ok(to.0.saturating_sub(from.0) > options.segment_ms - self.jitter_ms(dir, options))
     }
 
-    /// Returns how much earlier this segment rolls. The value is pseudo-random but stable across restarts.
+    /// Returns the jitter to subtract from `segment.ms`. The value is pseudo-random but stable across restarts.
     fn jitter_ms(&self, dir: &SegmentDir, options: &LogOptions) -> i64 {
         let max_jitter = options.segment_jitter_ms.min(options.segment_ms);
         if max_jitter <= 0 {
@@ -167,7 +167,7 @@ impl Segment {
     /// Updates the size, timestamps and indexes for the next batch in the file.
     pub(super) fn track_batch(&mut self, header: &BatchHeader, options: &LogOptions) {
         let current = self.largest().map_or(NO_TIMESTAMP, |largest| largest.timestamp);
-        // A batch emptied by compaction keeps its timestamp, but no record has that timestamp.
+        // Ignore the timestamp of a batch that compaction emptied, because no record has that timestamp any more.
         if header.count > 0 && header.max_timestamp > current {
             self.largest = Some(TimeEntry { timestamp: header.max_timestamp, last_offset: header.last_offset() });
         }
@@ -337,7 +337,7 @@ impl Segment {
         let floor = self.offsets.floor(dir, |entry| entry.last_offset <= request.from)?;
         let position = |entry: Option<OffsetEntry>| entry.map_or(0, |entry| u64::from(entry.position));
         let reach = floor.resolved().map(|entry| position(entry).saturating_add(request.max_bytes as u64));
-        // If the start position is not known yet, fall back to searching the index file for the end too.
+        // If the read's start position needs a search of the index file, its end position is searched there too.
         let ceiling = self.offsets.floor(dir, |entry| {
             entry.last_offset < request.until && reach.is_some_and(|reach| u64::from(entry.position) <= reach)
         })?;

@@ -31,7 +31,7 @@ pub(crate) struct StrayOffsets {
     pub recovery_point: Offset,
 }
 
-/// The cluster that a replica belonged to before its log directory joined a separately bootstrapped cluster.
+/// The cluster that a stray replica belonged to before its log directory joined a different cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StrayOrigin {
     pub bootstrap: BootstrapId,
@@ -59,14 +59,14 @@ impl LogDir {
         let source = self.partition_path(name, partition);
         let set_aside = || {
             let text = format!("{} {}", offsets.log_start, offsets.recovery_point);
-            // Remove stale files from an earlier time as a stray. The writes below make the removal durable.
+            // Remove files left from when this replica was last a stray. The writes below make the removal durable.
             [END_FILE, ORIGIN_FILE].iter().for_each(|file| drop(self.disk.remove_file(&source.join(file))));
             if let Some(StrayOrigin { bootstrap, high_watermark }) = origin {
                 self.disk.replace(&source.join(ORIGIN_FILE), format!("{bootstrap} {high_watermark}").as_bytes())?;
             }
             self.disk.replace(&source.join(OFFSETS_FILE), text.as_bytes())?;
             self.disk.create_dir(&stray_dir)?;
-            // Archive an earlier stray. A target without a topic id is only an interrupted move, which is resumed.
+            // Archive any earlier stray of this partition. A target with no topic id is an interrupted move: resume it.
             if self.disk.read(&target.join(METADATA_FILE))?.is_some() {
                 self.archive(&target, name, partition)?;
             }
@@ -229,7 +229,7 @@ fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
         // An overlay file system cannot rename a directory from the container image, but it can move its files.
         Err(error) if error.kind() == ErrorKind::CrossesDevices => {
             disk.create_dir(to)?;
-            // `partition.metadata` sorts last, so an interrupted move is recognised and repeated.
+            // `partition.metadata` is moved last, so its absence in the target reveals an interrupted move.
             for entry in disk.list(from)? {
                 disk.rename(&from.join(&entry.name), &to.join(&entry.name))?;
             }
@@ -260,7 +260,7 @@ fn inspect(disk: &dyn Disk, log: &Path) -> io::Result<(LogEnd, u64)> {
         }
     }
     let end = end.unwrap_or(LogEnd::EMPTY);
-    // A new leader epoch must also exceed the epochs in which this replica led without appending anything.
+    // Include epochs in which this replica led without appending, because a new leader epoch must exceed them too.
     let begun = read_epochs(disk, log)?.into_iter().filter(|(_, start)| *start <= end.offset);
     Ok((LogEnd { epoch: begun.map(|(epoch, _)| epoch).fold(end.epoch, Ord::max), ..end }, bytes))
 }

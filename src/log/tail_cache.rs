@@ -36,7 +36,7 @@ impl TailCache {
 
     pub(super) fn push(&mut self, batch: &Batch) {
         if batch.size() > self.budget {
-            return self.clear(); // skipping the batch would leave a gap in the cache
+            return self.clear(); // the batch does not fit, and skipping only this one would leave a gap
         }
         let mut bytes = BytesMut::with_capacity(batch.size());
         batch.parts().into_iter().for_each(|part| bytes.extend_from_slice(part));

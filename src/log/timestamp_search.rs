@@ -25,8 +25,8 @@ pub struct TimestampSearch {
     target: WallMillis,
     /// The log start offset. Earlier records are deleted and never match.
     log_start: Offset,
-    /// The segments to search, in order: the first that reaches the target timestamp and, if the log starts inside that
-    /// segment, the next one that does.
+    /// The segments to search, in order. The first is the oldest segment with a timestamp at or after the target. If
+    /// the log starts inside it, the match may be a deleted record, so the next such segment is included too.
     candidates: Vec<(IndexLookup<TimeEntry>, SegmentView)>,
 }
 

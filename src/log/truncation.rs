@@ -46,8 +46,8 @@ impl DeletedFiles {
 }
 
 impl Log {
-    /// Lowers the recovery point to an offset that survives a crash during a truncation to `offset`, and returns that
-    /// offset. Blocks on the disk.
+    /// Prepares a truncation to `offset` by lowering the recovery point, so that the log still reaches that point if
+    /// the truncation crashes. Returns the lowered offset. Blocks on the disk.
     pub(crate) fn prepare_truncation(&mut self, offset: Offset) -> Result<Offset, LogError> {
         self.check_usable()?;
         if offset < self.log_start {
@@ -109,7 +109,8 @@ impl Log {
         if let Some(position) = position {
             let index = self.segment_index(offset);
             while self.segments.len() > index + 1 {
-                let segment = self.segments.pop().expect("the loop condition ensures a segment exists");
+                let segment =
+                    self.segments.pop().expect("there should be a segment to pop, as the loop condition checked");
                 self.remove_segment(&segment)?;
             }
             last = self.segments[index].truncate(&self.dir, position, end, &self.options)?;
@@ -151,7 +152,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the epoch of `last`, or else of the previous segment's last batch, even if that is before the log start.
+    /// Returns the leader epoch of batch `last` or, if it is `None`, of the previous segment's last batch (even one
+    /// before the log start).
     fn last_batch_epoch(&mut self, last: Option<BatchHeader>) -> Result<LeaderEpoch, LogError> {
         let last = match last {
             None if self.segments.len() > 1 => self.find_batch(self.active_base().plus(-1))?.map(|(_, header)| header),
@@ -187,8 +189,8 @@ impl Log {
         self.sync_dir()
     }
 
-    /// Replaces the segment of an empty log with one at `base`, before the log start offset, because a segment is named
-    /// after its first batch.
+    /// Replaces the segment of an empty log with one that starts at `base`, below the log start offset. This is needed
+    /// if the first batch starts there, because a segment is named after its first batch.
     pub(super) fn rebase_empty_log(&mut self, base: Offset, now: WallMillis) -> Result<(), LogError> {
         self.guard_removal(|log| {
             let empty = std::mem::replace(&mut log.segments[0], Segment::empty(base, now));

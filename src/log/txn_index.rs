@@ -133,7 +133,8 @@ impl Segment {
         self.aborted.as_mut().map_or(Ok(()), |index| index.truncate(dir, end))
     }
 
-    /// Keeps only the durable entries, below `from`, after a machine crash. The log's owner adds the rest again.
+    /// After a machine crash, drops the entries from offset `from` on, which may not be durable. The replay restores
+    /// them.
     pub(super) fn recover_aborted(&mut self, dir: &SegmentDir, from: Offset) -> Result<(), LogError> {
         let Some(index) = &mut self.aborted else { return Ok(()) };
         let mut previous = Offset(-1);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// The key for the minimum ISR size that is required to commit records.
 pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
-/// The key that allows a replica that may lack committed records to lead when no other replica can.
+/// The key that enables unclean elections, in which the new leader may lack committed records.
 pub(crate) const UNCLEAN_LEADER_ELECTION: &str = "unclean.leader.election.enable";
 /// The topic key for the durability of acknowledged records. `CLUSTER_DURABILITY` sets the default.
 pub(crate) const DURABILITY: &str = "durability";
@@ -88,7 +88,7 @@ impl Configs {
     fn topic_value<T: FromStr>(&self, topic: TopicId, topic_key: &str, cluster_key: &str) -> Option<T> {
         let own = self.value(&ConfigScope::Topic(topic), topic_key);
         let value = own.or_else(|| self.value(&ConfigScope::Cluster, cluster_key))?;
-        value.trim().to_ascii_lowercase().parse().ok() // normalised as in the `config` module
+        value.trim().to_ascii_lowercase().parse().ok() // trim and lowercase, as the `config` module does
     }
 
     /// Sets or unsets a value, and returns the previous one.

@@ -73,7 +73,7 @@ impl Digest {
     }
 }
 
-/// Returns the output of splitmix64 (Steele, Lea, Flood 2014) for the state that follows `word`.
+/// Mixes `word` with one step of the splitmix64 generator (Steele, Lea, Flood 2014).
 fn splitmix(word: u64) -> u64 {
     let mut z = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn splitmix_matches_the_reference_output() {
-        // This is the first output for seed 0. Changing it would make all existing logs fail the hash check.
+        // The first splitmix64 output for seed 0. If it changed, all existing metadata logs would fail the hash check.
         assert_eq!(splitmix(0), 0xe220_a839_7b1d_cdaf);
     }
 

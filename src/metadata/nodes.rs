@@ -30,20 +30,21 @@ pub struct Node {
     /// The broker epoch of this registration.
     pub epoch: BrokerEpoch,
     /// The controller's wall-clock time at registration, or 0 if unknown. It is excluded from the state hash because it
-    /// is used only to break ties.
+    /// is used only to break ties in leader elections.
     pub registered_at: WallMillis,
     pub registration: Registration,
     pub state: NodeState,
     /// Whether the node is being drained. A draining node gets no new partitions, and leads only if no other replica
     /// can. The flag survives re-registration.
     pub draining: bool,
-    /// The log directories that are full in this registration. If any is, the node leads only as a last resort.
+    /// The log directories reported as full since the node registered. If there are any, it leads only as a last
+    /// resort.
     pub full_log_dirs: Vec<String>,
     /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,
-    /// The replicas that the node has set aside. They are kept when it registers again.
+    /// The node's stray replicas, whose topics are not in the metadata. The list survives re-registration.
     pub strays: Arc<Strays>,
-    /// The log ends that this registration has reported for leaderless partitions.
+    /// The log ends of leaderless partitions that the node has reported since it last registered.
     pub log_ends: Arc<LogEnds>,
 }
 
@@ -269,7 +270,7 @@ pub struct StrayTopic {
 /// Each comes with the partition's leader epoch at the time of the report, and is valid only during that epoch.
 pub type LogEnds = BTreeMap<(TopicId, PartitionIndex), (LeaderEpoch, LogEnd)>;
 
-/// Adds both reports to a node's digest. Empty reports leave it unchanged, as older releases require.
+/// Adds a node's strays and log ends to its digest. Empty ones change nothing, so the hash matches older releases.
 fn digest_reports(mut digest: Digest, strays: &Strays, log_ends: &LogEnds) -> Digest {
     let with_end = |digest: Digest, index: &PartitionIndex, end: &LogEnd| {
         digest.pair(index.0 as u32, end.epoch.0 as u32).word(end.offset.0 as u64)

@@ -37,9 +37,9 @@ pub struct PartitionState {
     /// The latest leader epoch that began with an unclean election. It is never cleared, because a replica that was
     /// down then can return at any time and must truncate the records that the elected leader lacked.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// The ISR and ELR members that the leader reports to have flushed all committed records. They remain complete
-    /// after a machine crash. `durability=fsync` alone does not guarantee this, because records committed before it was
-    /// set may be only in memory.
+    /// The ISR and ELR members that, according to the leader, have flushed all committed records and so lose none in a
+    /// machine crash. `durability=fsync` alone does not guarantee this, because records committed before it was set may
+    /// be only in memory.
     pub flushed: ReplicaSet,
     /// The replicas that a reassignment is adding. They replicate and may join the ISR, but are not required yet.
     pub adding: ReplicaSet,
@@ -87,7 +87,7 @@ impl Partition {
         self.members(self.state.elr)
     }
 
-    /// Returns whether a reassignment is adding `node`, and its replica has not been in sync yet.
+    /// Returns whether a reassignment is adding a replica on `node` that has not caught up yet.
     pub fn is_copying_to(&self, node: NodeId) -> bool {
         self.only(node).is_subset_of(self.state.adding.without(self.state.isr).without(self.state.elr))
     }
@@ -110,7 +110,7 @@ impl Partition {
 
     /// Returns whether the partition has had no leader since the metadata was recovered.
     ///
-    /// Only a recovery leads to this state, because an unclean election always sets a leader for its epoch.
+    /// Only a metadata recovery leaves an unclean epoch without a leader: an unclean election always sets one.
     pub(crate) fn awaits_recovery(&self) -> bool {
         self.state.leader.is_none() && self.state.unclean_epoch == Some(self.state.leader_epoch)
     }
@@ -141,7 +141,7 @@ impl Partition {
         Self { replicas: replicas.into(), state }
     }
 
-    /// Returns whether any replica of `before` has been removed.
+    /// Returns whether this partition lacks any of the replicas that `before` had.
     pub(crate) fn lacks_replica_of(&self, before: &Self) -> bool {
         before.replicas.iter().any(|node| self.position(*node).is_none())
     }

@@ -109,7 +109,7 @@ pub struct MetadataHeader {
     pub origins: Vec<RecordOrigin>,
 }
 
-/// The request that produced the next `record_count` records of a batch.
+/// The client request that produced a run of `record_count` consecutive records in a batch.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RecordOrigin {
     pub principal: String,
@@ -129,9 +129,9 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The initial level, which every release supports.
     pub const FIRST: Self = Self(1);
-    /// Brokers report their disk sizes, and are assigned replicas in proportion.
+    /// The level at which brokers report their disk sizes and are assigned replicas in proportion to them.
     pub(crate) const DISK_SIZES: Self = Self(2);
-    /// Bootstrap ids, tombstones of deleted topics, stray replicas, and elections that compare log ends.
+    /// The level that adds bootstrap ids, topic tombstones, stray replicas, and elections that compare log ends.
     pub(crate) const DATA_PROTECTION: Self = Self(3);
 
     /// The highest level that this release supports.

@@ -10,8 +10,8 @@ use super::topics::Topic;
 use super::{Image, snapshot};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, ProducerId, RecoveryId};
 
-/// How far the log index and the producer ids advance for each step of the recovery epoch. Broker and controller epochs
-/// are log indexes. The results stay exact in JSON.
+/// How far a recovery advances the log index (and so broker and controller epochs) and the next producer id, per
+/// increment of the recovery epoch. It is small enough that JSON numbers represent the results exactly.
 const COUNTER_STRIDE: u64 = 1 << 20;
 
 /// Returns the highest leader epoch of any partition.
@@ -31,7 +31,7 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     let kept = snapshot::records(image).filter_map(|mut record| {
         match &mut record {
             MetadataRecord::NodeUnfenced { .. } | MetadataRecord::NodeShuttingDown { .. } => return None,
-            // The elections after a recovery compare log ends.
+            // Raise the feature level, because the elections after a recovery must be able to compare log ends.
             MetadataRecord::FeatureLevelSet { level } => *level = FeatureLevel::DATA_PROTECTION.max(*level),
             MetadataRecord::PartitionsCreated { partitions, .. } => {
                 partitions.iter_mut().for_each(|partition| await_recovery(partition, next.epoch()));
@@ -52,8 +52,8 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     recovered
 }
 
-/// Puts a partition into the state that [`Partition::awaits_recovery`] recognises. The ELR remembers which replicas
-/// were complete at the time of the image.
+/// Puts a partition into the leaderless state that [`Partition::awaits_recovery`] recognises. The ISR members move to
+/// the ELR, which records that they had all committed records when the image was written.
 fn await_recovery(partition: &mut Partition, epoch: LeaderEpoch) {
     let old = partition.state;
     partition.state = PartitionState {

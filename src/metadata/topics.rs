@@ -103,7 +103,7 @@ pub(super) fn partition_digest(topic: TopicId, index: PartitionIndex, partition:
     let digest = digest.pair(leaders.0.0 as u32, leaders.1.0 as u32);
     let digest = digest.pair(state.leader_epoch.0 as u32, state.partition_epoch.0 as u32);
     let digest = partition.replicas.iter().fold(digest, |digest, replica| digest.word(replica.0 as u64));
-    // The following fields are hashed only when set, so that logs from before they existed keep their hashes.
+    // Hash the fields below only when set, so that metadata logs that predate these fields keep their hashes.
     let digest = if state.offline.is_empty() { digest } else { digest.word(u64::from(state.offline.0)) };
     let digest = state.unclean_epoch.map_or(digest, |epoch| digest.pair(1, epoch.0 as u32));
     let digest = if state.flushed.is_empty() { digest } else { digest.pair(2, state.flushed.0) };
@@ -171,7 +171,7 @@ impl Topics {
         self.tombstones.keys().copied()
     }
 
-    /// Adds a tombstone. If there are too many, evicts the next one in id order, which is a random one, and returns it.
+    /// Adds a tombstone. At the limit, evicts and returns the one that follows `id`, a random choice as ids are random.
     pub(super) fn add_tombstone(&mut self, id: TopicId) -> Option<TopicId> {
         let is_full = self.tombstones.len() >= MAX_TOPIC_TOMBSTONES;
         let next = self.tombstones.get_next(&id).map(|(next, ())| *next).or_else(|| self.tombstones().next());
@@ -193,7 +193,7 @@ impl Topics {
 
     /// Appends partitions to an existing topic.
     pub(super) fn add_partitions(&mut self, id: TopicId, partitions: &[Partition]) {
-        let topic = self.get_mut(id).expect("the caller checked that the topic exists");
+        let topic = self.get_mut(id).expect("partitions should only be added to an existing topic");
         let mut hosted: BTreeMap<NodeId, Vec<PartitionIndex>> = BTreeMap::new();
         for (index, partition) in (topic.partition_count()..).zip(partitions) {
             for replica in partition.replicas.iter() {

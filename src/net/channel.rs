@@ -35,9 +35,9 @@ pub(crate) struct Peer {
 #[derive(Clone)]
 struct PeerConnection {
     channel: Channel,
-    /// A channel that closes when either side closes the connection.
+    /// A watch channel that is closed when either side closes the network connection.
     open: watch::Receiver<()>,
-    /// The time of the last response, or of connecting if there was none.
+    /// When the peer last responded, or when the connection was opened if the peer has not responded yet.
     last_response: Instant,
 }
 
@@ -105,7 +105,7 @@ impl Peer {
         let connected = timeout(time_limit, self.ensure_connected()).await;
         let PeerConnection { mut open, channel, .. } =
             connected.unwrap_or_else(|_| Err(self.timeout_error(time_limit)))?;
-        // Only `self` may keep the connection open, so that a failed call still closes it.
+        // Drop this handle, or it would keep the connection open after a failed call has discarded it.
         drop(channel);
         // No value is ever sent, so this returns only when the connection closes.
         let _ = open.changed().await;

@@ -2,9 +2,9 @@
 //!
 //! One further byte value marks a liveness probe, to which the node replies with the same byte (`probe.rs`).
 //!
-//! Each lane has its own HTTP/2 settings. Replication has credit-based flow control, so it uses large frames and
-//! windows that cover the credit. The adaptive window is disabled because it overrides both window sizes. The control
-//! lane uses the defaults.
+//! Each lane has its own HTTP/2 settings. Replication does its own credit-based flow control, so it uses large frames
+//! and windows that can hold all the credited bytes. The adaptive window is disabled because it overrides both window
+//! sizes. The control lane uses the defaults.
 
 use std::time::Duration;
 use std::{fmt, io};
@@ -40,7 +40,7 @@ impl fmt::Display for Lane {
     }
 }
 
-/// The first byte of each lane. None of them can start a plausible Kafka frame, HTTP, TLS or SSH.
+/// The byte that selects each lane. No plausible Kafka, HTTP, TLS or SSH connection starts with one of these.
 const CONTROL: u8 = 0xd0;
 const LIVE: u8 = 0xd1;
 const CATCH_UP: u8 = 0xd2;
@@ -73,7 +73,7 @@ impl Lane {
             CATCH_UP => Ok(Some(Self::CatchUp)),
             PROBE => connection.write_u8(PROBE).await.map(|()| None),
             byte => {
-                // The connection is refused either way, so an error here does not matter.
+                // The connection is about to be closed, so a failure to send the explanation does not matter.
                 let _ = timeout(time_limit, connection.write_all(WRONG_PORT_MESSAGE)).await;
                 let message = format!("the connection started with the unknown lane byte {byte:#04x}");
                 Err(io::Error::new(io::ErrorKind::InvalidData, message))

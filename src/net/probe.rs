@@ -1,4 +1,4 @@
-//! Liveness probes, which check that a peer process is running by asking it to echo one byte.
+//! Liveness probes, which check that a peer process is running by sending it one byte to echo.
 //!
 //! A successful connect proves nothing, because the kernel also accepts connections for a process that is stopped, hung
 //! or dumping core.

@@ -1,7 +1,7 @@
 //! Chooses the peer and admin addresses to advertise, including when the node binds a wildcard address.
 //!
-//! Other controllers persist the advertised peer address. The node therefore keeps a detected address until its port
-//! changes or a seed shows that the node has moved.
+//! Other controllers persist the advertised peer address. The node therefore keeps advertising an auto-detected address
+//! until its peer port changes or a seed shows that the node has moved.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

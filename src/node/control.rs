@@ -169,7 +169,7 @@ impl Startup<'_> {
             let addresses = roster.controllers.iter().map(|member| member.address.clone()).collect();
             match request_join(self.world, roster.cluster, addresses, &me, false).await {
                 Some(true) => return,
-                // the quorum is full, so this node's former vote was replaced
+                // The quorum has no vacancy, so another node has replaced this one as a voter.
                 Some(false) => self.health.set(Condition::Vote, true),
                 None => {}
             }
@@ -299,8 +299,8 @@ impl Startup<'_> {
         Ok(plane)
     }
 
-    /// Initialises the Raft group if this node is an initial voter and no earlier one in the plan has done so. Then
-    /// waits until Raft stops, and returns the reason.
+    /// Initialises the Raft group if this node is an initial voter and no voter listed before it in the bootstrap plan
+    /// has done so. Then waits until Raft stops, and returns the reason.
     async fn run_raft(
         &self,
         identity: &NodeIdentity,
@@ -355,8 +355,9 @@ impl Startup<'_> {
         let settings = &self.config.settings;
         let roster = &identity.roster;
         let initial_voters = roster.controllers.iter().map(|member| (member.node, member.directory)).collect();
-        let count =
-            |key| usize::try_from(settings.number(key)).expect("the configuration table enforces a minimum of 1");
+        let count = |key| {
+            usize::try_from(settings.number(key)).expect("the setting should have been validated to be at least 1")
+        };
         ControllerConfig {
             node: identity.node,
             create_cluster: CreateCluster {
@@ -386,7 +387,8 @@ impl Startup<'_> {
 
     fn failure_detector_config(&self) -> FailureDetectorConfig {
         let session_ms = self.config.settings.number(key!("broker.session.timeout.ms"));
-        let session_ms = u64::try_from(session_ms).expect("the configuration table enforces a minimum of 1");
+        let session_ms =
+            u64::try_from(session_ms).expect("broker.session.timeout.ms should have been validated to be at least 1");
         FailureDetectorConfig { session_timeout: Duration::from_millis(session_ms), ..FailureDetectorConfig::default() }
     }
 }

@@ -30,7 +30,7 @@ use crate::telemetry::{Condition, Health};
 /// The node's health state, which the data plane updates.
 pub(super) struct NodeHealth<'a> {
     pub health: &'a Health,
-    /// Whether the node runs a controller, which then reports whether the quorum has a leader.
+    /// Whether the node runs a controller. If so, the controller rather than the broker reports the quorum's health.
     pub is_controller: bool,
 }
 
@@ -129,7 +129,8 @@ async fn watch_broker_state(
         let me = image.nodes().get(broker.node());
         let is_unfenced = me.is_some_and(|me| me.is_active() && me.registration.incarnation == incarnation);
         health.set(Condition::Broker, is_unfenced);
-        // The broker publishes an image with this registration only after all assigned logs are open or offline.
+        // Log recovery is over once the broker is unfenced in its own image, which it publishes only after all assigned
+        // logs are open or offline.
         if let Some(epoch) = broker.epoch().filter(|_| is_unfenced && broker.offline_replicas().is_empty())
             && let Some(writer) = recovered.take()
             && let Err(error) = worker.call(move || writer(epoch)).await
@@ -201,8 +202,8 @@ fn broker_identity(
         log_dirs: config.log_dirs.clone(),
         last_run: match membership.previous_run.boot {
             BootKind::ProcessCrash => LastShutdown::ProcessCrash,
-            // A clean shutdown also leaves a marker in each log directory. If one is missing, a later run may have
-            // failed to update the session file, so it is unknown how that run ended.
+            // The broker recognises a clean shutdown by a marker in each log directory. Without the marker, assume a
+            // machine crash: a later run may have crashed without updating `session.toml`.
             BootKind::Clean | BootKind::MachineCrash => LastShutdown::MachineCrash,
         },
         expected_last_run: (membership.previous_run.epoch.filter(|_| membership.previous_run.is_in_log_dirs))

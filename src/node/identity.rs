@@ -55,7 +55,8 @@ struct EmptyNodeFile {
     format_version: u32,
     state: EmptyState,
     directory_id: String,
-    /// The seeds that may know the id. New seeds get a new id, so that one voter never appears in two clusters.
+    /// The seeds that may know `directory_id`. It is regenerated if the seeds change, so that two clusters never list
+    /// the same voter.
     seeds: Vec<String>,
 }
 
@@ -263,8 +264,8 @@ impl NodeIdentity {
 
 /// Returns the configuration with the effective data directory and node id.
 ///
-/// The default is the first log directory, so that preserving `log.dirs` preserves the whole node. A node that was
-/// created with the former, separate default keeps using that directory.
+/// The data directory defaults to the first log directory, so that preserving `log.dirs` preserves the whole node. A
+/// node created by an older release, whose default was a separate directory, keeps using that directory.
 pub(super) fn resolve_data_dir(world: &World, config: &NodeConfig) -> Result<NodeConfig, StartError> {
     let has_identity = |data_dir: &Path| {
         let failed = |cause| StartError::DataDirectory { path: data_dir.to_owned(), cause };

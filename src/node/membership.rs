@@ -86,7 +86,7 @@ pub(super) async fn persist_roster(world: World, config: NodeConfig, bootstrap: 
 
 const MARKER_FILE: &str = "second-cluster.txt";
 
-/// Fails if an earlier run has stopped because it detected the former cluster.
+/// Fails if an earlier run left the marker file, having found that it bootstrapped a second cluster by accident.
 pub(super) fn check_second_cluster_marker(world: &World, data_dir: &Path) -> Result<(), StartError> {
     match world.disk.read(&data_dir.join(MARKER_FILE)) {
         Ok(None) => Ok(()),
@@ -95,7 +95,7 @@ pub(super) fn check_second_cluster_marker(world: &World, data_dir: &Path) -> Res
     }
 }
 
-/// Waits for a call from the former cluster, then writes the marker and stops the node.
+/// Waits for a request from a cluster that this node belonged to before, then writes a marker file and stops the node.
 ///
 /// A controller bootstraps a second cluster if it loses its data directory and has no other seed. Clients cannot
 /// distinguish the two clusters, so the node must not accept writes. The marker keeps it stopped across restarts.
@@ -112,7 +112,11 @@ pub(super) async fn watch_second_cluster(world: World, bootstrap: Bootstrap, dat
         marker.display(),
     );
     if let Err(error) = world.disk.replace(&marker, format!("{message}\n").as_bytes()) {
-        error!(event = "bootstrap.marker_failed", %error, "failed to record that this node must stay stopped");
+        error!(
+            event = "bootstrap.marker_failed",
+            %error,
+            "failed to write the marker file that keeps this node from restarting as a second cluster"
+        );
     }
     world.executor.failure().report(message);
     std::future::pending().await

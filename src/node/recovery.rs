@@ -33,7 +33,7 @@ pub use crate::quorum::Backup;
 use crate::quorum::{Bootstrap, Controller, Member, Roster, StoredMetadata, create_store, find_recovery};
 use crate::telemetry::{Condition, Health};
 
-/// The leader of a healthy quorum probes its seeds this many times less often than a node without a quorum.
+/// The leader of a healthy quorum checks for a missed recovery once per this many rounds, instead of every round.
 const HEALTHY_PROBE_ROUNDS: u64 = 10;
 
 /// An error that aborted a recovery. The data directory is still usable as before.
@@ -88,9 +88,9 @@ pub struct RecoverySummary {
     /// The time after which metadata changes are lost, in milliseconds since 1970.
     pub metadata_time_ms: Option<i64>,
     pub topics: usize,
-    /// Whether the data directory had a metadata store, which is no longer used.
+    /// Whether the recovery supersedes an existing metadata store in the data directory.
     pub replaces_metadata: bool,
-    /// The former voters whose replicas are not waited for.
+    /// The former voters that are considered lost, so partitions do not wait for their replicas.
     pub lost_nodes: Vec<i32>,
     /// The brokers that must start, or be removed, before any partition gets a leader.
     pub awaited_brokers: Vec<i32>,
@@ -165,13 +165,13 @@ impl PreparedRecovery {
         let addresses = peers.iter().map(|(_, address)| (*address).clone()).collect();
         let latest = check_quorum_is_lost(world, ClusterIdentity { recovery, ..source.cluster }, addresses).await?;
 
-        // If `node.toml` is lost, only the logs show that there was a later recovery.
+        // Include the logs' leader epochs: if `node.toml` is lost, they are the only trace of a later recovery.
         let on_disk = log_dirs(world, data_dir).into_iter().filter_map(|log_dir| log_dir.highest_leader_epoch());
         let highest_epoch = on_disk.fold(highest_leader_epoch(image).max(latest.epoch()), Ord::max);
         let recovery = RecoveryId::after(highest_epoch, world.clock.now().0, old.node, world.entropy.next_u64() as u32);
         let recovery = recovery.ok_or(RecoveryError::ClockTooLate)?;
         let image = recovered_image(image, source.cluster.recovery, recovery, lost);
-        // The node corrects its address when it starts.
+        // A stale or empty address is harmless, because the node updates its own address when it starts.
         let address = peers.iter().find(|(node, _)| *node == old.node).map(|(_, address)| (*address).clone());
         let me = Member { node: old.node, directory: old.directory, address: address.unwrap_or_default() };
         let roster = Roster { cluster: ClusterIdentity { recovery, ..source.cluster }, controllers: vec![me] };
@@ -248,7 +248,7 @@ fn new_identity(
     Ok(NodeIdentity { stage: DirectoryStage::Formatted, node, directory: DirectoryId(world.entropy.uuid()), roster })
 }
 
-/// Fails if one of `addresses` leads to an active controller. Returns the latest recovery that any of them knows.
+/// Fails if an active controller is reachable through `addresses`. Returns the latest recovery known to those nodes.
 async fn check_quorum_is_lost(
     world: &World,
     mut cluster: ClusterIdentity,
@@ -306,7 +306,7 @@ pub(super) async fn watch(world: World, health: Health, services: ControlService
     for round in 1_u64.. {
         sleep(REDISCOVERY_INTERVAL).await;
         let Some(ours) = services.bootstrap.roster().filter(|_| health.is_met(Condition::Cluster)) else { continue };
-        // Even a healthy quorum may be the former one, if it has replaced the recovered voter.
+        // A healthy quorum checks too: it may predate a recovery, and have replaced the voter that was recovered.
         let is_due = |leader: &Controller| leader.has_silent_voter() || round.is_multiple_of(HEALTHY_PROBE_ROUNDS);
         let leader = services.controller.get().ok().filter(|controller| controller.leader_term().is_leader);
         if (leader.is_some_and(is_due) || !health.is_met(Condition::QuorumLeader))

@@ -1,7 +1,7 @@
 //! Records how a process run ended in `<data-dir>/session.toml`, on each registration and clean shutdown.
 //!
-//! A shutdown that cannot be proven clean or a process crash is treated as a machine crash. The consequences for
-//! replicas are handled in `controller/nodes.rs`.
+//! The previous run is assumed to have ended in a machine crash unless there is proof of a clean shutdown or a mere
+//! process crash. The consequences for replicas are handled in `controller/nodes.rs`.
 
 use std::io;
 use std::path::Path;
@@ -20,11 +20,11 @@ const FILE: &str = "session.toml";
 struct SessionFile {
     broker_epoch: i64,
     incarnation_id: String,
-    /// The machine's boot id. The page cache is intact while it is unchanged. Empty if the cache is not trusted.
+    /// The machine's boot id, or empty if the page cache is not trusted. If it still matches, the page cache is intact.
     boot_id: String,
     /// Whether all data was flushed and nothing was written afterwards.
     clean: bool,
-    /// Whether the run also recorded itself in its log directories. Older releases omit this field.
+    /// Whether the run's broker epoch was also written to the log directories. Older releases omit this field.
     #[serde(default)]
     in_log_dirs: bool,
 }
@@ -34,7 +34,7 @@ struct SessionFile {
 pub struct PreviousRun {
     pub boot: BootKind,
     pub epoch: Option<BrokerEpoch>,
-    /// Whether that run also recorded itself in its log directories.
+    /// Whether the previous run's broker epoch was also written to the log directories.
     pub is_in_log_dirs: bool,
 }
 

@@ -123,7 +123,7 @@ impl From<FencedError> for PartitionError {
 }
 
 impl PartitionError {
-    /// Replaces a result that only the current leader may return, if the leadership could not be confirmed.
+    /// The error returned instead of a leader-only result when this broker cannot confirm that it is still the leader.
     pub(crate) const UNCONFIRMED_LEADER: Self = Self::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed };
 
     /// Logs this error at debug level and returns its Kafka code, which alone does not identify the cause.

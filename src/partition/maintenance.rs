@@ -3,9 +3,9 @@
 //! Only the leader advances the log start offset. Followers receive it with the high watermark and delete the same
 //! records.
 //!
-//! Maintenance runs on a worker for many reasons, but enforces retention only at multiples of
-//! `log.retention.check.interval.ms` after broker start, like Kafka's periodic task. A partition skips the checks at
-//! which it has nothing to delete.
+//! Maintenance runs on a worker and has many triggers, but it enforces retention only at multiples of
+//! `log.retention.check.interval.ms` after broker start, like Kafka's periodic task. A partition skips a retention
+//! check if it would have nothing to delete.
 //!
 //! Each replica compacts independently, below its high watermark and before the first open transaction.
 
@@ -66,7 +66,8 @@ impl Partition {
                 let mut start = state.log.retention_start(&retention, leader.core.high_watermark(), wall)?;
                 if start == state.log.log_end() && start > state.log.log_start() {
                     match state.roll(self, wall, after) {
-                        Err(PartitionError::NoSpace) => start = state.log.active_base(), // keep the active segment
+                        // cannot roll: keep this segment
+                        Err(PartitionError::NoSpace) => start = state.log.active_base(),
                         rolled => rolled?,
                     }
                 }
@@ -74,7 +75,7 @@ impl Partition {
             }
             if state.log.is_all_deleted() {
                 match state.roll(self, wall, after) {
-                    Err(PartitionError::NoSpace) => {} // closed segments can still be deleted
+                    Err(PartitionError::NoSpace) => {} // a failed roll must not block deleting closed segments
                     rolled => rolled?,
                 }
             }
@@ -125,7 +126,7 @@ impl Partition {
             ];
             let next = delays.into_iter().flatten().min();
             state.maintenance.run_scheduled = next.is_some();
-            // Cap the delay so that producers that appear before the next run are not expired much too late.
+            // Cap the delay, so that a producer that first writes after this run still expires roughly on time.
             next.map(|next| next.min(Duration::from_millis(MAX_MAINTENANCE_INTERVAL_MS.min(producer_idle_ms / 4))))
         })
     }
@@ -370,8 +371,8 @@ impl PartitionInner {
             || matches!(&self.role, Role::Following(follower) if follower.core.must_flush())
     }
 
-    /// If `must_flush` holds, flushes everything that is not durable yet, including what an earlier process left in the
-    /// page cache. Nothing else would, and until then the replica could not join the ISR.
+    /// If `must_flush` is true, flushes everything that is not durable yet, including what an earlier process left in
+    /// the page cache. Nothing else would flush that data, and the replica cannot join the ISR until it is flushed.
     pub(crate) fn flush_if_required(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         let is_flushed = self.log.recovery_point() >= self.log.log_end();
         if self.must_flush() && !is_flushed {

@@ -57,8 +57,8 @@ impl Partition {
         })
     }
 
-    /// Stops all disk writes, because the replica is being deleted or its log has failed. This also covers remaining
-    /// references to this partition, since a new partition may soon reuse the directory name.
+    /// Stops all disk writes, because the replica is being deleted or its log has failed. Tasks that still hold this
+    /// partition cannot write either, since a new partition may soon reuse the directory name.
     pub(crate) fn mark_removed(&self) {
         self.lock().log.mark_removed();
     }
@@ -140,14 +140,14 @@ impl PartitionInner {
             }
             TargetRole::Follow(leadership) => {
                 if !self.producers.is_empty() {
-                    self.mark_used(partition, after); // maintenance expires idle producers
+                    self.mark_used(partition, after); // schedules maintenance, which expires idle producers
                 }
                 self.leader_hint = Some((leadership.leader, leadership.leader_epoch));
                 if self.step_down(after) {
-                    self.is_disk_full = false; // a failed leader append must not block replication
+                    self.is_disk_full = false; // an append that failed as leader must not block following
                 }
-                // Keep offset commits waiting for their outcome. A rejected commit would be retried, and could
-                // overwrite later commits that the new leader already has.
+                // Let pending consumer offset commits wait for their outcome. If they failed now, the client's retry
+                // could overwrite later commits that the new leader already has.
                 let awaits_outcome = *partition.name == *CONSUMER_OFFSETS.name && context.lease.is_held(now);
                 if !awaits_outcome {
                     self.fail_commit_waiters(after);
@@ -208,7 +208,7 @@ impl PartitionInner {
             return false;
         }
         let Role::Leading(leader) = std::mem::replace(&mut self.role, Role::Changing) else {
-            unreachable!("the role was checked above")
+            unreachable!("the replica should still be the leader")
         };
         self.role = Role::follower(leader.core.resign());
         let error = self.resigned_error();

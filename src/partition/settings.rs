@@ -27,7 +27,7 @@ pub struct TopicSettings {
     pub timestamps: TimestampType,
     /// The topic's `compression.type`, or `None` to keep the producer's compression.
     pub compression: Option<Compression>,
-    /// `compression.validation.enable`
+    /// The value of `compression.validation.enable`: whether to validate the contents of compressed batches.
     pub validates_compressed: bool,
     pub producer_idle_ms: u64,
 }
@@ -51,7 +51,7 @@ pub struct CleanupPolicy {
     pub delete: Option<Retention>,
     /// The compaction settings, if the policy includes `compact`.
     pub compact: Option<CleanerConfig>,
-    /// `file.delete.delay.ms`
+    /// How long the files of a removed segment are kept before deletion (`file.delete.delay.ms`).
     pub delete_delay_ms: u64,
 }
 
@@ -97,7 +97,8 @@ impl TopicSettings {
 }
 
 fn topic_key<T>(name: TopicKeyName<T>) -> &'static Key {
-    table::topic_key(name.name()).expect("the name was checked at compile time")
+    table::topic_key(name.name())
+        .expect("a topic key name that passed the compile-time check should be in the key table")
 }
 
 struct TopicConfigLookup<'a> {
@@ -198,8 +199,8 @@ impl TopicConfigLookup<'_> {
     }
 
     /// Returns the durability mode. `flush.messages=1` counts as `fsync`, because in Kafka it flushes every record
-    /// before acknowledging it. Per-broker settings are ignored, or a leader could wait for flushes that followers
-    /// never make.
+    /// before acknowledging it. Per-broker settings are ignored: if brokers disagreed, a leader could wait for flushes
+    /// that its followers never make.
     fn durability(&self) -> Durability {
         let cluster_value = |key| self.dynamic_value(key, &[ConfigScope::Cluster]);
         match cluster_value(topic_key::<String>(key!("durability"))) {

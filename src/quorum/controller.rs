@@ -125,7 +125,7 @@ impl Controller {
         self.image.clone()
     }
 
-    /// Returns whether the local image has reached the current term: its active controller is the Raft leader.
+    /// Returns whether the active controller recorded in the local image is the current Raft leader.
     pub fn is_current(&self) -> bool {
         let active = self.image.borrow().cluster().controller.map(|controller| controller.node);
         active.is_some() && active == self.leader_term().leader.map(RaftId::node)
@@ -200,7 +200,7 @@ impl Controller {
         self.check_active()?;
         if self.image().nodes().directory_of(member.node).is_none() {
             let reserve = Command::ReserveNodeId { node: member.node, directory: member.directory };
-            // A full queue is harmless, because a node repeats its request before it becomes a voter.
+            // Dropping the command on a full queue is harmless: the node requests to join again before it can vote.
             drop(self.commands.try_send(PendingCommand::internal(reserve, "ReserveNodeId")));
         }
         Ok(self.reconciler.on_join(member, runs_raft))

@@ -82,7 +82,7 @@ impl FeedSubscriber {
         self.next = MetadataIndex(entries.last().map_or(until, |last| last.index() + 1));
         let batches = entries.iter().filter_map(|entry| match &entry.payload {
             EntryPayload::Normal(records) => Some(proto::Entry { index: entry.index(), batch: records.0.clone() }),
-            _ => None, // Raft's internal entries
+            _ => None, // skip Raft's internal entries
         });
         let frame = proto::Batches { entries: batches.collect() };
         if !frame.entries.is_empty() {

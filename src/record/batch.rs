@@ -225,7 +225,8 @@ impl Batch {
 
     /// Builds a batch from a header and encoded records, and computes its length and CRC.
     pub(super) fn from_parts(header: BatchHeader, body: Bytes) -> Self {
-        let length = i32::try_from(body.len() + HEADER_LEN - PREFIX_LEN).expect("a built batch is smaller than 2 GiB");
+        let length =
+            i32::try_from(body.len() + HEADER_LEN - PREFIX_LEN).expect("a built batch should be smaller than 2 GiB");
         let mut batch = Self { header: BatchHeader { length, ..header }, head: Bytes::new(), body };
         batch.update_crc();
         batch

@@ -89,7 +89,7 @@ impl BatchBuilder {
         let bytes_len = |bytes: Option<&[u8]>| bytes.map_or(1, |bytes| varint::size(bytes.len() as i64) + bytes.len());
         let headers_len: usize =
             headers.iter().map(|(key, value)| bytes_len(Some(key.as_bytes())) + bytes_len(*value)).sum();
-        let len = 1 // attributes
+        let len = 1 // the record's attributes byte
             + varint::size(timestamp_delta)
             + varint::size(i64::from(offset_delta))
             + bytes_len(key)

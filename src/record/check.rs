@@ -18,16 +18,16 @@ use crate::base::ids::Offset;
 /// The maximum decompressed size of a batch. Far larger than any client's batches, but small enough to hold in memory.
 pub const MAX_EXPANDED_BYTES: usize = 128 << 20;
 
-/// The maximum decompressed size of a batch in a log. Compaction can lengthen the timestamp deltas, which grows the
-/// smallest record from 7 to 16 bytes.
+/// The maximum decompressed size of a stored batch. It exceeds the limit for produced batches because compaction can
+/// lengthen timestamp deltas, which grows the smallest record from 7 to as many as 16 bytes.
 pub const MAX_STORED_EXPANDED_BYTES: usize = MAX_EXPANDED_BYTES / 7 * 16 + 16;
 
-/// The maximum size of a batch that is validated inline, as received and decompressed. This takes about 100 µs, a few
-/// times the cost of handing the batch to a worker thread.
+/// The largest batch that is validated on the calling thread: its size as received, and (below) once decompressed.
+/// Validating such a batch takes about 100 µs, a few times the cost of handing it to a worker thread.
 const MAX_INLINE_BYTES: usize = 32 << 10;
 const MAX_INLINE_EXPANDED_BYTES: usize = 128 << 10;
 
-/// The maximum number of rejected records reported per batch. Equals the most records in a librdkafka batch.
+/// The maximum number of rejected records reported per batch. librdkafka's batches hold at most this many records.
 const MAX_REJECTED_RECORDS: usize = 10_000;
 
 /// The topic settings that produced batches are validated against.
@@ -129,7 +129,7 @@ pub fn from_client(mut records: Bytes, rules: &BatchRules) -> Result<Validation,
     let result = if !rules.needs_decoding(codec) {
         Ok(batch.header().max_timestamp)
     } else if needs_codec && batch.size() > MAX_INLINE_BYTES {
-        Err(RecordError::Expansion { limit: MAX_INLINE_EXPANDED_BYTES }) // almost certainly over the limit
+        Err(RecordError::Expansion { limit: MAX_INLINE_EXPANDED_BYTES }) // too slow to validate inline
     } else {
         validate_records(&mut batch, rules, MAX_INLINE_EXPANDED_BYTES)
     };
@@ -246,7 +246,7 @@ impl<'a> RecordValidator<'a> {
 
     /// Validates the remaining records. Returns the maximum timestamp of the batch.
     fn finish(mut self, mut rest: &[u8]) -> Result<WallMillis, RecordError> {
-        // An inflated count fails quickly, because every record consumes at least one byte.
+        // If the header overstates the record count, the input soon runs out, as every record takes at least a byte.
         while self.next < self.header.count {
             self.validate_next(&mut rest)?;
         }

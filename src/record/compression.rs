@@ -118,7 +118,7 @@ fn snappy(bytes: &[u8]) -> Vec<u8> {
     let mut out = [SNAPPY_MAGIC, &SNAPPY_VERSIONS].concat();
     let mut encoder = snap::raw::Encoder::new();
     for block in bytes.chunks(SNAPPY_BLOCK_BYTES) {
-        let block = encoder.compress_vec(block).expect("the block is below snappy's size limit");
+        let block = encoder.compress_vec(block).expect("a block should be within snappy's size limit");
         out.extend((block.len() as u32).to_be_bytes());
         out.extend(block);
     }
@@ -188,7 +188,7 @@ impl Decompressor<'_> {
         }
         let start = self.buffer.len();
         self.buffer.resize(start + declared, 0);
-        let out = self.buffer.get_mut(start..).expect("the buffer was just resized");
+        let out = self.buffer.get_mut(start..).expect("the resized buffer should have room for the block");
         snap::raw::Decoder::new().decompress(block, out).map_err(decode_error)?;
         (self.on_chunk)(&mut self.buffer)
     }

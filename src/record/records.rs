@@ -95,7 +95,7 @@ impl Iterator for Headers {
             return None;
         }
         let mut input = &self.rest[..];
-        let (key, value) = take_header(&mut input).expect("the headers were validated with their record");
+        let (key, value) = take_header(&mut input).expect("headers should parse, as their record was validated");
         let header = Header { key: self.rest.slice_ref(key), value: value.map(|value| self.rest.slice_ref(value)) };
         self.count -= 1;
         self.rest = self.rest.slice_ref(input);
@@ -117,7 +117,7 @@ pub(super) struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
-    /// Returns whether `input` starts with a complete record, or with one that is malformed regardless of what follows.
+    /// Returns whether the first record in `input` needs no more bytes: it is either complete or certainly malformed.
     pub(super) fn is_complete(mut input: &[u8]) -> bool {
         let available = input.len();
         match varint::take_i32(&mut input) {

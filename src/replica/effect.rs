@@ -14,7 +14,7 @@ pub enum LeaderEffect {
     HighWatermark(Offset),
     /// Send this proposal to the active controller. Always report the outcome, even after a timeout.
     ProposeIsr(IsrProposal),
-    /// Call `tick` at this time. An earlier `WakeAt` stays valid.
+    /// Call `tick` at this time. This does not cancel the timers requested by previous `WakeAt` effects.
     WakeAt(Millis),
     /// Notify the follower that this stream is invalid, so that it opens a new one.
     RejectStream(StreamId),
@@ -61,7 +61,7 @@ pub struct OpenRequest {
     pub log_end: Offset,
     /// The epoch of the follower's last record.
     pub last_epoch: Option<LeaderEpoch>,
-    /// The follower flushes its log while a reassignment is adding it. False only for older releases.
+    /// Whether the follower flushes its log while a reassignment is adding it. Only older releases do not.
     pub flushes_while_adding: bool,
 }
 

@@ -22,8 +22,8 @@ use crate::base::time::Millis;
 /// The output buffer for a follower's effects. The caller owns and reuses it.
 pub(crate) type FollowerEffects = Vec<FollowerEffect>;
 
-/// The initial backoff after the leader rejects an `OpenRequest`. It is short because a leader often learns of its
-/// election just after its followers do, and producers are waiting for those followers.
+/// The initial backoff after the leader rejects an `OpenRequest`. It is short because a new leader often learns of its
+/// election only just after its followers do, and `acks=all` writes stall until the followers connect.
 const MIN_OPEN_BACKOFF_MS: u64 = 2;
 const MAX_OPEN_BACKOFF_MS: u64 = 50;
 
@@ -76,7 +76,7 @@ pub(crate) struct Follower {
     phase: Phase,
     /// The number of consecutive open requests that the current leader has rejected.
     rejections: u32,
-    /// The log must be copied again from the start before this replica joins the ISR.
+    /// Whether the log must be copied again from the start before this replica joins the ISR.
     needs_fresh_copy: bool,
 }
 
@@ -107,7 +107,7 @@ impl Follower {
         Self { matched_epoch: Some(leader_epoch), ..Self::new(log, high_watermark) }
     }
 
-    /// Schedules the log to be discarded once a leader confirms it has the same records, as this may be the only copy.
+    /// Marks the log to be copied again. It may be the only copy, so it is kept until a leader has the same records.
     pub fn require_fresh_copy(&mut self) {
         self.needs_fresh_copy = true;
     }
@@ -181,7 +181,7 @@ impl Follower {
                 self.phase = Phase::Streaming(stream);
                 self.matched_epoch = self.leadership.map(|leadership| leadership.leader_epoch);
                 self.apply_watermarks(Watermarks { high_watermark, log_start }, effects);
-                self.acknowledge(effects); // the open request did not include the flushed offset
+                self.acknowledge(effects); // report the flushed offset, which the open request does not carry
             }
             OpenResponse::Diverged(theirs) => self.on_diverged(theirs, epochs, effects),
             OpenResponse::OutOfRange { log_start } if log_start > self.log.end => {
@@ -255,7 +255,7 @@ impl Follower {
         }
     }
 
-    /// Returns whether truncating to `to` is still pending. It is not if it already ran or the leader changed.
+    /// Returns whether the log still needs truncating to `to`. False once that is done or the leader has changed.
     pub fn should_truncate_to(&self, to: Offset) -> bool {
         self.phase == Phase::Truncating(to)
     }
@@ -274,7 +274,7 @@ impl Follower {
 
     pub fn on_truncated(&mut self, to: Offset, effects: &mut FollowerEffects) {
         self.log.end = self.log.end.min(to);
-        self.log.log_start = self.log.log_start.min(to); // the log start may have been inside the removed batch
+        self.log.log_start = self.log.log_start.min(to); // a truncated batch may have straddled the log start
         self.log.flushed_end = self.log.flushed_end.min(to);
         self.high_watermark = self.high_watermark.min(to); // decreases only after an unclean election (R3)
         self.reopen(0, effects);
@@ -326,9 +326,10 @@ impl Follower {
             let fault = ReplicaFault::TruncationBelowHighWatermark { leader, leader_epoch, to, high_watermark };
             return effects.push(FollowerEffect::Fault(fault));
         }
-        // If compaction removed a record in favour of one that is now truncated, only the leader still has the older
-        // record, so the whole log must be copied again. Compaction only considers committed records, so this needs an
-        // unclean election. After a clean one, this replica may be electable and must keep its log.
+        // Compaction may have removed a record because of a newer one that is now being truncated. Only the leader
+        // still has the older record, so copy the whole log again. This can happen only after an unclean election, as
+        // compaction sees only committed records. After a clean one, this replica may be electable and must keep its
+        // log.
         let lacks_records = is_unclean && to < epochs.compacted_to();
         let restarts = to < self.log.log_start || lacks_records;
         let (from, high_watermark) = (if restarts { self.log.log_start } else { to }, self.high_watermark);

@@ -7,8 +7,8 @@ use super::{Durability, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 use crate::base::time::Millis;
 
-/// The lag limit for a follower with a full disk, which is unlikely to catch up and blocks commits until it leaves the
-/// ISR. The documentation of `replica.lag.time.max.ms` mentions this value.
+/// How long a follower with a full disk may lag before it is removed from the ISR. It is unlikely to catch up, and
+/// blocks commits until then. The documentation of `replica.lag.time.max.ms` mentions this value.
 const MAX_DISK_FULL_LAG_MS: u64 = 200;
 
 /// The metadata for one replica of a partition.
@@ -86,9 +86,9 @@ pub(super) struct RemoteReplica {
     /// The follower's log offsets, or `None` until it opens a stream in this leader epoch.
     offsets: Option<LogOffsets>,
     lag: LagClock,
-    /// Copied from the follower's `OpenRequest`.
+    /// Whether the follower flushes its log while a reassignment is adding it, as stated in its `OpenRequest`.
     pub(super) flushes_while_adding: bool,
-    /// The offset that the follower must flush before it joins the ISR. Set while it is being added and is caught up.
+    /// The offset up to which a replica being added must flush before it joins the ISR. Set while it is caught up.
     flush_target: Option<Offset>,
 }
 
@@ -165,7 +165,8 @@ impl RemoteReplica {
         self.stream == Some(stream)
     }
 
-    /// Records an acknowledgement. Lag uses the durable end, so that a hung flush cannot block commits forever.
+    /// Records an acknowledgement. Under `fsync`, lag is measured by the flushed offset, so that a follower whose flush
+    /// hangs leaves the ISR instead of blocking commits forever.
     pub(super) fn advance(&mut self, offsets: LogOffsets, log_end: Offset, now: Millis, policy: &IsrPolicy) {
         let offsets = self.offsets.map_or(offsets, |before| before.merge(offsets));
         self.offsets = Some(offsets);
@@ -179,13 +180,15 @@ impl RemoteReplica {
         }
     }
 
-    /// Returns whether commits wait for this follower: an ISR member, a proposed member or one about to join (R7).
-    /// Without the last case, a lone leader would commit at once, and no follower could catch up under load.
+    /// Returns whether commits wait for this follower: it is in the ISR, proposed for it, or live and in sync (R7).
+    /// Without the last case, a sole ISR member would commit at once, and under load no follower could catch up and
+    /// join.
     pub(super) fn holds_high_watermark(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.in_isr || self.proposed || (self.is_live() && self.in_sync(log_end, now, policy))
     }
 
-    /// Returns the follower's end for high watermark purposes, or `None` if it has not connected in this epoch.
+    /// Returns how far the follower's log counts towards the high watermark, or `None` if it has not connected in this
+    /// leader epoch.
     pub(super) fn acked_end(&self, policy: &IsrPolicy) -> Option<Offset> {
         self.offsets.map(|offsets| policy.durability.durable_end(offsets.end, offsets.flushed_end))
     }
@@ -216,7 +219,7 @@ impl RemoteReplica {
         self.has_reached(log_end, policy) || self.lag.caught_up_at.is_some_and(|at| !is_expired(at))
     }
 
-    /// Returns when the follower's lag limit expires, or `None` if it has the whole log or has never caught up.
+    /// Returns when the follower will have lagged for too long, or `None` if it has the whole log or never caught up.
     pub(super) fn lag_deadline(&self, log_end: Offset, policy: &IsrPolicy) -> Option<Millis> {
         if self.has_reached(log_end, policy) {
             return None;
@@ -229,7 +232,7 @@ impl RemoteReplica {
         policy.replica_lag_time_max_ms.min(limit)
     }
 
-    /// Returns whether the broker is active and has a stream under the broker epoch in metadata (KIP-903).
+    /// Returns whether the broker is active and opened its stream under its current registration (KIP-903).
     pub(super) fn is_live(&self) -> bool {
         self.status.active && self.stream.is_some() && self.latest_epoch == self.status.broker_epoch
     }

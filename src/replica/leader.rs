@@ -82,7 +82,7 @@ pub(crate) struct Leader {
     followers: Vec<RemoteReplica>,
     proposal_state: ProposalState,
     attempt: u32,
-    /// Whether a proposal at this partition epoch got no response and may still be applied.
+    /// Whether an ISR proposal at this partition epoch got no response, so that the controller may still apply it.
     in_doubt: bool,
     wake_at: Option<Millis>,
 }
@@ -191,7 +191,8 @@ impl Leader {
             return OpenResponse::NotReplica;
         };
         let Ok(displaced) = follower.reopen_as(from.broker_epoch) else { return OpenResponse::StaleBrokerEpoch };
-        // This request may be a late one from an abandoned connection. The follower must then reopen its newer stream.
+        // Reject the stream that this request displaced. If the request was a late one from an abandoned connection,
+        // the follower is still using that stream and must reopen it.
         effects.extend(displaced.map(LeaderEffect::RejectStream));
         if request.log_end < self.log.log_start {
             return OpenResponse::OutOfRange { log_start: self.log.log_start };
@@ -214,7 +215,7 @@ impl Leader {
             return effects.push(LeaderEffect::RejectStream(ack.stream));
         };
         if !follower.owns_stream(ack.stream) && !Mutant::AckOfOldStream.is_enabled() {
-            return effects.push(LeaderEffect::RejectStream(ack.stream)); // R6
+            return effects.push(LeaderEffect::RejectStream(ack.stream)); // a stale stream (R6)
         }
         if ack.offsets.end > log_end {
             follower.reset(); // the follower is ahead of the leader, so the logs must be compared again
@@ -252,7 +253,7 @@ impl Leader {
         self.followers.iter_mut().for_each(|follower| follower.refresh_caught_up(self.log.end, now, &self.policy));
         self.policy = policy;
         if assignment.partition_epoch < self.partition_epoch {
-            return self.reevaluate(now, effects); // a proposal's response already carried a newer epoch
+            return self.reevaluate(now, effects); // a proposal's response had a newer partition epoch
         }
         let mut previous = mem::take(&mut self.followers);
         for replica in assignment.followers(self.me) {
@@ -331,9 +332,9 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
-    /// Returns whether this leader has lost contact with every replica that could replace it, if there are any. Those
-    /// are the other ISR members or, failing that, the ELR. The leader does not know the ELR, so it assumes that any
-    /// follower may be in it while the ISR is below min ISR.
+    /// Returns whether other replicas could replace this leader, but it has lost contact with all of them. The
+    /// candidates are the other ISR members or, if there are none, the eligible leader replicas (ELR). The leader does
+    /// not know the ELR, so it assumes that any follower may be in it while the ISR is below min ISR.
     pub fn is_isolated(&self) -> bool {
         let is_alone = self.isr_len() == 1;
         let may_be_in_elr = is_alone && self.effective_min_isr() > 1;
@@ -409,7 +410,7 @@ impl Leader {
         let mut committed = self.policy.durability.durable_end(self.log.end, self.log.flushed_end);
         for follower in &self.followers {
             if follower.holds_high_watermark(self.log.end, now, &self.policy) {
-                let Some(end) = follower.acked_end(&self.policy) else { return }; // no progress reported in this epoch
+                let Some(end) = follower.acked_end(&self.policy) else { return }; // it has not reported its log end yet
                 committed = committed.min(end);
             }
         }
@@ -419,9 +420,9 @@ impl Leader {
         }
     }
 
-    /// Returns whether the ISR meets min ISR. Nothing is committed below it, so the last replica to leave the ISR has
-    /// every committed record (KIP-966). Replicas being added do not count, or growing a single-replica topic would
-    /// block writes.
+    /// Returns whether the ISR has at least min ISR members. Nothing is committed while it has fewer, so the last
+    /// replica to leave it has every committed record (KIP-966). Min ISR is capped at the number of replicas, excluding
+    /// those being added; otherwise adding a replica to a single-replica topic would block writes.
     fn has_enough_replicas(&self) -> bool {
         self.isr_len() >= self.effective_min_isr() || Mutant::MinIsrSkipped.is_enabled()
     }
@@ -472,7 +473,8 @@ impl Leader {
         self.high_watermark.max(self.epoch_start)
     }
 
-    /// Returns whether `fsync` is on and the leader and selected followers have flushed all that may be committed.
+    /// Returns whether durability is `fsync`, and the leader and the followers that match `filter` have flushed every
+    /// record that may be committed.
     fn is_flushed(&self, filter: impl Fn(&RemoteReplica) -> bool) -> bool {
         let committed = self.max_committed();
         self.policy.durability == Durability::Fsync

@@ -63,7 +63,7 @@ pub enum BatchCheck {
         last_offset: Offset,
         timestamp: i64,
     },
-    /// OUT_OF_ORDER_SEQUENCE_NUMBER.
+    /// OUT_OF_ORDER_SEQUENCE_NUMBER: the batch does not start at the producer's next sequence number.
     OutOfOrderSequence {
         expected: Sequence,
     },
@@ -131,7 +131,7 @@ struct ProducerState {
     last_unsequenced: Option<Offset>,
     coordinator_epoch: i32,
     current_txn_first_offset: Option<Offset>,
-    /// The time of the last append. Expiry uses this because record timestamps can be arbitrary (R14).
+    /// When this producer last appended. Producer expiry uses this, because record timestamps can be arbitrary (R14).
     appended_at: Millis,
 }
 
@@ -335,8 +335,9 @@ impl Producers {
         }
     }
 
-    /// Checks that there is capacity for a new producer, counting each earlier batch of the group as another one.
-    /// As in Kafka, any first sequence is accepted, because a live producer's state may have expired or been deleted.
+    /// Checks that the producer limit leaves room for a new producer, assuming that each of the `earlier` batches in
+    /// the same check adds one too. As in Kafka, a new producer may start at any sequence, because it may be an
+    /// existing producer whose state has expired or been deleted.
     fn check_capacity(&self, earlier: usize, high_watermark: Offset) -> BatchCheck {
         let surplus = (self.by_id.len() + earlier + 1).saturating_sub(self.limit);
         let evictable = self.by_id.values().filter(|producer| !producer.is_pinned(high_watermark));
@@ -346,11 +347,12 @@ impl Producers {
         }
     }
 
-    /// Evicts the producers whose last batches are the oldest, to free capacity for the producer of `batch`.
+    /// Evicts the producers whose last batches are the oldest, to make room for the producer of `batch`.
     ///
-    /// Followers and recovery do not know the high watermark that the leader had when it appended the batch, so age is
-    /// measured by log position. The leader admitted the producer only because enough of the oldest were committed.
-    /// Markers and transactional offsets are not subject to admission, so they evict only what is known to be safe.
+    /// Followers and recovery do not know the leader's high watermark at the time of the append. They can still evict
+    /// in log order, because `check_capacity` passed on the leader only if enough of the oldest producers were
+    /// committed. Markers and transactional offset commits skip that check, so they evict only producers known to be
+    /// safe to drop.
     fn evict(&mut self, batch: &BatchInfo, high_watermark: Offset) {
         let was_admitted = batch.stamp.is_some_and(|stamp| stamp.first_sequence.is_some());
         let is_evictable = |producer: &ProducerState| match was_admitted || producer.window.is_empty() {
@@ -431,7 +433,7 @@ impl ProducerState {
     }
 
     fn rows(&self, id: ProducerId) -> impl Iterator<Item = ProducerRow> {
-        // Compaction uses this offset to decide which of the producer's batches to keep.
+        // Compaction uses the row's last offset to decide which of the producer's batches to keep.
         let last_offset = self.last_unsequenced.unwrap_or(Offset(-1));
         let placeholder = BatchEntry { last_sequence: Sequence(-1), last_offset, offset_delta: 0, timestamp: -1 };
         let batches = if self.window.is_empty() { vec![placeholder] } else { self.window.batches().to_vec() };

@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use super::producers::Sequence;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 
-/// The maximum number of transactions per partition that are in verification and have not started yet.
+/// The maximum number of verifications that a partition keeps for transactions that have not written to it yet.
 const MAX_VERIFICATIONS: usize = 1_000;
 
 /// A token that identifies one verification request to a transaction coordinator.
@@ -104,10 +104,10 @@ mod tests {
     #[test]
     fn stale_confirmation_is_ignored() {
         let mut verifications = Verifications::default();
-        let guard = verifications.start(ONE, ProducerEpoch(0), None).expect("the transaction is not verified yet");
+        let guard = verifications.start(ONE, ProducerEpoch(0), None).expect("a new transaction should need verifying");
         assert_eq!(verifications.start(ONE, ProducerEpoch(0), None), Some(guard), "batches share one verification");
         verifications.remove(ONE); // the transaction's marker was appended
-        let second = verifications.start(ONE, ProducerEpoch(0), None).expect("the marker cleared the verification");
+        let second = verifications.start(ONE, ProducerEpoch(0), None).expect("a marker should reset verification");
         verifications.confirm(guard);
         assert!(!verifications.is_confirmed(ONE, ProducerEpoch(0)));
         verifications.confirm(second);

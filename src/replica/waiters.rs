@@ -43,11 +43,11 @@ impl<T> ProduceWaiters<T> {
         }
     }
 
-    /// Removes abandoned waiters before the queue would grow, because clients keep retrying while commits are stalled.
+    /// Removes abandoned waiters if the queue is at capacity. Otherwise client retries would grow it during a stall.
     pub fn purge_if_full(&mut self, is_abandoned: impl Fn(&T) -> bool) {
         if self.waiting.len() == self.waiting.capacity() {
             self.waiting.retain(|waiter| !is_abandoned(&waiter.token));
-            self.waiting.reserve(self.waiting.len()); // amortizes the cost of the scan
+            self.waiting.reserve(self.waiting.len()); // leave room, so that the next scan is not needed soon
         }
     }
 

@@ -109,8 +109,9 @@ impl FollowerShared {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the lane that a partition should use, or `None` if it has no leader. Roles are applied before the image
-    /// is published, so a replica missing from the assignment also counts as being added.
+    /// Returns the lane that a partition should use, or `None` if it has no leader. A replica starts following before
+    /// the image that assigns it is published, so a replica that the image does not list yet also uses the catch-up
+    /// lane.
     fn route(&self, partition: &Partition) -> Option<LaneKey> {
         let (leader, _) = partition.leader()?;
         let image = self.broker_view.image();

@@ -50,7 +50,7 @@ pub struct ReplicationLeader {
 /// The state shared by the receiving and sending halves of a follower's connection.
 struct FollowerConnection {
     follower: FollowerId,
-    /// The record bytes that the leader may still send. Negative after a batch larger than the remaining credit.
+    /// How many bytes of records the leader may still send. Goes negative if a batch exceeds the remaining credit.
     credit: AtomicI64,
     streams: Mutex<StreamTable>,
     /// A signal that credit was granted or a stream was queued for rejection.
@@ -65,7 +65,7 @@ struct StreamTable {
     rejected: VecDeque<StreamId>,
 }
 
-/// A follower's request that the sending half handles, to keep it ordered with the outgoing frames.
+/// A follower's request, passed to the connection's sending half so that it stays in order with outgoing frames.
 enum StreamRequest {
     Open(proto::Open),
     Close(StreamHandle),

@@ -19,7 +19,7 @@ pub enum Condition {
     QuorumLeader,
     /// The node is a voter in the quorum, if it is meant to be one.
     Vote,
-    /// The local metadata has caught up to the current leader's term.
+    /// The local metadata has caught up to the current term of the Raft leader.
     Metadata,
     /// The node's broker is unfenced, if the node has the broker role.
     Broker,

@@ -66,7 +66,10 @@ mod tests {
         let values = (0..5000).chain((0..34).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]));
         for value in values {
             let end = upper_bound(bucket(value));
-            assert!(end >= value && end - value <= value / SUB_BUCKETS, "{value} is counted up to {end}");
+            assert!(
+                end >= value && end - value <= value / SUB_BUCKETS,
+                "the bucket of {value} should end within 1/64 above it, but ends at {end}"
+            );
         }
     }
 
@@ -81,6 +84,6 @@ mod tests {
         assert_eq!(all.quantile(990), Some(Duration::from_nanos(10)));
         assert_eq!(all.quantile(991), Some(Duration::from_nanos(50)));
         all.record(Duration::from_secs(86_400));
-        assert!(all.quantile(1000) > Some(Duration::from_secs(1000)), "an overlong duration must be counted");
+        assert!(all.quantile(1000) > Some(Duration::from_secs(1000)), "the last bucket should count longer durations");
     }
 }

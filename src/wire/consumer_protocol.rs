@@ -11,7 +11,7 @@ use super::{DecodeError, Text};
 /// The protocol type of Kafka's consumers.
 pub const PROTOCOL_TYPE: &str = "consumer";
 
-/// The latest known version. New versions only append fields, so they are decoded as this one.
+/// The latest known payload version. Newer versions only append fields, so they are decoded as this version.
 const LATEST_VERSION: i16 = 3;
 
 /// Partition indexes, grouped by topic name.
@@ -53,7 +53,7 @@ impl ConsumerSubscription {
 impl ConsumerAssignment {
     pub fn decode(assignment: Bytes) -> Result<Self, DecodeError> {
         if assignment.is_empty() {
-            return Ok(Self::default()); // the member has not synced yet
+            return Ok(Self::default()); // the member has not received an assignment from SyncGroup yet
         }
         let mut r = Reader::new(assignment, false);
         r.int16("version")?;

@@ -292,7 +292,8 @@ impl ErrorCode {
         self as i16
     }
 
-    /// Returns Kafka's message followed by `detail`, which is capitalised and so must not start with a name.
+    /// Returns Kafka's message followed by `detail`. The first letter of `detail` is capitalised, so it must not start
+    /// with a case-sensitive name.
     pub fn explained(self, detail: impl fmt::Display) -> String {
         let detail = detail.to_string();
         let mut chars = detail.chars();

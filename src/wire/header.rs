@@ -78,7 +78,7 @@ fn malformed(version: i16) -> impl Fn(DecodeError) -> HeaderError {
 pub enum HeaderError {
     #[error("unknown API key {key} (version {version})")]
     UnknownApi { key: i16, version: i16 },
-    /// Includes the correlation id, because an unsupported ApiVersions request still gets a response.
+    /// The version is not supported. The correlation id is kept because an ApiVersions request still gets a response.
     #[error("unsupported {} version {version} (supported: {})", api.name(), api.entry().versions)]
     UnsupportedVersion { api: ApiKey, version: i16, correlation_id: i32 },
     #[error(transparent)]

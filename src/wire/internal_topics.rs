@@ -202,11 +202,14 @@ mod tests {
     fn malformed_records_are_errors() {
         for (key, value) in recorded() {
             for end in 0..key.len() {
-                assert!(OffsetsRecord::decode(key.slice(..end), None).is_err(), "a key of {end} bytes");
+                assert!(OffsetsRecord::decode(key.slice(..end), None).is_err(), "a key cut to {end} bytes should fail");
             }
             for end in 0..value.as_ref().map_or(0, Bytes::len) {
                 let truncated = value.as_ref().map(|value| value.slice(..end));
-                assert!(OffsetsRecord::decode(key.clone(), truncated).is_err(), "a value of {end} bytes");
+                assert!(
+                    OffsetsRecord::decode(key.clone(), truncated).is_err(),
+                    "a value cut to {end} bytes should fail"
+                );
             }
         }
         let error = OffsetCommitValue::decode(hex("0005")).unwrap_err();

@@ -13,7 +13,7 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
     /// The type name, such as `ProduceRequest`.
     const NAME: &'static str;
     const API: ApiKey;
-    /// Requests are untrusted, and are decoded with the limits of [`Reader::for_request`].
+    /// Whether this is a request. Requests are untrusted, and are decoded with the limits of [`Reader::for_request`].
     const IS_REQUEST: bool;
 
     /// Reads the fields of `version` and sets the others to their defaults. Generated; called by [`Self::decode`].
@@ -40,7 +40,7 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
         }
     }
 
-    /// Encodes the body without the fields that `version` lacks. Omitting a set `must` field fails the frame.
+    /// Encodes the body without the fields that `version` lacks. Fails if such a field is set and is marked `must`.
     fn encode(&self, version: i16, w: &mut Writer) {
         let supported = Self::API.entry().versions;
         assert!(supported.contains(version), "{} v{version} is not in the range {supported}", Self::NAME);

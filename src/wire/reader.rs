@@ -4,8 +4,8 @@
 //! by actual input. The returned [`Bytes`] and [`Text`] values share the frame's memory.
 //!
 //! A request also has a budget for its array elements, because handlers spend far more memory on an element than it
-//! takes on the wire. Each element costs a fixed amount plus the strings of the elements around it: handlers copy, hash
-//! or compare a topic's name once for each of its partitions.
+//! takes on the wire. Each element costs a fixed amount plus the length of the strings in its enclosing elements,
+//! because handlers copy, hash or compare a topic's name once for each of its partitions.
 //!
 //! Every method takes the name of the field that it reads, which is only used in errors.
 
@@ -31,7 +31,7 @@ pub struct Reader {
     end: usize,
     flexible: bool,
     max_string_bytes: usize,
-    /// The remaining budget for array elements and tagged fields.
+    /// The remaining memory budget, which each decoded array element and tagged field reduces.
     budget_bytes: usize,
     /// Length of the strings read so far in the enclosing array elements. `None` outside of arrays.
     enclosing_bytes: Option<usize>,

@@ -25,7 +25,7 @@ impl TaggedFields {
 }
 
 impl From<Vec<TaggedField>> for TaggedFields {
-    /// Keeps the given order. The reader has already checked that the tags are ascending.
+    /// Wraps the fields without sorting them. The reader has already checked that the tags are ascending.
     fn from(fields: Vec<TaggedField>) -> Self {
         Self(fields.into_boxed_slice())
     }

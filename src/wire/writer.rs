@@ -22,7 +22,7 @@ use super::text::Text;
 use super::{Records, Uuid};
 use crate::base::limits::MAX_KAFKA_MESSAGE_BYTES;
 
-/// The size from which a separate segment is cheaper than a copy.
+/// The minimum size of a value that is sent as a separate segment. Smaller values are cheaper to copy.
 const MIN_SPLICE_BYTES: usize = 4 * 1024;
 
 /// The initial capacity for a frame, which fits most frames. The memory is reused once the frames have been sent.
@@ -301,7 +301,7 @@ impl Writer {
         self.buffer[size_pos..size_pos + width].copy_from_slice(&prefix[..width]);
     }
 
-    /// Fails the frame because a `must` field is set but does not exist in this version.
+    /// Fails the frame because a field that the schema forbids omitting (`must`) is set but absent from this version.
     #[cold]
     pub fn refuse(&mut self, field: &'static str) {
         self.failure.get_or_insert(EncodeFailure::NoSuchField { field });

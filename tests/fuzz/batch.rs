@@ -24,10 +24,10 @@ use allocations::allocated_by;
 const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 const NOW: WallMillis = WallMillis(1_700_000_000_000);
 
-/// Batches that expand further get only the first step of validation, which keeps executions short.
+/// The largest decompressed size that is validated in full. Larger batches would make fuzz runs too slow.
 const MAX_EXPANDED_BYTES: usize = 256 << 10;
 
-/// The most that the first step may allocate. An LZ4 frame can make its decoder reserve two blocks of 8 MiB.
+/// The most that `check::from_client` may allocate. An LZ4 frame can make its decoder reserve two blocks of 8 MiB.
 const MAX_ALLOCATED_BYTES: usize = 20 << 20;
 
 fuzz_target!(init: common::write_seeds(seeds), |input: &[u8]| run(input));

@@ -28,14 +28,14 @@ pub fn split(input: &[u8], separator: [u8; 4]) -> impl Iterator<Item = &[u8]> {
     let mut rest = Some(input);
     iter::from_fn(move || {
         let bytes = rest?;
-        // Finds the first byte separately: tracing a wide comparison at every position would dominate the run time.
+        // Compare one byte first, because libFuzzer's tracing of a full comparison at every position is too slow.
         let end = (0..bytes.len()).find(|&at| bytes[at] == separator[0] && bytes[at..].starts_with(&separator));
         rest = end.map(|end| &bytes[end + separator.len()..]);
         Some(&bytes[..end.unwrap_or(bytes.len())])
     })
 }
 
-/// Stores the CRC-32C of everything after the four-byte field at `position` in that field.
+/// Computes the CRC-32C of the bytes after the four-byte checksum field at `position`, and stores it in that field.
 pub fn repair_crc(bytes: &mut [u8], position: usize) {
     if let Some((field, rest)) = bytes.get_mut(position..).and_then(<[u8]>::split_first_chunk_mut) {
         *field = crc32c::crc32c(rest).to_be_bytes();

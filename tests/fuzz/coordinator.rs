@@ -37,15 +37,15 @@ use libfuzzer_sys::fuzz_target;
 
 use fixtures::{Log, LogEntry, Origin};
 
-/// Precedes each record in the input. It is followed by a byte that selects the `Origin`, and by the key.
+/// The marker before each record in the input. It is followed by a byte that selects the `Origin`, and by the key.
 const RECORD_SEPARATOR: [u8; 4] = *b"#KEY";
 /// Separates the key from the value. A record without it is a tombstone.
 const VALUE_SEPARATOR: [u8; 4] = *b"=VAL";
 
 const START: WallMillis = WallMillis(1_800_000_000_000);
-/// Longer than any timeout that a record can contain.
+/// The step by which the clock advances, which exceeds any timeout that a record can contain.
 const TICK_MS: u64 = 1 << 31;
-/// When the coordinators first delete expired offsets and transactional ids: after all timeouts have been checked.
+/// The time at which expired offsets and transactional ids are first deleted, which is after all timeouts have fired.
 const CLEANUP_MS: u64 = 4 * TICK_MS;
 
 /// Cluster metadata with one of the topics that the recorded groups consume.
@@ -91,7 +91,8 @@ fn parse_log(input: &[u8]) -> Log {
 
 type EncodeResult = Result<(Bytes, Option<Bytes>), EncodeError>;
 
-/// Checks that encoding is stable. The first pass may drop fields, because a record is written in a fixed version.
+/// Checks that records survive encoding and decoding. The first round trip may drop fields, because a record is always
+/// written in one fixed version.
 fn check_round_trips<R: PartialEq + Debug>(
     log: &Log,
     decode: fn(Bytes, Option<Bytes>) -> Result<Option<R>, DecodeError>,
@@ -237,7 +238,7 @@ fn describe_transactions(transactions: &Transactions) -> Vec<TransactionState> {
     all.iter().map(|listed| transactions.describe(&listed.transactional_id).response).collect()
 }
 
-/// Runs one step, then acknowledges the markers that it requested.
+/// Runs `step` on the transaction coordinator, then acknowledges the transaction markers that it requested.
 fn step_transactions(
     transactions: &mut Transactions,
     log: &mut Log,

@@ -29,13 +29,13 @@ const DIRECTORY: &str = "/log/topic-0";
 const NOW: WallMillis = WallMillis(1_700_000_000_000);
 const SHUTDOWNS: [LastShutdown; 3] = [LastShutdown::MachineCrash, LastShutdown::ProcessCrash, LastShutdown::CleanStop];
 
-/// Precedes each file in the input. It is followed by an index into `FILE_TYPES`, the base offset, and the contents.
+/// The marker before each file in the input, followed by an index into `FILE_TYPES`, the base offset and the contents.
 const FILE_SEPARATOR: [u8; 4] = *b"FILE";
 const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const FILE_TYPES: [&str; 8] =
     ["log", "index", "timeindex", "txnindex", "snapshot", "log.swap", "txnindex.swap", EPOCHS_FILE];
 
-/// Small enough that a few batches fill several segments and indexes. All reads go to the files.
+/// Log options under which a few batches fill several segments and indexes, and all reads go to the files.
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 400,
     segment_ms: i64::MAX,
@@ -146,7 +146,7 @@ fn file_path(file_type: &str, base: Offset) -> PathBuf {
     })
 }
 
-/// Creates the files that the input describes. Checksums are repaired unless the top bit of the type is set.
+/// Creates the files that the input describes. Repairs a file's checksums unless the top bit of its type byte is set.
 fn create_disk(files: &[u8]) -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
     Log::create(Arc::clone(&disk), Path::new(DIRECTORY), TopicId(Uuid([1; 16])), OPTIONS, NOW).unwrap();

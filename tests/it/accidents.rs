@@ -114,7 +114,7 @@ fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     };
     assert!(dohle(&cluster, 1, "cluster status").1.contains("stray replicas"));
 
-    // An application has created the topic again in the meantime.
+    // Simulate an application that recreates the topic before the stray replicas are adopted.
     create_and_fill(&cluster, "orders");
     json(&cluster, 1, &format!("stray adopt {} --name old-orders", id_of("orders")));
     assert_healthy(&cluster);
@@ -188,7 +188,7 @@ fn a_torn_log_is_repaired_although_the_session_file_is_stale() {
     let session_file = cluster.data_directory(1).join("session.toml");
     let clean_session = fs::read(&session_file).unwrap();
     cluster.restart(1);
-    // The log must be long enough for index entries, because a process crash is recovered from the last one.
+    // Write enough to create index entries, because recovery after a process crash starts at the last index entry.
     let mut wire = WireClient::connect(cluster.kafka(1));
     let topic = wire.topic_id("orders");
     (0..RECORDS).for_each(|_| wire.produce(topic, 0, &[1; 100_000]));
@@ -267,7 +267,7 @@ fn a_backup_restores_topics_with_their_settings_and_later_records() {
     (1..=3).for_each(|id| fs::remove_dir_all(cluster.data_directory(id).join("metadata")).unwrap());
     assert_rejected(run_offline(&cluster, 1, "quorum recover --yes"), 4, "metadata restore");
     assert_eq!(run_offline(&cluster, 1, &restore).0, Some(0));
-    // Node 2 has lost its identity too, and finds its id in its log directory.
+    // Node 2 also loses its identity files, so it must recover its id from its log directory.
     ["node.toml", "hard_state"].iter().for_each(|it| fs::remove_file(cluster.data_directory(2).join(it)).unwrap());
     (1..=2).for_each(|id| cluster.restart(id));
     let status = json(&cluster, 1, "cluster status");
@@ -302,7 +302,7 @@ fn a_node_does_not_join_a_competing_recovery() {
     cluster.launch(earlier);
     assert_eq!(cluster.wait_for_exit(earlier), Some(1));
 
-    // As the error advises, a further recovery resolves the conflict.
+    // Running `quorum recover` again, as the error message advises, resolves the conflict between the two nodes.
     cluster.kill(later);
     assert_eq!(run_offline(&cluster, later, "quorum recover --yes").0, Some(0));
     [later, earlier, 3].into_iter().for_each(|id| cluster.restart(id));

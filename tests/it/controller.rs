@@ -379,8 +379,8 @@ async fn a_late_abandoned_stream_does_not_replace_the_live_session() {
     }
 }
 
-/// If all nodes go silent, the controller's own network may be at fault, so it fences them only while it can reach a
-/// quorum. A single controller is its own quorum.
+/// If all nodes miss their heartbeats, the controller's own network may be at fault, so it fences them only while it
+/// can reach a quorum. A single controller is its own quorum.
 #[tokio::test]
 async fn a_single_controller_fences_nodes_that_all_time_out_together() {
     let fixture = TestController::with_session_timeout(Duration::from_millis(700)).await;

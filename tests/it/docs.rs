@@ -186,8 +186,8 @@ struct Metric {
 
 /// Finds the metrics in a source file. Unlike a scrape, this also finds the metrics that have no samples yet.
 ///
-/// A metric is declared by its name followed by its help text. The labels of a `sample` call belong to the previous
-/// metric in the same function. If there is none, the call is shared by all metrics of the next function to have any.
+/// A metric is declared by its name followed by its help text. The labels of a `sample` call apply to the preceding
+/// metric in the same function or, if there is none, to all metrics of the next function that declares metrics.
 fn scan_metrics(source: &str) -> Vec<Metric> {
     let declaration = format!(r#""((?:kafka|dohle|process)_[a-z0-9_]+)",[ \n]*{STRING_LITERAL}"#);
     let token = Regex::new(&format!(r"{declaration}|\.sample\([ \n]*&\[([^\]]*)\]")).unwrap();

@@ -55,7 +55,8 @@ type Scripts = Arc<Mutex<VecDeque<Script>>>;
 /// A function that produces a mock controller's reply to a command.
 type CommandHandler = Arc<dyn Fn(Command) -> BoxFuture<'static, Result<proto::SubmitReply, Status>> + Send + Sync>;
 
-/// A mock controller. Once it takes a script that does not disconnect, it replays that script for every later feed.
+/// A mock controller that serves one script per feed. A script that keeps its stream open is reused for all later
+/// feeds.
 struct MockController {
     scripts: Scripts,
     current: Mutex<Option<Script>>,
@@ -199,7 +200,7 @@ fn identity(dir: &TempDir, controllers: Vec<String>) -> BrokerIdentity {
     }
 }
 
-/// Returns metadata records that cannot be applied twice.
+/// Returns four topic creation records. Unlike idempotent records, they must not be applied twice.
 fn records() -> Vec<MetadataRecord> {
     let topic =
         |number: u8| MetadataRecord::TopicCreated { topic: TopicId(Uuid([number; 16])), name: format!("t{number}") };

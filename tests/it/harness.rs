@@ -25,11 +25,11 @@ thread_local! {
 
 #[derive(Default)]
 struct TestState {
-    /// Logs by process name. A process that was restarted has several.
+    /// The logs of the test's processes, by process name. A restarted process has one log per start.
     logs: BTreeMap<String, Vec<Arc<dyn ProcessLog>>>,
     process_permit: Option<Permit>,
     jvm_permit: Option<Permit>,
-    /// Set when the test first kills or stops a process. From then on, starting a process is part of recovery.
+    /// Whether the test has killed or stopped a process. Later process starts count as recovery, not as setup.
     has_injected_fault: bool,
 }
 
@@ -37,8 +37,8 @@ struct TestState {
 pub trait ProcessLog {
     fn lines(&self) -> Vec<String>;
 
-    /// Returns the evidence if the process is a Dohle node that panicked, exited with an error after it had
-    /// started, or died from a signal that no test sends.
+    /// Describes the crash if the process is a Dohle node that panicked, exited with an error after it had started, or
+    /// died from a signal that no test sends.
     fn crash(&self) -> Option<String>;
 }
 

@@ -156,7 +156,7 @@ async fn start(
     .unwrap();
     let control = Server::builder().add_service(grpc::peer::raft_service(quorum.clone(), |_, _| {}));
     let listener = Box::new(CountingListener(listener, Arc::clone(counters)));
-    // Leak both handles, so that their tasks run until the runtime shuts down.
+    // Leak the peer port and the crash watcher, so that their tasks run until the runtime shuts down.
     let services =
         PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
     std::mem::forget(PeerPort::open(&world, listener, services));
@@ -258,7 +258,7 @@ fn a_stopping_leader_transfers_leadership() {
     let before = processes[0].quorum.leader_term();
     let started = Instant::now();
     processes[0].run(processes[0].quorum.transfer_leadership());
-    // The leader stops waiting for a transfer target with a slow disk, but the target still takes over.
+    // If the transfer target has a slow disk, the leader may time out waiting for it, but the target still takes over.
     assert!(!processes[0].is_leader() || started.elapsed() >= LEADER_TRANSFER_TIMEOUT);
     let quorum = &processes[1].quorum;
     processes[1].run(async {

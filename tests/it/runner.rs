@@ -61,7 +61,7 @@ impl Outcome {
     #[track_caller]
     fn assert(&self, passed: bool, attempts: usize, summary_contains: &[&str]) {
         let summary = self.last_50_lines.split_once("== Summary").map_or("", |(_, summary)| summary);
-        // The indentation and the replacement keep the outer runner from interpreting the inner output.
+        // Quote and alter the inner runner's output, so that the outer runner does not mistake it for this test's own.
         let shown = self.last_50_lines.replace('\n', "\n> ").replace("setup failed", "setup-failed");
         assert_eq!((self.passed, self.attempts), (passed, attempts), "{shown}");
         for expected in summary_contains {

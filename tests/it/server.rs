@@ -192,7 +192,7 @@ fn a_node_finds_existing_metadata_outside_its_log_dir() {
 fn log_level_of_a_container_is_set_by_its_environment() {
     let work = TempDir::new().unwrap();
     let mut command = container_server(&work, &work);
-    // Variables are reported in name order, so the note about `KAFKA_HEAP_OPTS` would precede the warning.
+    // Variables are reported in name order, so any message about `KAFKA_HEAP_OPTS` precedes the one awaited below.
     command.env("DOHLE_LOG_LEVEL", "WARN").env("KAFKA_HEAP_OPTS", "-Xmx1G").env("KAFKA_UNHEARD_OF", "1");
     let mut server = Server::start("the server", &mut command);
     let is_last = |event: &serde_json::Value| event["message"].as_str().unwrap().contains("KAFKA_UNHEARD_OF");

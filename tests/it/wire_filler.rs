@@ -150,7 +150,8 @@ impl<'a> Filler<'a> {
         }
     }
 
-    /// Writes bytes from 1 to 120, so the number is never 0, -1 or a limit. Sometimes writes 0 if defaults are allowed.
+    /// Writes a random `size`-byte number. Each byte is in 1..=120, which avoids typical defaults (0, -1, the type's
+    /// limits). Unless `non_default` is set, sometimes writes 0 instead.
     fn number(&mut self, size: usize, non_default: bool) {
         let zero = !non_default && self.random.one_in(4);
         for _ in 0..size {

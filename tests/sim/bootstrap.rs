@@ -137,7 +137,7 @@ fn single_node_cluster_grows(hosts: &mut Hosts<'_>) -> Result<(), String> {
     if !registration.admin_address.starts_with("192.") {
         return Err(format!("node 2 registered the wrong admin address: {registration:?}"));
     }
-    // A follower that cannot reach its leader would be removed from the ISR within this time.
+    // Wait long enough that a follower that cannot reach its leader would be removed from the ISR.
     hosts.advance(Duration::from_secs(5))?;
     if !in_sync(&hosts.all[0].image()) {
         return Err("the follower dropped out of the ISR".to_owned());
@@ -202,8 +202,8 @@ fn voter_restarts_with_other_seeds(hosts: &mut Hosts<'_>) -> Result<(), String> 
     hosts.wait_until("the first cluster serves", |all| are_serving(all, &[(0, 1), (1, 2)]))
 }
 
-/// When most brokers stop responding, the active controller first suspects its own network. Slow links make its
-/// connectivity check take longer than one controller tick, and it must still fence the brokers.
+/// When most brokers stop responding, the active controller first checks its own connectivity. It must still fence the
+/// brokers if slow links make that check take longer than one controller tick.
 fn most_brokers_become_unreachable(hosts: &mut Hosts<'_>) -> Result<(), String> {
     for index in 0..NAMES.len() {
         let role = if index < VOTER_COUNT { "controller" } else { "broker" };

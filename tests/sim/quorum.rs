@@ -48,7 +48,8 @@ const TUNING: RaftTuning = RaftTuning {
     kept_entries: 50,
 };
 const FAULTS_END: Duration = Duration::from_secs(30);
-/// The chance of crashing a node while it persists a vote or a snapshot, when those are most easily lost.
+/// The chance of crashing a node while it persists a vote or a snapshot, which is when a crash is likeliest to lose
+/// them.
 const WRITER_CRASH_PERCENT: u64 = 10;
 const WRITES_END: Duration = Duration::from_secs(40);
 
@@ -145,7 +146,7 @@ impl Cluster {
 struct History {
     trace: Trace,
     acknowledged: BTreeMap<u64, MetadataIndex>,
-    /// The number at each index, according to the first node that applied it.
+    /// The client's number stored at each log index, as reported by the first node that applied that index.
     applied: BTreeMap<MetadataIndex, u64>,
     /// The entries that each node has applied since its last start.
     applied_by_node: BTreeMap<usize, BTreeMap<MetadataIndex, u64>>,

@@ -21,7 +21,7 @@ use crate::{accidents, bootstrap, clock, cluster, quorum};
 /// The default number of seeds within which a mutant must be detected.
 const MAX_MUTANT_SEEDS: u64 = 500;
 
-/// The number of seeds in a set that run twice by default, to check that they replay exactly.
+/// How many of the first seeds run twice by default, to check that they replay exactly.
 const REPEATED_SEEDS: u64 = 10;
 
 /// A kind of simulation.
@@ -455,8 +455,8 @@ impl MutantSearch {
         failures
     }
 
-    /// Describes the first seed and check that detect `mutant`. Fails if none does, or if that seed also fails without
-    /// it.
+    /// Returns a description of the first seed that detects `mutant`, and of the check that failed. Returns an error if
+    /// no seed detects it, or if that seed also fails without the mutant.
     fn find(&self, mutant: Mutant) -> Result<String, Failure> {
         let suite = suite_for(mutant);
         let extra_args = mutant_arguments(Some(mutant));

@@ -101,7 +101,7 @@ fn check_words(source: &Source<'_>, module: &Module, rules: &Rules, report: &mut
     }
 }
 
-/// Returns whether `path` starts with `banned`. A glob matches everything below it.
+/// Returns whether `path` starts with `banned`. A glob such as `std::*` matches every banned path below `std`.
 fn has_prefix(path: &[String], banned: &str) -> bool {
     let mut path = path.iter();
     for part in banned.split("::") {

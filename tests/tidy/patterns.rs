@@ -88,7 +88,7 @@ fn check_events(source: &Source<'_>, report: &mut Report) {
     }
 }
 
-/// Reports Kafka API handlers that bypass the client's authorized view, which could expose unauthorized metadata.
+/// Reports Kafka API handlers that read metadata directly, which could expose resources that the client may not see.
 fn check_views(source: &Source<'_>, report: &mut Report) {
     if !source.path.starts_with("src/server/kafka/api/") {
         return;

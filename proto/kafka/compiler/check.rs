@@ -94,7 +94,9 @@ fn check_field(scope: &Scope, field: &Field, in_request: bool) -> Result {
 
     if let Kind::Array(element) = &field.kind {
         let bytes = scope.min_bytes(element, field.versions);
-        require(bytes > 0, line, || "array elements must be at least 1 byte long, to bound their count".to_owned())?;
+        require(bytes > 0, line, || {
+            "array elements must be at least 1 byte long, so that the message size bounds their count".to_owned()
+        })?;
     }
     if let Some(nullable) = field.nullable {
         check_nullable(field, nullable, all)?;

@@ -183,7 +183,7 @@ impl FieldParser<'_, '_> {
         Ok(fields)
     }
 
-    /// Parses the fields of a struct. In the scope, the struct precedes the structs nested in it.
+    /// Parses the fields of a struct and adds it to `scope`, ahead of the structs that are nested in it.
     fn parse_struct(&mut self, name: &str, line: usize, depth: usize) -> Result<()> {
         let structs = &mut self.scope.structs;
         if structs.iter().any(|known| known.name == name) {
@@ -264,7 +264,7 @@ fn parse_simple_kind(word: &str, line: usize) -> Result<Kind> {
     Err((line, format!("unknown type `{word}`: expected one of {known}, a StructName, or one of these in [ ]")))
 }
 
-/// Parses a version range: `4-7`, `7`, or `4+`. The last form requires `open`, which is its upper bound.
+/// Parses a version range: `4-7`, `7`, or `4+`. A range like `4+` ends at `open`, and is invalid without it.
 fn range(text: &str, open: Option<i16>) -> Option<Versions> {
     let (first, last) = match text.split_once('-') {
         Some((first, last)) => (first.parse().ok()?, last.parse().ok()?),

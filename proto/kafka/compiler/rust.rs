@@ -62,7 +62,7 @@ impl StructGen<'_> {
     }
 
     fn print_codec(&self, out: &mut String) {
-        // All messages implement the same trait, so unused parameters remain and get a leading underscore.
+        // The trait fixes the method signatures, so prefix the parameters that this struct does not use with `_`.
         let version = if self.depends_on_version() { "version" } else { "_version" };
         let used = if self.fields.is_empty() && !self.has_tags() { "_" } else { "" };
         emit(out, 0, &format!("\n{}", self.head));

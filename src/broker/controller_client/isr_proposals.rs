@@ -65,8 +65,8 @@ fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrPr
     }
 }
 
-/// Submits a command and waits until this broker has applied the metadata that the reply is based on, so that its
-/// leaders know the settings that the controller used.
+/// Submits a command and waits until this broker has applied the metadata that the reply is based on, so that the
+/// partitions it leads have the same settings that the controller used.
 async fn submit(broker: &Broker, command: &Command, max_wait: Duration) -> Result<Reply, SubmitError> {
     let (reply, index) = broker.0.link.submit(command, &broker_origin("AlterPartition"), max_wait).await?;
     match timeout(max_wait, broker.wait_for_index(index)).await {

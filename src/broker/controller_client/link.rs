@@ -114,7 +114,7 @@ impl ControllerLink {
         let request = proto::SubmitRequest {
             cluster_id: self.cluster.encode(),
             origin: Some(encode_origin(origin)),
-            command: Some(encode_command(command).expect("brokers only send encodable commands")),
+            command: Some(encode_command(command).expect("a broker should only submit commands that can be encoded")),
         };
         let (mut retries, mut is_retry) = (Retries::new(timeout), false);
         loop {
@@ -122,7 +122,10 @@ impl ControllerLink {
                 // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
                 // them.
                 Ok(Ok((Reply::AlteredPartitions(all), _))) if is_retry && all.iter().any(|it| it.outcome.is_err()) => {
-                    return Err(SubmitError::Unknown("rejected, but an earlier attempt may still apply".to_owned()));
+                    return Err(SubmitError::Unknown(
+                        "the controller rejected a retried ISR change, but an earlier attempt may still take effect"
+                            .to_owned(),
+                    ));
                 }
                 Ok(done) => return done,
                 Err(reason) => retries.back_off(reason).await,
@@ -249,7 +252,7 @@ impl ControllerLink {
         }
     }
 
-    /// Clears the suspicion of a controller that has responded.
+    /// Stops treating a controller as a suspect, because it has responded again.
     pub(crate) fn clear_suspicion(&self, address: &str) {
         self.suspects.send_if_modified(|suspects| suspects.remove(address));
     }
@@ -431,11 +434,19 @@ mod tests {
         let mut image = Image::default();
         let mut state = LinkState { addresses: vec!["seed:9093".to_owned()], ..LinkState::default() };
         state.update_addresses(&image);
-        assert_eq!(state.addresses, ["seed:9093"], "no controller has reported the membership yet");
+        assert_eq!(
+            state.addresses,
+            ["seed:9093"],
+            "the seed address should be kept until a controller reports the membership"
+        );
         state.controllers = vec![member(1, "a:9093"), member(2, "b:9093"), member(3, "c:9093")];
         register(&mut image, 1, 1, "d:9093");
         register(&mut image, 2, 9, "b:9093");
         state.update_addresses(&image);
-        assert_eq!(state.addresses, ["d:9093", "c:9093"], "node 1 has moved, and node 2 lost its disk");
+        assert_eq!(
+            state.addresses,
+            ["d:9093", "c:9093"],
+            "node 1 should have its new address, and node 2 should be dropped because it lost its disk"
+        );
     }
 }

@@ -92,10 +92,10 @@ struct MetadataSubscriber {
     /// The controllers tried since the last up-to-date feed, oldest first. None is retried before all others were
     /// tried.
     tried: Vec<String>,
-    /// Whether the next change may wait for partition directories. It is set only when the feed has nothing more to
-    /// read, so that the waits of many changes cannot add up and delay a failover.
+    /// Whether applying the next metadata change may wait for partition directories to be created. It is set only when
+    /// the feed has nothing more to read, so that many such waits cannot add up and delay a failover.
     may_wait: bool,
-    /// The metadata position that the previous process reached, kept until the log is verified to continue from it.
+    /// The metadata index and hash that the previous process reached. Cleared once the log is verified to match them.
     unverified: Option<(MetadataIndex, StateHash)>,
 }
 
@@ -110,7 +110,7 @@ impl MetadataSubscriber {
         }
         let (address, peer) = link.pick_excluding(&self.tried);
         let Err(end) = self.follow_controller(link, &address, &peer).await;
-        peer.disconnect(); // the connection may still carry the rest of this feed
+        peer.disconnect(); // discard any frames of this feed that are still in transit
         self.tried.push(address);
         end
     }
@@ -193,7 +193,7 @@ impl MetadataSubscriber {
     }
 
     async fn advance(&mut self, image: Image, delta: Delta, peer: &Peer) -> Result<(), FeedEnd> {
-        // The broker opens and deletes logs as soon as it sees its registration.
+        // Check for a metadata rollback first: the broker opens and deletes logs once it applies its registration.
         if let Some(((index, hash), me)) = self.unverified.zip(self.broker.registration_in(&image)) {
             // A broker epoch is the index of the registration, so it must exceed every index the previous process saw.
             if me.epoch.0 as u64 <= index.0 || self.hash_at(index, peer).await?.is_some_and(|found| found != hash) {
@@ -206,7 +206,7 @@ impl MetadataSubscriber {
         Ok(())
     }
 
-    /// Reads the hash of the metadata at `index` from the next entry. Returns `None` if that entry is too old.
+    /// Fetches the metadata hash at `index`, which the next entry stores. Returns `None` if that entry is too old.
     async fn hash_at(&self, index: MetadataIndex, peer: &Peer) -> Result<Option<StateHash>, FeedEnd> {
         let request = proto::FeedRequest { cluster_id: self.broker.0.link.cluster().encode(), next_index: index.0 + 1 };
         let first_frame = |channel| async move {
@@ -233,7 +233,7 @@ fn is_stale_feed(frame: &proto::feed_frame::Frame) -> bool {
 
 impl Broker {
     /// Waits until this broker has applied all metadata that was committed before the call. Returns false if no
-    /// controller confirms that in time, and without waiting if the broker has lost contact with the controllers.
+    /// controller confirms that in time, or immediately if the broker has lost contact with the controllers.
     ///
     /// A leader that was frozen or cut off does not know that it has been replaced, and its log ends before that of the
     /// new leader. If it reported a valid offset as out of range, the consumer would reset its position.
@@ -249,7 +249,7 @@ impl Broker {
         !context.lease.is_expired(context.now()) && self.sync_within(COMMAND_TIMEOUT).await
     }
 
-    /// Tries to sync the metadata, unless a sync that started very shortly before this call has already finished.
+    /// Like `sync_metadata`, but skipped if a completed sync started less than `METADATA_REFRESH_INTERVAL_MS` ago.
     ///
     /// This is for frequent requests that must also be served without a controller.
     pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
@@ -257,7 +257,7 @@ impl Broker {
         async move {
             let refreshed_at = &broker.0.metadata_refreshed_at;
             if called_at.ms_since(Millis(refreshed_at.load(Ordering::Acquire))) >= METADATA_REFRESH_INTERVAL_MS {
-                // Record the start time, because the process may be frozen while the reply is in flight.
+                // Record when the sync started, not ended: the process may be frozen while the reply is in flight.
                 let started_at = broker.0.context.now();
                 broker.sync_within(METADATA_REFRESH_TIMEOUT).await;
                 refreshed_at.fetch_max(started_at.0, Ordering::Release);

@@ -39,12 +39,12 @@ pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
     let epoch = register(&broker, &join_info).await;
     let (save_epoch, recorder) = (Arc::clone(&join_info.save_epoch), broker.clone());
     let save_epoch = move || {
-        // Update the log directories first, or a crash in between would make them look outdated.
+        // Write the epoch to the log directories first, or a crash before that would make them look outdated.
         recorder.record_run(epoch, false);
         save_epoch(epoch)
     };
     if let Err(error) = broker.0.openers[0].call(save_epoch).await {
-        // The next run will report an older epoch, so the controller will not count its replicas as complete.
+        // After a restart, the broker will report an older epoch, so the controller will assume it lost records.
         warn!(event = "broker.session_write_failed", %error, "failed to save the broker epoch to disk");
     }
     broker.0.epoch.send_replace(Some(epoch));
@@ -69,8 +69,7 @@ pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
             sessions.entry(address).or_insert_with(start);
         }
         let update = async {
-            // Use one image, so that the broker has reported its disks as of the image with which it requests
-            // unfencing.
+            // Use the same image for both steps, so that the disk reports are current when unfencing is requested.
             let image = broker.image();
             match report_and_unfence(&broker, &image, epoch, &mut was_unfenced).await {
                 Ok(()) => tokio::select! {
@@ -166,14 +165,14 @@ async fn report_and_unfence(
     report_offline(broker, image, epoch).await?;
     report_full_dirs(broker, image, epoch).await?;
     report_disk_size(broker, image, epoch).await?;
-    // Report strays before unfencing, so that an adoption never misses the strays of an active broker.
+    // Report stray replicas before unfencing, so that adopting strays never misses those of an active broker.
     if report_strays(broker, image, epoch).await? {
         request_unfence(broker, image, epoch, was_unfenced).await?;
     }
     report_log_ends(broker, image, epoch).await
 }
 
-/// Returns this process's registration, if `image` has it and the feature level allows reports about logs.
+/// Returns this process's registration, if `image` has it and the feature level allows reporting strays and log ends.
 fn registration_for_reports<'a>(broker: &Broker, image: &'a Image, epoch: BrokerEpoch) -> Option<&'a Node> {
     let is_allowed = image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION;
     image.nodes().get(broker.node()).filter(|me| is_allowed && me.epoch == epoch)
@@ -200,7 +199,7 @@ async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Re
 async fn report_log_ends(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let Some(me) = registration_for_reports(broker, image, epoch).filter(|me| me.is_active()) else { return Ok(()) };
     let log_ends = Arc::new(broker.0.partitions.leaderless_log_ends(image));
-    // The controller ignores obsolete entries, so they are cleared all at once and not after every election.
+    // Obsolete log ends are harmless, so clear them only once no partition is leaderless, not after every election.
     let is_known = log_ends.iter().all(|(partition, end)| me.log_ends.get(partition) == Some(end));
     if is_known && log_ends.is_empty() == me.log_ends.is_empty() {
         return Ok(());
@@ -282,7 +281,7 @@ async fn request_unfence(
     } else {
         sync_cluster_settings(broker, image).await?;
     }
-    // The image contains the registration, even if several records of one entry share its index.
+    // Claim at least the broker epoch as applied: it can exceed the index of the entry that holds the registration.
     let applied = image.applied().max(MetadataIndex(epoch.0.unsigned_abs()));
     let request = Command::Unfence(Unfence { node: broker.node(), epoch, applied });
     broker.0.link.submit(&request, &broker_origin("Unfence"), COMMAND_TIMEOUT).await.map(drop)
@@ -435,8 +434,8 @@ impl IndirectProber {
     }
 }
 
-/// Submits the settings that the cluster has no value for, and warns about those that the cluster overrides.
-/// A configuration file cannot enable unclean elections this way, because an operator may have disabled them since.
+/// Proposes this node's local settings for keys that the cluster has no value for, and warns about those that the
+/// cluster overrides. Unclean elections are never enabled this way, as an operator may have disabled them since.
 pub(crate) async fn sync_cluster_settings(broker: &Broker, image: &Image) -> Result<(), SubmitError> {
     let mut operations = Vec::new();
     for (key, value) in cluster_settings(broker.settings()) {

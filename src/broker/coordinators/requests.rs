@@ -45,8 +45,8 @@ enum Submission<T> {
 }
 
 impl<C: ShardStateMachine> Shard<C> {
-    /// Runs a request on the state machine, before returning unless the shard is loading. The future resolves once the
-    /// state that the response reflects is committed.
+    /// Runs a request on the state machine immediately, or queues it if the shard is loading. The future resolves once
+    /// the state that the response reflects is committed.
     pub(crate) fn submit<T, F>(self: &Arc<Self>, action: F) -> impl Future<Output = Result<T, ErrorCode>> + use<C, T, F>
     where
         T: Send + 'static,
@@ -87,7 +87,7 @@ impl<C: ShardStateMachine> Shard<C> {
         &self,
         action: impl FnOnce(&Self, &mut ShardState<C>, LeaderEpoch) -> T + Send + 'static,
     ) -> Submission<T> {
-        // Check this before taking the lock, which a standby holds for a long time while it replays.
+        // Check leadership before taking the lock, which a standby shard holds for a long time while it replays.
         let Some(epoch) = self.current_epoch() else { return Submission::Rejected(ErrorCode::NotCoordinator) };
         let mut state = self.lock();
         if state.phase == ShardPhase::Active(epoch) {

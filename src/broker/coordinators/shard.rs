@@ -27,7 +27,7 @@ pub struct Shard<C: ShardStateMachine> {
     pub(super) context: Arc<BrokerContext>,
     shared: Arc<C::Context>,
     image: watch::Receiver<Arc<Image>>,
-    /// Fires when a standby has something to replay.
+    /// Fires when this shard is a standby and its partition has new records to replay.
     pub(super) watch: Arc<Watch>,
     pub(super) alarm: Arc<Alarm>,
     state: Mutex<ShardState<C>>,
@@ -170,7 +170,7 @@ impl<C: ShardStateMachine> Shard<C> {
             return None;
         }
         let was_active = matches!(state.phase, ShardPhase::Active(_));
-        // Records that were replayed while this broker was the leader may not have been committed.
+        // A former leader may have replayed uncommitted records past the high watermark, and must then start over.
         let is_ahead = led_epoch.is_none() && state.replayed > range.high_watermark;
         if was_active || is_ahead || state.truncations != range.truncations {
             state.reset();
@@ -415,7 +415,7 @@ impl CoordinatorLog for PartitionLog<'_> {
         epoch: ProducerEpoch,
         records: Vec<LogRecord>,
     ) -> Result<Offset, AppendError> {
-        // The end marker may have arrived during verification. Appending now would open a transaction that never ends.
+        // The transaction may have ended since it was verified. Appending now would open one that never ends.
         if self.partition.begin_verification(producer, epoch, None).is_some() {
             return Err(AppendError::NotAvailable);
         }
@@ -429,7 +429,7 @@ impl CoordinatorLog for PartitionLog<'_> {
     }
 }
 
-/// Converts a partition error, because its error code would mean something else to a coordinator's clients.
+/// Converts a partition error to an append error, as its Kafka error code would mislead a coordinator's clients.
 fn append_error(error: &PartitionError) -> AppendError {
     match error {
         PartitionError::Record(RecordError::TooLarge { .. }) => AppendError::TooLarge,

@@ -79,7 +79,7 @@ pub struct StepContext<'a, C: ShardStateMachine> {
 pub struct GroupContext {
     settings: GroupSettings,
     member_budget: MemberBudget,
-    /// The earliest time, in ms, at which an exhausted budget is logged again.
+    /// The earliest time, in ms, at which to warn again that the memory for group members is exhausted.
     next_warning_ms: AtomicU64,
 }
 

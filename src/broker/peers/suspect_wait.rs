@@ -29,7 +29,7 @@ pub(crate) async fn wait_for_suspects(
     let resolved = async {
         let has_active_suspect = |image: &Image| suspects.all(now()).iter().any(|node| image.nodes().is_active(*node));
         while has_active_suspect(&images.borrow_and_update()) {
-            // Both senders outlive every request.
+            // Ignore errors, because the image and suspect channels stay open longer than any request.
             tokio::select! {
                 biased;
                 _ = images.changed() => {}

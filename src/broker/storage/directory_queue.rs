@@ -71,11 +71,11 @@ impl DirectoryQueue {
     }
 
     async fn wait_for(&self, condition: impl FnMut(&Pending) -> bool) {
-        // This cannot fail, because `self` holds the sender.
+        // This cannot fail, because the watch channel stays open while the queue exists.
         drop(self.0.subscribe().wait_for(condition).await);
     }
 
-    /// Takes all removals and some of the opens.
+    /// Dequeues the next batch: all directories to remove, and up to `OPENS_PER_BATCH` logs to open.
     pub fn start_batch(&self) -> (BTreeMap<PartitionKey, Arc<str>>, Vec<PartitionKey>) {
         let mut batch = Default::default();
         self.0.send_modify(|pending| {

@@ -43,7 +43,7 @@ pub struct LogDirs {
     is_loaded: AtomicBool,
     /// Set while directories await deletion. It starts as true, because the previous process may have left some.
     has_discarded: AtomicBool,
-    /// The stray replicas as of the last review.
+    /// The stray replicas that the last call to `review_strays` found.
     strays: watch::Sender<Option<Arc<Strays>>>,
     are_strays_changed: AtomicBool,
     /// False if no log directory has had a stray replica since startup.
@@ -60,8 +60,8 @@ pub(crate) struct LogDirReport {
 }
 
 impl LogDirs {
-    /// Opens or creates the log directories, at least one of which must be readable. `crashed` is how the previous
-    /// process is assumed to have ended unless every directory has a clean shutdown marker. `meta` identifies the
+    /// Opens or creates the log directories, at least one of which must be readable. If any lacks a clean shutdown
+    /// marker, the previous process is assumed to have ended in the way given by `crashed`. `meta` identifies the
     /// owning node; each directory gets its own id.
     pub fn open(world: &World, paths: &[PathBuf], meta: &DirMeta, crashed: LastShutdown) -> Result<Self, LogError> {
         let mut dirs = Vec::new();
@@ -114,7 +114,7 @@ impl LogDirs {
             dir.id = dir.id.or_else(|| saved.get(dir.files.path()).copied());
         }
         let ids = self.dirs.iter().filter_map(|dir| Some((dir.files.path().to_owned(), dir.id?))).collect();
-        // Each log directory gets a copy, in case it is the data directory's volume that goes missing.
+        // Save the ids in every log directory too, in case the data directory's volume goes missing.
         for path in self.usable().map(|dir| dir.files.path()).chain([data_dir]) {
             if ids != saved_ids::read(disk, path)
                 && let Err(error) = saved_ids::write(disk, path, &ids)
@@ -259,8 +259,7 @@ impl LogDirs {
             }
             false => {
                 self.remove_leftovers(Some(dir), &name, index)?;
-                // Otherwise, after a crash, the checkpoints of an older partition with this name would be applied to
-                // this log.
+                // Drop the checkpoints of any older partition with this name, or a crash would apply them to this log.
                 dir.forget_durably(&name, index)?;
                 (Log::create(Arc::clone(disk), &path, topic, settings.log, now)?, Offset(0))
             }
@@ -306,8 +305,8 @@ impl LogDirs {
         Ok(holder)
     }
 
-    /// Reads the topic id from a partition's directory in `dir`, if there is one. Fails if the id may be a corrupted or
-    /// lost copy of `topic`, because the log would otherwise be discarded as another topic's, or replaced.
+    /// Reads the topic id from a partition's directory in `dir`, if there is one. Fails if the id is missing or looks
+    /// like a corrupted `topic`, because the log would otherwise be replaced, or discarded as another topic's.
     fn read_topic_id(
         &self,
         dir: &Dir,
@@ -378,7 +377,7 @@ impl LogDirs {
             match self.read_topic_id(dir, topic, name, index) {
                 Ok(Some(found)) if found != topic => {}
                 Ok(None) => dir.forget(name, index),
-                // Discard the log even if its id is corrupt: no other topic has this name, and it is no longer needed.
+                // Discard the log even if its topic id is corrupt: it is not needed, and no other topic has this name.
                 Ok(Some(_)) | Err(_) => self.discard(dir, name, index)?,
             }
         }
@@ -483,7 +482,7 @@ impl LogDirs {
 
     fn dir_of(&self, partition: &Partition) -> &Dir {
         let has = |dir: &&Dir| partition.log_dir() == dir.files.path();
-        self.dirs.iter().find(has).expect("a partition is always in one of the log directories")
+        self.dirs.iter().find(has).expect("every partition should be in one of the log directories")
     }
 
     /// Writes the clean shutdown markers, which let the next start skip recovery. All logs must be flushed and closed.

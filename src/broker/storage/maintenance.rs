@@ -117,7 +117,7 @@ impl LogMaintenance {
             return;
         }
         let key = (partition.topic, partition.index);
-        // Replace the entry even if it is earlier, because it may point to a previous replica of this partition.
+        // Keep the earlier time but always replace the entry, which may point to an old replica of this partition.
         if let Some(known) = self.by_key.get(&key) {
             at = at.min(*known);
             self.by_time.remove(&(*known, key));
@@ -151,7 +151,7 @@ fn remove(obsolete: DeletedFiles) {
 
 fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [Duration; 2]) -> MaintenanceOutcome {
     due.retain(|partition| broker.has_partition(partition));
-    // Capture each log start offset now, because a later advance would not be in the checkpoint.
+    // Capture the log start offsets before checkpointing, so that segments are deleted only up to durable offsets.
     let mut expiring: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
     if !expiring.is_empty() {
         let failed_dirs = broker.write_checkpoints_for(expiring.iter().map(|(partition, _)| *partition));

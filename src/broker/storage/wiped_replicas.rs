@@ -1,6 +1,6 @@
 //! Detects partitions that would restart empty because the disk or directory of their last complete replica is gone.
 //!
-//! The effect on leader election is handled in `controller/elections.rs` (number 4 of its table).
+//! Leader election for such partitions follows rule 4 in `controller/elections.rs`.
 
 use tracing::warn;
 

@@ -53,7 +53,7 @@ struct Permits {
 /// Completes transactions for as long as the broker runs. Uses a reactor if there is one, so as not to delay Raft.
 pub(in crate::broker) async fn run(broker: Broker, completions: Arc<CompletionQueue>) {
     let Some(reactor) = broker.0.context.next_reactor() else { return complete_all(&broker, &completions).await };
-    // Cancelling this task drops the sender, which stops the task on the reactor.
+    // Cancelling this task drops `_running`, which stops the task that is spawned on the reactor below.
     let (_running, stopped) = oneshot::channel::<()>();
     let begin = move || -> LocalFuture {
         Box::pin(async move {
@@ -101,10 +101,10 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
     if !shard.wait_for_commit(epoch, after).await {
         return; // the next coordinator finds out whether the decision was committed
     }
-    // Partitions get their roles before the image is published. In an older image, a new topic would look deleted.
+    // Wait for the image that made this broker the coordinator. In an older one, a new topic would look deleted.
     drop(broker.images().wait_for(|image| has_reached(image, &shard.partition, epoch)).await);
     let (mut pause, mut semaphore) = (MIN_MARKER_BACKOFF, &permits.first);
-    // Stop when the leader epoch changes, because a different record may have been committed at the decision's offset.
+    // Stop when the leader epoch changes, because another leader may have overwritten the commit or abort decision.
     while shard.is_leader_in(epoch) {
         let attempt = {
             let _permit = semaphore.acquire().await;

@@ -26,8 +26,8 @@ use crate::wire::messages::add_partitions_to_txn::{
 use crate::wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::wire::{ErrorCode, Text};
 
-/// The maximum number of verification requests per batch. A result is void if the previous transaction's marker arrives
-/// in the meantime, which can happen only once.
+/// The maximum number of verification requests per batch. Verification must be repeated if the previous transaction's
+/// marker arrives while it is in flight, which can happen only once.
 const MAX_ATTEMPTS: usize = 3;
 
 /// The first version of TxnOffsetCommit that supports TRANSACTION_ABORTABLE.

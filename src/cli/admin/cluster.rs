@@ -76,12 +76,12 @@ pub(super) async fn run(
     status.quorum.as_ref().map_or(Ok(()), quorum::check_leader)
 }
 
-/// The number of offline replicas to list. A failed disk takes all its replicas offline with the same reason.
+/// Maximum number of offline replicas to list, since a failed disk would list all its replicas with the same reason.
 const MAX_OFFLINE_SHOWN: usize = 10;
 
 pub(super) fn format_status(status: &ClusterStatus) -> String {
     let controller = status.controller.as_ref();
-    let none = || "none (showing the last known state of nodes and partitions)".to_owned();
+    let none = || "no active controller (showing the last known state of nodes and partitions)".to_owned();
     let controller = controller.map_or_else(none, |c| format!("{} (epoch {})", c.node_id, c.epoch));
     let counts = status.partitions.unwrap_or_default();
     let mut info = TextTable::default();

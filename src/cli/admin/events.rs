@@ -1,4 +1,4 @@
-//! `dohle events [--follow]`.
+//! `dohle events`: prints recent cluster events, and streams new ones with `--follow`.
 
 use clap::Args;
 

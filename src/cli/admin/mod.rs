@@ -113,7 +113,9 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Metadata(WithTarget { command: MetadataCommand::Backup { file }, .. }) => {
             recovery::backup(&file, &admin, world, output).await?
         }
-        AdminCommand::Cluster(_) | AdminCommand::Metadata(_) => unreachable!("these commands were handled above"),
+        AdminCommand::Cluster(_) | AdminCommand::Metadata(_) => {
+            unreachable!("cluster and metadata commands should have been handled earlier in `dispatch`")
+        }
         AdminCommand::Quorum(args) => quorum::run(args.command, &admin, output, console).await?,
         AdminCommand::Node(args) => nodes::run(args.command, &admin, output, console).await?,
         AdminCommand::Rebalance(args) => rebalance::run(args.command, &admin, world, output, console).await?,
@@ -130,12 +132,12 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
 }
 
 impl AdminCommand {
-    /// Returns the kind of resource that this command looks up by name, as in `dohle <resource> list`.
+    /// Returns the kind of resource that this command looks up, for the hint "run `dohle <resource> list`".
     fn resource(&self) -> Option<&'static str> {
         match self {
             Self::Quorum(WithTarget { command: QuorumCommand::Recover(_), .. }) => None,
             Self::Quorum(_) | Self::Node(_) => Some("node"),
-            // A reset creates a missing group, so only its topics can be unknown.
+            // `dohle group reset` creates the group if needed, so its "not found" errors are always about a topic.
             Self::Topic(_) | Self::Group(WithTarget { command: groups::GroupCommand::Reset(_), .. }) => Some("topic"),
             Self::Group(_) => Some("group"),
             Self::Stray(_) => Some("stray"),

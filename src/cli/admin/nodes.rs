@@ -171,7 +171,7 @@ fn format_can_stop(impact: &CanStopReply) -> String {
     )
 }
 
-/// Moves all leaders and replicas off a node and removes it from the quorum, so that it can be stopped permanently.
+/// Prepares a node to stop permanently: moves its leaders and replicas away and removes it from the quorum.
 pub(super) async fn evacuate(
     admin: &AdminClient,
     node_id: i32,

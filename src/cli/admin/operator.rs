@@ -29,7 +29,7 @@ impl Operator {
         Self { world: world.clone(), address, timeout }
     }
 
-    /// Waits until the cluster is healthy and `extra_check` reports no problem, like `dohle cluster status --wait`.
+    /// Like `dohle cluster status --wait`: waits until the cluster is healthy and `extra_check` reports no problem.
     pub(in crate::cli) async fn wait_healthy(
         &self,
         extra_check: impl Fn(&ClusterStatus) -> Option<String>,
@@ -48,7 +48,7 @@ impl Operator {
         self.retry(rebalance).await
     }
 
-    /// Runs the first half of `dohle node decommission`, after which the node can be stopped.
+    /// Drains a node and removes it from the quorum, as `dohle node decommission` does before the node stops.
     pub(in crate::cli) async fn evacuate(&self, node: NodeId) -> Result<(), CliError> {
         let evacuate = async |admin: &AdminClient| {
             nodes::evacuate(admin, node.0, MoveLimit::default(), &mut Progress::default()).await
@@ -61,7 +61,7 @@ impl Operator {
         let unregister =
             async |admin: &AdminClient| nodes::unregister(admin, node.0, &mut Progress::default()).await.map(drop);
         match self.retry(unregister).await {
-            Err(CliError { exit: Exit::NotFound, .. }) => Ok(()), // an earlier attempt's response was lost
+            Err(CliError { exit: Exit::NotFound, .. }) => Ok(()), // an earlier attempt already removed the node
             result => result,
         }
     }

@@ -81,7 +81,9 @@ pub(super) async fn run(
         QuorumCommand::Add { node } => ChangeQuorumRequest { add: vec![node], remove: Vec::new() },
         QuorumCommand::Remove { node } => ChangeQuorumRequest { add: Vec::new(), remove: vec![node] },
         QuorumCommand::Replace { old, new } => ChangeQuorumRequest { add: vec![new], remove: vec![old] },
-        QuorumCommand::Recover(_) => unreachable!("the caller runs this command without connecting to a node"),
+        QuorumCommand::Recover(_) => {
+            unreachable!("`quorum recover` should have been handled before connecting to a node")
+        }
     };
     let status = change_voters(admin, &change, &mut Progress::new(console, output)).await?;
     Ok(render(&status, output, format_quorum))

@@ -80,7 +80,7 @@ impl Default for MoveLimit {
 struct RebalancePlan {
     moves: Vec<PlannedMove>,
     bytes: u64,
-    /// The estimated duration, set by the broker that needs the longest to send or receive its data.
+    /// The estimated duration of the plan: the longest time that any broker needs to send or receive its data.
     estimated_seconds: u64,
 }
 
@@ -165,7 +165,8 @@ pub(super) async fn reassign(
     loop {
         let (moving, mut plan) = (list_moving(admin).await?, fetch_plan(admin, brokers_to_empty, &Sizes::new()).await?);
         let moving: BTreeSet<_> = moving.into_iter().map(|m| (m.topic, m.partition)).collect();
-        // A new plan would undo a half-finished replica swap, so drop `first_plan` only if a move is stuck.
+        // Keep following `first_plan`, because replanning midway would undo a half-finished replica swap. Switch to the
+        // new plan only if a move is stuck, which shows as the new plan listing a partition that is still moving.
         let is_stuck = plan.iter().any(|m| moving.contains(&(m.topic.clone(), m.partition)));
         first_plan.retain(|m| !is_stuck && !started.contains(&(m.topic.clone(), m.partition)));
         if !first_plan.is_empty() {
@@ -187,7 +188,7 @@ pub(super) async fn reassign(
     }
 }
 
-/// Selects the moves to start within the concurrency limit. A replanned stuck move reuses the slot it already holds.
+/// Selects the moves to start within `limit`. A move that replaces a stuck move does not count as an extra one.
 fn next_moves(plan: Vec<Reassignment>, moving: &BTreeSet<(String, i32)>, limit: MoveLimit) -> Vec<Reassignment> {
     let (mut next, new): (Vec<_>, Vec<_>) =
         plan.into_iter().partition(|m| moving.contains(&(m.topic.clone(), m.partition)));

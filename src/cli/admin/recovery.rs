@@ -80,7 +80,8 @@ pub(super) async fn backup(
     let failed = |error| failure(Exit::Failed, format!("failed to write the backup {}: {error}", file.display()));
     let Backup { cluster, metadata } = Backup::decode(&bytes).map_err(failed)?;
     let (path, index) = (host::absolute(file), metadata.image.applied());
-    // Prevent a scheduled job from overwriting a good backup with one from an accidentally bootstrapped cluster.
+    // Overwrite only an older backup of the same cluster. Otherwise, if a new cluster were bootstrapped by accident, a
+    // scheduled job would replace the good backup.
     if let Some(existing) = world.disk.read(&path).map_err(failed)?.filter(|existing| !existing.is_empty()) {
         let is_older = |old: Backup| old.cluster.has_same_origin(cluster) && old.metadata.image.applied() <= index;
         if !Backup::decode(&existing).is_ok_and(is_older) {

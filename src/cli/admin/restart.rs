@@ -1,7 +1,7 @@
 //! `dohle cluster restart --rolling`: restarts a lab's nodes one at a time, waiting for all replicas to be in sync.
 //!
-//! The command only sends SIGTERM, and relies on a supervisor (the lab) to start each node again. It therefore affects
-//! only local processes, and the same procedure works under systemd or Kubernetes.
+//! The command sends SIGTERM to local processes, and relies on the lab to start each node again. Other clusters can
+//! follow the same steps with systemd or Kubernetes as the supervisor.
 
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> R
 async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration) -> Result<RestartReport, CliError> {
     let current = lab.reload(world).map_err(not_found)?;
     let (before, other) = (find_node(&current, |n| n.node == node)?, find_node(&current, |n| n.node != node)?);
-    // Check again through this node, whose metadata may be stale if it has just been restarted.
+    // Wait until `other` also reports a healthy cluster. Its metadata may be stale if it has just been restarted.
     let status = readiness::wait(&other.admin, world, timeout, |_| None).await?;
     let epoch = |nodes: &[crate::rpc::admin::Node]| nodes.iter().find(|n| n.node_id == node).map(|n| n.broker_epoch);
     let old_epoch = epoch(&status.nodes);

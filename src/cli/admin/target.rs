@@ -1,5 +1,5 @@
-//! What all admin commands share: connecting to the admin port or the brokers, mapping errors to messages and exit
-//! codes, and formatting output as text or JSON.
+//! Helpers shared by all admin commands: connecting to the admin port or the brokers, mapping errors to messages and
+//! exit codes, and formatting output as text or JSON.
 
 use std::error::Error;
 use std::future::Future;
@@ -52,7 +52,7 @@ impl Target {
     }
 }
 
-/// Returns the admin address of a node started with these variables, which the CLI shares inside a container.
+/// Returns the admin address that `env` configures. Inside a container, the CLI has the same environment as the node.
 fn local_address(env: Vec<(String, String)>) -> String {
     let (NodeConfig { admin_listen, .. }, _) = NodeConfig::load(None, env, &[]);
     match admin_listen {
@@ -73,7 +73,7 @@ pub(in crate::cli) struct CliError {
 pub(super) struct AdminClient {
     address: String,
     channel: Channel,
-    /// Whether the node marked its last response as stale.
+    /// Whether the node reported that its last response may be out of date, because it cannot reach the quorum.
     is_stale: AtomicBool,
 }
 
@@ -145,7 +145,7 @@ impl AdminClient {
     /// Converts a gRPC error status to a `CliError`, keeping the node's message if there is one.
     pub(super) fn status_error(&self, status: &Status) -> CliError {
         let address = &self.address;
-        // A status with a source is a transport error, not a response from the node.
+        // A gRPC status that wraps another error comes from the transport, not from the node.
         if let Some(cause) = status.source() {
             let cause = root_cause(cause);
             let hint = format!("check that this is an admin port, or change it with --admin or {ADMIN_ENV_VAR}");

@@ -47,9 +47,9 @@ pub(super) async fn init_producer_id(cluster: &KafkaCluster) -> Result<(Producer
 pub(super) struct ProduceWorkload {
     version: i16,
     templates: Vec<RequestTemplate>,
-    /// The index of the next template to send, in round-robin order.
+    /// The index in `templates` of the next request to send. The requests are sent in round-robin order.
     next: usize,
-    /// The template index of each in-flight request, oldest first.
+    /// The index in `templates` of each in-flight request, oldest first.
     pending: VecDeque<usize>,
 }
 
@@ -80,7 +80,7 @@ impl Workload for ProduceWorkload {
     }
 
     fn check_response(&mut self, response: Bytes) -> Result<ResponseStats, DriverError> {
-        let index = self.pending.pop_front().expect("the driver delivers exactly one response per request");
+        let index = self.pending.pop_front().expect("every response should have a matching in-flight request");
         let template = &mut self.templates[index];
         let (_, response) = ResponseHeader::decode(ApiKey::Produce, self.version, response)?;
         let response = ProduceResponse::decode(self.version, response)?;
@@ -110,7 +110,7 @@ impl RequestTemplate {
         let bytes = Bytes::from(batch.parts().map(|part| part.as_ref()).concat());
         let frame = encode_request(params, partition, bytes.clone());
         let batch_pos = frame.windows(bytes.len()).rposition(|part| part == bytes);
-        let batch_pos = batch_pos.expect("the encoded request contains the batch unchanged");
+        let batch_pos = batch_pos.expect("the encoded request should contain the batch unchanged");
         Self { partition, frame, batch, batch_pos, next_offset: Offset(0) }
     }
 
@@ -133,7 +133,7 @@ fn build_batch(params: &ProduceParams) -> Batch {
         None => BatchBuilder::new(),
     };
     for record in 0..params.records {
-        // Vary the bytes, because compressible data would inflate the results on some disks.
+        // Vary the bytes, because disks that compress data would otherwise inflate the measured throughput.
         let byte = |at: usize| (at as u32).wrapping_add(record).wrapping_mul(2_654_435_761).to_be_bytes()[0];
         let value: Vec<u8> = (0..params.record_bytes).map(byte).collect();
         builder.push(params.now, None, Some(&value), &[]);

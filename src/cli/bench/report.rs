@@ -40,7 +40,7 @@ pub(super) struct PhaseResult {
 #[derive(Clone, Copy)]
 pub(super) struct ResourceUsage {
     pub(super) cpu: Duration,
-    /// The CPU time that the kernel spent on page cache write-back during the same window.
+    /// The CPU time that the kernel spent on page cache write-back during the measurement window.
     pub(super) write_back: Duration,
     pub(super) resident_bytes: u64,
 }
@@ -148,7 +148,7 @@ impl BenchReport {
             consume: self.consumed.as_ref().map(PhaseResult::summarize),
             commit: self.committed.as_ref().map(PhaseResult::summarize),
         };
-        serde_json::to_string_pretty(&report).expect("the report is always serializable") + "\n"
+        serde_json::to_string_pretty(&report).expect("the report should serialize to JSON") + "\n"
     }
 }
 

@@ -1,7 +1,7 @@
 //! Generates the fault schedule of the `chaos` scenario from a seed.
 //!
-//! Usually one node is down at a time, sometimes two, and rarely all three. The cluster then cannot acknowledge writes,
-//! but it must still keep every record that it has acknowledged.
+//! Usually one node is down at a time, sometimes two, and rarely all three. With several nodes down, the cluster cannot
+//! acknowledge writes, but it must still keep every record that it has acknowledged.
 //!
 //! The same seed always produces the same schedule, and every schedule ends with all nodes running.
 
@@ -28,7 +28,7 @@ pub(super) struct ChaosStep {
     pub(super) action: ChaosAction,
 }
 
-/// The initial period without faults, so that the cluster holds records that it could lose.
+/// How long to wait before the first fault, so that some records have been written by then.
 const WARM_UP: Duration = Duration::from_secs(1);
 
 /// The range of the random delay between two steps.

@@ -16,7 +16,7 @@ use crate::base::ids::{Offset, PartitionIndex};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct RunId(pub(super) u64);
 
-/// A pair of producer and partition. Records are ordered only within a lane.
+/// The stream of records from one producer to one partition. Record order is guaranteed only within such a lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ProducerPartition {
     pub(super) partition: PartitionIndex,
@@ -145,7 +145,7 @@ impl ReadHistory {
         }
     }
 
-    /// Adds the next record of a partition. Returns its lane and sequence, unless it is unexpected or a duplicate.
+    /// Records one consumed record. Returns its lane and sequence number, or `None` if it is unexpected or a duplicate.
     pub(super) fn on_record(
         &mut self,
         partition: PartitionIndex,
@@ -239,13 +239,13 @@ pub(super) struct Findings {
     pub(super) lost: u64,
     /// Extra copies of a record that had already been read.
     pub(super) duplicated: u64,
-    /// Records stored after a record that their producer sent later.
+    /// Records that appear in the log in a different order than their producer sent them.
     pub(super) reordered: u64,
     /// Records stored at a different offset than the acknowledged one.
     pub(super) wrong_offset: u64,
-    /// Records on whose offset the two consumers disagree, or whose offset does not follow the previous one.
+    /// Records that the two consumers read at different offsets, or whose offset is not the previous offset plus one.
     pub(super) inconsistent: u64,
-    /// Records that this run did not send to the partition in which they were found.
+    /// Records found in a partition although this run never sent them there.
     pub(super) unexpected: u64,
     pub(super) first_lost: Vec<LostRecord>,
 }
@@ -400,9 +400,9 @@ mod tests {
     fn two_consumers_must_agree_on_every_offset() {
         let inconsistent =
             |earlier: &[u64]| read_seqs(&[0, 1, 2, 3]).compare(&sample_writes(), &read_seqs(earlier)).inconsistent;
-        assert_eq!(inconsistent(&[0, 1]), 0, "the first consumer did not read to the end");
-        assert_eq!(inconsistent(&[0, 1, 4]), 1, "record 4 was read at offset 2, but has disappeared");
-        assert_eq!(inconsistent(&[0, 1, 3]), 1, "record 3 was read at offset 2, but is now at offset 3");
+        assert_eq!(inconsistent(&[0, 1]), 0, "a consumer that stopped early should not count as inconsistent");
+        assert_eq!(inconsistent(&[0, 1, 4]), 1, "a record that disappeared after being read should be inconsistent");
+        assert_eq!(inconsistent(&[0, 1, 3]), 1, "a record that moved to another offset should be inconsistent");
     }
 
     #[test]
@@ -420,14 +420,15 @@ mod tests {
     #[test]
     fn live_checker_reports_loss_once_the_consumer_passes_the_offset() {
         let mut checker = LiveChecker::new(RUN);
-        checker.on_record(P, Offset(0), value(RUN, LANE, 0).as_bytes()); // read before its acknowledgement arrived
+        // this record is read before it is acknowledged
+        checker.on_record(P, Offset(0), value(RUN, LANE, 0).as_bytes());
         checker.on_acked(LANE, SeqNo(0), Offset(0));
         checker.on_acked(LANE, SeqNo(1), Offset(1));
         checker.on_acked(LANE, SeqNo(2), Offset(2));
-        assert_eq!(checker.lost(), 0, "unread records do not count as lost");
+        assert_eq!(checker.lost(), 0, "records that the consumer has not reached should not count as lost");
         checker.on_record(P, Offset(1), value(RUN, LANE, 1).as_bytes());
         assert_eq!(checker.lost(), 0);
         checker.on_record(P, Offset(3), value(RUN, LANE, 3).as_bytes());
-        assert_eq!(checker.lost(), 1, "the consumer skipped offset 2");
+        assert_eq!(checker.lost(), 1, "the record at the skipped offset 2 should count as lost");
     }
 }

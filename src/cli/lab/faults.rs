@@ -60,7 +60,7 @@ pub(super) fn restart(node: NodeId, nodes: &mut LabNodes, load: &Load) -> Result
     Ok(())
 }
 
-/// The interval at which the `--beside` command is started.
+/// How often the `saturated` scenario starts the shell command given with `--beside`.
 const COMMAND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Arguments of `dohle busy`, a helper process that only burns CPU.

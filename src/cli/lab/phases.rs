@@ -20,7 +20,7 @@ pub(super) struct FailoverPhases {
     pub(super) new_leader_ms: Option<u64>,
     /// The time until the new leaders acknowledged a fresh client's writes, if the scenario measures this.
     pub(super) fresh_write_ms: Option<u64>,
-    /// The time until a topic could be created, if measured. This needs an active controller known to the brokers.
+    /// The time until a topic could be created, if measured. This shows when the brokers reach an active controller.
     pub(super) create_topic_ms: Option<u64>,
 }
 

@@ -31,7 +31,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for the cluster to accept an admin operation or become healthy. It is generous because, on an overloaded
-/// machine, a controller may need many attempts to stay active.
+/// machine, the controllers may need many elections before one stays active.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The number of log lines shown when a node exits unexpectedly or does not become ready.
@@ -180,7 +180,8 @@ impl LabNodes {
         result.map_err(io_error("pause or resume a node"))
     }
 
-    /// Returns the logs of all nodes, including those that were removed. Nodes are numbered without gaps.
+    /// Returns the logs of all nodes, including removed ones, by reading the log files from node 1 until one is
+    /// missing.
     pub(super) fn read_logs(&self) -> Vec<String> {
         let logs = (1..).map_while(|id| self.world.disk.read(&self.log_path(NodeId(id))).ok().flatten());
         logs.map(|log| String::from_utf8_lossy(&log).into_owned()).collect()
@@ -209,7 +210,8 @@ impl LabNodes {
         LabManifest::new(&self.dir.path, self.nodes.iter().filter_map(entry).collect())
     }
 
-    /// Restarts the first node found to have been stopped gracefully from outside the lab, and returns its id.
+    /// Restarts one node that exited gracefully without the lab stopping it, and returns its id, if there is such a
+    /// node.
     pub(super) fn supervise(&mut self) -> Result<Option<NodeId>, LabError> {
         for node in self.ids() {
             if self.has_stopped(node)? {

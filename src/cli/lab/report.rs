@@ -96,7 +96,7 @@ pub(super) enum LabEvent {
         node: NodeId,
         #[serde(rename = "gap_ms", serialize_with = "serialize_ms")]
         gap: Duration,
-        /// The time until the first of these partitions acknowledged a write.
+        /// The time until any partition that the failed node led acknowledged a write again.
         #[serde(rename = "first_ack_ms", serialize_with = "serialize_ms")]
         first: Duration,
     },
@@ -126,7 +126,7 @@ pub(super) enum LabEvent {
     Voters {
         nodes: Vec<i32>,
     },
-    /// How often nodes were fenced, were probed after going silent, or became the active controller under CPU load.
+    /// The end of the CPU load, with the number of fencings, probes of silent nodes and controller changes it saw.
     SaturationEnded {
         fenced: usize,
         suspected: usize,
@@ -135,7 +135,7 @@ pub(super) enum LabEvent {
     LoadEnded,
 }
 
-/// A failover in progress, for the partitions that have lost their leader or are about to.
+/// A failover in progress. Tracks the partitions that the failed node led until they accept writes again.
 #[derive(Clone, Debug)]
 struct Outage {
     node: NodeId,
@@ -185,7 +185,7 @@ impl Timeline {
 
     /// Records that the current membership change has completed.
     pub(super) fn on_change_completed(&mut self, at: Duration) {
-        // Gaps that are still open also count towards this change.
+        // Count the time since each partition's last acknowledgement as a gap too, in case it is still blocked.
         self.last_ack.clone().into_iter().for_each(|(partition, last)| self.record_gap(partition, last, at));
         if let Some(PendingChange { change, since, longest }) = self.change.take() {
             self.add(at, LabEvent::ChangeCompleted { change, took: at.saturating_sub(since), gap: longest });
@@ -201,7 +201,7 @@ impl Timeline {
 
     /// Records an acknowledgement, and ends the outage once all affected partitions have recovered.
     pub(super) fn on_acked(&mut self, partition: PartitionIndex, sent: Duration, acked: Duration) {
-        let last = self.last_ack.insert(partition, acked).unwrap_or_default(); // the load started at time 0
+        let last = self.last_ack.insert(partition, acked).unwrap_or_default(); // the first gap is measured from time 0
         self.record_gap(partition, last, acked);
         let Some(outage) = &mut self.outage else { return };
         let Some(last) = outage.waiting.get_mut(&partition) else { return };
@@ -443,7 +443,7 @@ impl LabReport {
             findings: &self.findings,
             error: &self.error,
         };
-        serde_json::to_string_pretty(&report).expect("the report is always serializable") + "\n"
+        serde_json::to_string_pretty(&report).expect("the report should serialize to JSON") + "\n"
     }
 }
 
@@ -491,7 +491,7 @@ mod tests {
     #[test]
     fn gap_lasts_until_the_last_partition_accepts_writes() {
         let mut timeline = killed(&[1, 4]);
-        timeline.on_acked(PartitionIndex(0), at(1100), at(1101)); // led by another node
+        timeline.on_acked(PartitionIndex(0), at(1100), at(1101)); // the killed node did not lead partition 0
         timeline.on_acked(PartitionIndex(1), at(1200), at(2500));
         assert!(timeline.is_in_outage());
         timeline.on_acked(PartitionIndex(4), at(1300), at(2700));
@@ -537,8 +537,12 @@ mod tests {
             Some((_, LabEvent::ChangeCompleted { took, gap, .. })) => (*took, gap.duration, gap.partition.0),
             other => panic!("{other:?}"),
         };
-        assert_eq!(last_gap(&timeline), (at(100), at(110), 0), "the gap started before the change");
-        assert_eq!(last_gap(&stalled), (at(200), at(190), 0), "the gap is still open");
+        assert_eq!(
+            last_gap(&timeline),
+            (at(100), at(110), 0),
+            "a gap that began before the change should count in full"
+        );
+        assert_eq!(last_gap(&stalled), (at(200), at(190), 0), "a gap that outlasts the change should be counted");
     }
 
     #[test]

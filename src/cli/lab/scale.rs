@@ -38,7 +38,7 @@ pub(super) struct ScaleScenario<'a> {
     nodes: &'a mut LabNodes,
     load: &'a Load,
     rng: Rng,
-    /// The earliest start of the next change. The changes are spread evenly over the scenario's duration.
+    /// The earliest time at which the next membership change may start, to spread the changes evenly over the run.
     next_start: Instant,
     interval: Duration,
 }
@@ -60,7 +60,7 @@ impl<'a> ScaleScenario<'a> {
         let mut initial: Vec<NodeId> = self.nodes.ids().into_iter().collect();
         let rotation = self.rng.below(initial.len());
         initial.rotate_left(rotation);
-        let [leaving, wiped, moving] = initial[..] else { unreachable!("the lab starts with three nodes") };
+        let [leaving, wiped, moving] = initial[..] else { unreachable!("the lab should start with three nodes") };
         for _ in 0..2 {
             self.change(ClusterChange::Join { node: self.nodes.next_id() }).await?;
         }

@@ -24,7 +24,7 @@ use crate::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 /// The timeout for a failover, and for all replicas to catch up afterwards.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time that a failed node stays down after the failover has completed.
+/// How long to wait after a failover completes before restoring the failed node.
 const DOWNTIME: Duration = Duration::from_secs(1);
 
 /// The interval between attempts to create a topic.
@@ -93,7 +93,7 @@ const MIN_CHAOS_FAULTS: u32 = 3;
 fn build_plan(scenario: Scenario, arguments: &LabArguments, world: &World) -> ScenarioPlan {
     ScenarioPlan {
         scenario: scenario.name(),
-        seed: arguments.seed.unwrap_or_else(|| world.entropy.next_u64() >> 32), // 32 bits, so that it is easy to retype
+        seed: arguments.seed.unwrap_or_else(|| world.entropy.next_u64() >> 32), // a short seed is easier to retype
         rate_per_second: arguments.rate,
         seconds: arguments.seconds,
         producers: if scenario == Scenario::Chaos { 3 } else { 1 },
@@ -139,7 +139,7 @@ impl ScenarioRunner<'_> {
         Ok(None)
     }
 
-    /// Saturates the CPUs, then counts the fencing, silent-node and controller activation events logged in that time.
+    /// Saturates the CPUs, then counts how often nodes were fenced, went silent or became the active controller.
     async fn run_saturated(
         &mut self,
         plan: &ScenarioPlan,
@@ -255,7 +255,7 @@ impl ScenarioRunner<'_> {
         let timeout_ms = i32::try_from(RECOVERY_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms, ..Default::default() };
         while since.elapsed() < RECOVERY_TIMEOUT {
-            // The request can fail because it may be sent to the failed node.
+            // Retry on errors, because the request may have been sent to the failed node.
             if let Ok(response) = self.cluster.call(&request, RECOVERY_TIMEOUT).await
                 && response.topics.iter().all(|topic| !topic.error_code.is_error())
             {

@@ -26,7 +26,7 @@ impl LiveView {
         cursor_up + &lines.collect::<String>() + "\x1b[J"
     }
 
-    /// Accounts for a typed line, which moved the cursor down by one row.
+    /// Records that the user typed a line, so that the next redraw moves the cursor up by one more row.
     pub(super) fn on_typed(&mut self) {
         self.lines_shown += 1;
     }
@@ -113,6 +113,9 @@ mod tests {
         assert_eq!(view.draw("a\nb\n"), "a\x1b[K\nb\x1b[K\n\x1b[J");
         assert!(view.draw("c\n").starts_with("\x1b[2Ac"));
         view.on_typed();
-        assert!(view.draw("d\n").starts_with("\x1b[2Ad"), "the cursor moves up over the page line and the typed line");
+        assert!(
+            view.draw("d\n").starts_with("\x1b[2Ad"),
+            "the redraw should move up over the old page and the typed line"
+        );
     }
 }

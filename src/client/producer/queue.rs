@@ -51,9 +51,9 @@ pub(super) struct PartitionQueue {
     outstanding: VecDeque<ProducerBatch>,
     identity: Option<ProducerIdentity>,
     next_sequence: BaseSequence,
-    /// Whether the broker has acknowledged a batch in this epoch.
+    /// Whether the broker has acknowledged a batch in the current producer epoch.
     has_acked: bool,
-    /// Whether a batch has failed permanently in this epoch.
+    /// Whether a batch has failed permanently, so that the producer epoch must be bumped before creating another.
     needs_epoch_bump: bool,
     /// Whether a batch needs a retry, which must wait until all in-flight batches have completed.
     is_recovering: bool,
@@ -289,7 +289,8 @@ impl PartitionQueue {
 /// Returns whether to retry a failed batch. `index` is the number of outstanding batches before it.
 fn should_retry(error: &ClientError, index: usize) -> bool {
     match error.code() {
-        // An earlier batch was not written, and will be resent first.
+        // This error is retriable only if an earlier batch is outstanding. That batch is resent first and fills the
+        // gap.
         Some(ErrorCode::OutOfOrderSequenceNumber) => index > 0,
         _ => error.is_retriable(),
     }

@@ -32,15 +32,15 @@ const TICK: Duration = Duration::from_millis(10);
 /// The minimum interval between metadata refreshes.
 const REFRESH_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The response delay after which the producer suspects that the broker has lost its leadership.
+/// How long a request may go without a response before the producer suspects that the broker is no longer the leader.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Added to a produce request's `timeout_ms` for the client-side deadline, so that a live broker times out first.
+/// How much longer than a request's `timeout_ms` the client waits, so that a live broker reports the timeout first.
 const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
 const ACKS_ALL: i16 = -1;
 
-/// The maximum number of records taken from the inbox in one loop iteration.
+/// The maximum number of records that the task takes from its input channel in one loop iteration.
 const MAX_INBOX_DRAIN: usize = 1024;
 
 pub(super) struct Sender {
@@ -167,7 +167,7 @@ impl Sender {
         }
     }
 
-    /// Closes the connection to an unresponsive broker once a partition with batches in flight there has a new leader.
+    /// Closes the connection to an unresponsive broker if it has in-flight batches for a partition it no longer leads.
     fn close_stalled(&mut self, now: Instant) {
         if !now.checked_sub(STALL_TIMEOUT).is_some_and(|cutoff| self.pool.has_request_before(cutoff)) {
             return;
@@ -243,7 +243,7 @@ impl Sender {
                 records: Some(batch.records.clone().into()),
                 ..Default::default()
             };
-            topics.last_mut().expect("the topic was pushed above").partition_data.push(data);
+            topics.last_mut().expect("`topics` should end with this batch's topic").partition_data.push(data);
         }
         let timeout_ms = i32::try_from(self.options.request_timeout.as_millis()).unwrap_or(i32::MAX);
         ProduceRequest { acks: ACKS_ALL, timeout_ms, topic_data: topics, ..Default::default() }
@@ -291,7 +291,7 @@ impl Sender {
         let cluster = self.cluster.clone();
         self.events.push(Box::pin(async move {
             let topics: Vec<Text> = topics.into_iter().collect();
-            // Ignore errors: a leader that is still unknown triggers another refresh.
+            // Ignore a failed refresh. If a leader is still unknown, the metadata is refreshed again.
             let _ = cluster.refresh(&topics).await;
             ProducerEvent::Refreshed
         }));

@@ -43,7 +43,7 @@ pub(super) enum ProduceAction {
     /// Writes the batch, but closes the connection before responding.
     DropResponse,
     Reject(ErrorCode),
-    /// Moves leadership to this broker and rejects the request with a leader hint.
+    /// Moves leadership to the broker with the given id, and rejects the request with a leader hint.
     MoveLeader(i32),
     /// Neither writes the batch nor responds.
     Hang,
@@ -68,7 +68,7 @@ struct MockState {
     epoch: i32,
     stopped: BTreeSet<i32>,
     log: Vec<Batch>,
-    /// The only producer's epoch and last five batches.
+    /// The epoch and last five batches of the producer. The mock supports only one producer.
     producer: Option<(i16, VecDeque<CachedBatch>)>,
     script: VecDeque<ProduceAction>,
     are_responses_held: bool,
@@ -197,7 +197,7 @@ impl MockBrokers {
         }
     }
 
-    /// Writes responses, and returns at the first one that is scripted to be lost.
+    /// Writes responses to the client. Stops at the first response that is scripted to be dropped.
     async fn transmit(&self, mut to: impl AsyncWrite + Unpin, mut responses: mpsc::Receiver<Option<(ApiKey, Frame)>>) {
         while let Some(Some((api, response))) = responses.recv().await {
             self.wait_forever_until(|| api != ApiKey::Produce || !self.state().are_responses_held).await;

@@ -155,7 +155,7 @@ fn testcontainers_variables_cause_no_port_conflicts() {
 #[test]
 fn reports_image_variables_and_skips_kubernetes_variables() {
     let variables = [
-        ("CLUSTER_ID", "production"), // may belong to another program
+        ("CLUSTER_ID", "production"), // an invalid id, which may be meant for another program
         ("DOHLE_PORT", "tcp://10.0.0.1:9092"),
         ("DOHLE_PORT_9092_TCP_ADDR", "10.0.0.1"),
         ("DOHLE_SERVICE_HOST", "10.0.0.1"),

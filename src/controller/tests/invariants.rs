@@ -41,7 +41,7 @@ impl InvariantChecker {
                 check_state(after, partition, min_isr);
                 let Some(old) = before.topics().get(topic.id).and_then(|topic| topic.partition(index)) else {
                     self.complete.insert(key, partition.state.isr);
-                    self.on_disk.insert(key, partition.state.isr); // the logs are empty
+                    self.on_disk.insert(key, partition.state.isr); // a new partition has nothing to flush
                     self.clear_flushed(after, key, partition, partition);
                     continue;
                 };
@@ -127,7 +127,8 @@ impl InvariantChecker {
         let complete = self.complete.entry(key).or_default();
         let wiped = self.wiped.entry(key).or_default();
         if let Command::AlterPartitions(_) = command {
-            *complete = complete.with(new.state.isr.without(old.state.isr)); // the new members have caught up
+            // replicas that join the ISR have caught up
+            *complete = complete.with(new.state.isr.without(old.state.isr));
         }
         let Some(leader) = new.state.leader else { return };
         let first = *self.leaders.entry((key, new.state.leader_epoch)).or_insert(leader);
@@ -178,7 +179,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Marks replicas as unflushed: the ISR if the topic does not use `fsync`, and all after an unclean election.
+    /// Marks the ISR members as unflushed if the topic does not use `fsync`, and all replicas after an unclean
+    /// election.
     fn clear_flushed(&mut self, image: &Image, key: PartitionKey, old: &Partition, new: &Partition) {
         let on_disk = self.on_disk.entry(key).or_default();
         if !image.configs().commits_are_flushed(key.0) {

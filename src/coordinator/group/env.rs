@@ -58,7 +58,7 @@ pub struct GroupSettings {
     pub consumer: ConsumerSettings,
 }
 
-/// Settings of consumer groups (KIP-848). The first three can be overridden per group.
+/// Settings of consumer groups (KIP-848). A group can override the session timeout and the two intervals.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumerSettings {
     pub session_timeout_ms: u64,

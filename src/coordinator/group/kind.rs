@@ -48,7 +48,7 @@ impl Group {
         }
     }
 
-    /// Estimates the memory that the group needs only because it has members.
+    /// Estimates the bytes of memory that the members and the group itself use. Returns 0 if there are no members.
     pub fn member_bytes(&self, id: &Text) -> usize {
         let members = match &self.kind {
             GroupKind::Classic(group) => group.member_bytes(),
@@ -83,7 +83,7 @@ impl Group {
         }
     }
 
-    /// Returns whether the group is empty or reports its subscriptions, so that offsets of other topics can be deleted.
+    /// Returns whether the group's subscribed topics are known, which is required to delete offsets of unused topics.
     pub fn has_known_subscriptions(&self) -> bool {
         match &self.kind {
             GroupKind::Classic(group) => group.is_empty() || group.has_consumer_protocol(),

@@ -13,7 +13,7 @@ use crate::wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, 
 use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::wire::{ErrorCode, Text};
 
-/// The first LeaveGroup version with a list of members. Older versions report their one member's error at top level.
+/// The first LeaveGroup version with a list of members. Older versions have one member and one top-level error.
 const MIN_BATCH_LEAVE_VERSION: i16 = 3;
 
 impl GroupCoordinatorShard {
@@ -90,8 +90,8 @@ impl GroupCoordinatorShard {
         self.by_id.get_mut(id).map(Box::as_mut).ok_or(ErrorCode::UnknownMemberId)
     }
 
-    /// Handles Heartbeat. Only an "unknown member" or "fenced" response waits for the log, because it may depend on an
-    /// uncommitted record. If all responses waited, a slow log would make live members appear dead.
+    /// Handles Heartbeat. An "unknown member" or "fenced" response is delayed until the records that caused it are
+    /// committed. Other responses are sent at once, or a slow log would make live members appear dead.
     pub(crate) fn heartbeat(&mut self, env: &mut Env<'_>, request: &HeartbeatRequest) -> Reply<HeartbeatResponse> {
         let result = match self.find_group(&request.group_id) {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.heartbeat(env.now, request),

@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use crate::base::limits::MAX_SMALL_MEMBER_BYTES;
 use crate::coordinator::AppendError;
 
-/// Estimated size of the structures of one member, without its strings and metadata.
+/// The estimated fixed memory cost of one member, excluding its strings and metadata.
 pub(crate) const MEMBER_OVERHEAD_BYTES: usize = 512;
 
-/// Estimated size of the structures of a group that has members.
+/// The estimated fixed memory cost of a group that has members.
 pub(crate) const GROUP_OVERHEAD_BYTES: usize = 2_048;
 
-/// Estimated size of the structures of one list entry, such as a protocol or a subscribed topic.
+/// The estimated fixed memory cost of one list entry, such as a protocol or a subscribed topic.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// The limit on the memory of group members, and the amount in use.
@@ -44,12 +44,12 @@ impl MemberBudget {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a request was rejected since the last call.
+    /// Returns whether a request was rejected for exceeding the memory budget since the last call.
     pub(crate) fn take_rejection(&self) -> bool {
         self.has_rejected.load(Ordering::Relaxed) && self.has_rejected.swap(false, Ordering::Relaxed)
     }
 
-    /// Checks whether `old_bytes` may be replaced by `new_bytes`.
+    /// Checks that the budget allows a member's memory use to change from `old_bytes` to `new_bytes`.
     ///
     /// The last quarter of the budget is reserved for small requests, so that clients with huge metadata do not lock
     /// out ordinary consumers.
@@ -57,7 +57,7 @@ impl MemberBudget {
         self.admit_up_to(self.limit_bytes, new_bytes.saturating_sub(old_bytes))
     }
 
-    /// Like [`Self::admit`], for members that are already in their group.
+    /// Like [`Self::admit`], for a member that is already in its group. Small increases may use up to twice the budget.
     pub(super) fn admit_existing(&self, old_bytes: usize, new_bytes: usize) -> Result<(), AppendError> {
         self.admit_up_to(self.limit_bytes.saturating_mul(2), new_bytes.saturating_sub(old_bytes))
     }

@@ -67,7 +67,7 @@ impl GroupCoordinatorShard {
     pub(super) fn maybe_downgrade(&mut self, env: &mut Env<'_>, id: &Text) {
         if let Some(Group { kind: GroupKind::Consumer(group), .. }) = self.by_id.get(id).map(Box::as_ref)
             && let Some(records) = group.downgrade(env)
-            && self.write(env, records).is_ok() // on failure, the next step retries
+            && self.write(env, records).is_ok() // a failed downgrade is retried on the next step
             && let Some(Group { kind: GroupKind::Classic(group), .. }) = self.by_id.get_mut(id).map(Box::as_mut)
         {
             group.activate(env);

@@ -31,7 +31,7 @@ pub struct GroupCoordinatorShard {
     next_cleanup: Option<Millis>,
     /// For each producer with an open transaction, the groups in which it has pending offsets.
     pub(super) open_transactions: BTreeMap<ProducerId, BTreeSet<Text>>,
-    /// The log offset of the latest deletion. A response about a missing group waits for it to be committed.
+    /// The log offset of the latest deletion. A group is reported as missing only after this offset is committed.
     pub(super) deleted_at: Option<Offset>,
 }
 
@@ -62,7 +62,7 @@ impl GroupCoordinatorShard {
         group.into_iter().chain(self.next_cleanup).min()
     }
 
-    /// Expires sessions, rebalances and offsets. Each group is visited once, so that none can starve the others.
+    /// Handles session and rebalance timeouts, and expires offsets. Visits a group at most once per call, for fairness.
     pub fn tick(&mut self, env: &mut Env<'_>) {
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
             let result = self.by_id.get_mut(&id).map_or(Ok(()), |group| group.tick(env));
@@ -139,7 +139,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Updates the memory charge and the timer of a group after a change, and removes the group if it is unused.
+    /// Updates a changed group's share of the memory budget and its timer, and removes the group if it is unused.
     pub(super) fn reschedule(&mut self, env: &Env<'_>, id: &Text, not_before: Millis) {
         let Some(group) = self.by_id.get_mut(id) else { return };
         let bytes = group.member_bytes(id);
@@ -148,7 +148,8 @@ impl GroupCoordinatorShard {
         let previous = std::mem::replace(&mut group.scheduled_at, next);
         if previous != next {
             previous.map(|at| self.timers.remove(&(at, id.clone())));
-            next.map(|at| self.timers.insert((at, id.detached()))); // a slice would keep the whole request in memory
+            // copy the ID, so that the request buffer can be freed
+            next.map(|at| self.timers.insert((at, id.detached())));
         }
         self.remove_if_unused(id);
     }
@@ -202,7 +203,7 @@ impl GroupCoordinatorShard {
     }
 }
 
-/// The first DescribeGroups version that returns GROUP_ID_NOT_FOUND for a missing group, besides the state `Dead`.
+/// The first DescribeGroups version that reports a missing group with GROUP_ID_NOT_FOUND as well as the state `Dead`.
 const MIN_NOT_FOUND_VERSION: i16 = 6;
 
 fn to_listed_group(id: &Text, group: &Group) -> ListedGroup {

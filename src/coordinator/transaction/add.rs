@@ -16,7 +16,7 @@ use crate::wire::{ErrorCode, Text};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// The first version sent by brokers. A broker adds partitions only for clients that use transaction version 2.
+/// The first AddPartitionsToTxn version that brokers send. They add partitions only for transaction version 2 clients.
 const MIN_BROKER_REQUEST_VERSION: i16 = 4;
 
 impl TxnCoordinatorShard {

@@ -161,7 +161,7 @@ impl TxnRequest {
         }
     }
 
-    /// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for old clients, which would treat it as unknown and not fatal.
+    /// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for old clients, which do not know that the former is fatal.
     fn code_for_version(&self, code: ErrorCode) -> ErrorCode {
         let (version, min_version) = match self {
             Self::InitProducerId(version, _) => (*version, 4),

@@ -9,8 +9,8 @@ use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProduce
 use crate::wire::{ErrorCode, Text};
 
 impl TxnCoordinatorShard {
-    /// Handles InitProducerId. An ongoing transaction is first aborted in an epoch that is given to no producer, so the
-    /// old producer can neither continue that transaction nor mistake the next one for its own.
+    /// Handles InitProducerId. Any ongoing transaction is aborted first, using an epoch that no producer ever receives.
+    /// The old producer can therefore neither continue that transaction nor mistake the next one for its own.
     pub(super) fn handle_init_producer_id(
         &mut self,
         env: &mut Env<'_>,
@@ -41,7 +41,7 @@ impl TxnCoordinatorShard {
     }
 }
 
-/// Returns the ID and epoch of a producer that requests an epoch bump after an error (KIP-360), or `None` if it is new.
+/// Returns the ID and epoch that a producer sent to request an epoch bump (KIP-360), or `None` for a new producer.
 fn expected_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerIdAndEpoch>, ErrorCode> {
     match (request.producer_id, request.producer_epoch) {
         (-1, -1) => Ok(None),
@@ -50,8 +50,8 @@ fn expected_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerI
     }
 }
 
-/// Checks that the request comes from the current producer. The previous epoch is accepted too, in case the response
-/// was lost. An ongoing transaction proves that it was not lost, so such a request is stale.
+/// Checks that an epoch bump is requested by the current producer. The previous epoch is accepted as a retry after a
+/// lost response, unless a transaction is ongoing, which proves that the producer did receive the response.
 fn check_epoch_bump(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
     let is_retry = txn.state != TxnState::Ongoing && is_already_bumped(txn, producer);
     if producer == txn.producer || is_retry { Ok(()) } else { Err(ErrorCode::ProducerFenced) }

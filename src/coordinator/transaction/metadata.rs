@@ -18,11 +18,11 @@ const NO_TIMEOUT: i32 = i32::MAX;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TxnMetadata {
     pub producer: ProducerIdAndEpoch,
-    /// The producer ID before the last transition. It differs from the current ID only right after epoch exhaustion.
+    /// The producer ID before the last state change. It differs from the current ID only if its epochs just ran out.
     pub previous_id: ProducerId,
     /// The producer ID to switch to when the transaction completes, if the current ID's epochs are exhausted.
     pub next_id: Option<ProducerId>,
-    /// The previous epoch, if the same producer requested the bump. Used to recognize retries.
+    /// The epoch before the last bump, if the producer itself requested that bump. Used to recognize a retried request.
     pub last_epoch: Option<ProducerEpoch>,
     pub timeout_ms: i32,
     pub state: TxnState,
@@ -71,7 +71,8 @@ impl TxnMetadata {
         self.next_id.map_or(self.producer, ProducerIdAndEpoch::first)
     }
 
-    /// Fails with CONCURRENT_TRANSACTIONS in a Prepare state, because even the producer ID may still change.
+    /// Fails with CONCURRENT_TRANSACTIONS while the transaction is ending, since completing it may change the producer
+    /// ID.
     pub fn check_not_ending(&self) -> Result<(), ErrorCode> {
         let is_ending = matches!(self.state, TxnState::Prepare(_));
         if is_ending { Err(ErrorCode::ConcurrentTransactions) } else { Ok(()) }
@@ -130,7 +131,7 @@ impl TxnMetadata {
         }
     }
 
-    /// Validates an EndTxn request that keeps the epoch. A retry must have the outcome that was already decided.
+    /// Validates an EndTxn request from a client that expects no epoch bump. A retry must request the same outcome.
     pub fn validate_end_v1(&self, client: ProducerIdAndEpoch, outcome: TxnOutcome) -> Result<EndAttempt, ErrorCode> {
         self.check_producer(client)?;
         match self.state {
@@ -212,7 +213,7 @@ impl TxnMetadata {
     }
 }
 
-/// The highest epoch given to a producer. The next one is reserved for the marker that fences that producer.
+/// The highest epoch that a producer can get. `i16::MAX` is reserved for the marker that fences the producer.
 pub(crate) const MAX_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
 /// The ID and epoch of the producer that owns a transactional ID.

@@ -16,8 +16,8 @@
 //! - Only requests that find the transaction in a Prepare state have to wait. They wait here for up to one second,
 //!   whereas Kafka makes the client retry.
 //!
-//! Transaction version 2 (KIP-890) bumps the epoch at the end of each transaction, so that late requests cannot affect
-//! the next one. The request version shows whether a client supports this. Aborts by the coordinator always bump it.
+//! Transaction version 2 (KIP-890) bumps the epoch after each transaction, so that late requests cannot affect the next
+//! one. The request version shows whether a client supports this. A coordinator's abort always bumps the epoch.
 
 mod add;
 mod dispatch;

@@ -30,7 +30,7 @@ pub struct TxnCoordinatorShard {
     timers: BTreeSet<(Millis, Text)>,
     /// The time of the next check for expired IDs, or `None` if this broker does not lead the partition.
     next_cleanup: Option<Millis>,
-    /// The log offset of the latest tombstone. A response about a missing ID waits for it to be committed.
+    /// The log offset of the latest tombstone. An ID is reported as unknown only after this offset is committed.
     deleted_at: Option<Offset>,
 }
 
@@ -99,7 +99,7 @@ impl TxnCoordinatorShard {
         id.into_iter().chain(self.next_cleanup).min()
     }
 
-    /// Runs the expired timers. Each transactional ID is visited once, so that none can starve the others.
+    /// Runs the expired timers. Visits a transactional ID at most once per call, so that no ID can starve the others.
     pub fn tick(&mut self, env: &mut Env<'_>) {
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
             self.expire_waiting(env, &id);
@@ -142,7 +142,7 @@ impl TxnCoordinatorShard {
     pub(super) fn write(&mut self, env: &mut Env<'_>, id: &Text, transaction: TxnMetadata) -> Result<(), AppendError> {
         let record = records::to_record(id, Some(&transaction));
         let offset = match transaction.state {
-            // A Prepare record is a few bytes larger than the Ongoing record, which may have been at the size limit.
+            // Skip the size limit: the Ongoing record may have just fit, and the Prepare record is a few bytes larger.
             TxnState::Prepare(_) | TxnState::Complete(_) => {
                 env.log.append_unlimited(LogRecord::from_encoded(record.encode(&mut Writer::new()))?)?
             }
@@ -184,14 +184,14 @@ impl TxnCoordinatorShard {
     fn resume(&mut self, env: &mut Env<'_>, id: &Text) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
         entry.due = entry.transaction.timeout().map(|timeout_ms| {
-            // Clocks may differ between brokers, so never allow more time than the requested timeout.
+            // The start time may come from another broker's clock, so cap the time left at the full timeout.
             let elapsed_ms = env.wall.0.saturating_sub(entry.transaction.started.unwrap_or(env.wall).0);
             env.now.plus(timeout_ms.saturating_sub(u64::try_from(elapsed_ms).unwrap_or(0)))
         });
         if let Some(marker) = entry.marker(env.coordinator_epoch) {
             entry.pending_markers.clone_from(&entry.transaction.partitions);
             if entry.pending_markers.is_empty() {
-                entry.due = Some(env.now); // Kafka can leave a prepared transaction with no partitions
+                entry.due = Some(env.now); // a log written by Kafka can hold a Prepare record with no partitions
             } else {
                 env.markers.push(MarkerRequest {
                     transactional_id: id.clone(),

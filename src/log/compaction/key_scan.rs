@@ -1,8 +1,8 @@
 //! The first stage of a compaction pass, which finds the latest offset of every key in the dirty range.
 //!
-//! An aborted record must not supersede an earlier one, so the scan looks ahead for the outcome of all transactions
-//! when it reaches the first one. If a transaction ends after the dirty range, the pass stops where that transaction
-//! begins. Otherwise, its records would be marked clean and their keys never scanned.
+//! An aborted record must not supersede an earlier record. So, at the first transactional batch, the scan looks ahead
+//! for the outcome of every transaction. If a transaction ends after the dirty range, the pass stops where that
+//! transaction begins. Otherwise, its records would be marked clean although their keys were never scanned.
 //!
 //! The pass also stops when the offset map is full, even in the middle of a batch. This way each pass advances by at
 //! least one key, and compaction cannot loop forever.

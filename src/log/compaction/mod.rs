@@ -99,8 +99,8 @@ pub(crate) struct CleanerInput {
     pub max_map_bytes: usize,
     pub config: CleanerConfig,
     pub producers: BTreeMap<ProducerId, LastBatch>,
-    /// Whether every replica has copied the range being compacted. Until then, transaction markers are kept: a replica
-    /// that has a transaction's records but misses its marker would apply the producer's next outcome.
+    /// Whether every replica has copied the range being compacted. Until then, transaction markers are kept, because a
+    /// replica that missed a marker would commit or abort that transaction according to the producer's next marker.
     pub is_fully_replicated: bool,
 }
 
@@ -145,8 +145,8 @@ impl Log {
         self.cleaned_to
     }
 
-    /// Returns the offset below which compaction, including an unfinished pass, may have removed records. A caller that
-    /// truncates below this offset must discard the rest of the log too.
+    /// Returns the offset below which compaction, including an unfinished pass, may have removed records. If an unclean
+    /// election truncates a follower below this offset, the follower must copy the whole log again.
     pub(crate) fn compacted_to(&self) -> Offset {
         self.cleaned_to.max(self.cleaning_to)
     }
@@ -157,8 +157,8 @@ impl Log {
         self.cleaning_to = self.cleaned_to;
     }
 
-    /// Assumes, after opening a compacted topic's log, that an unfinished pass reached the active segment. The cleaner
-    /// checkpoint only records completed passes.
+    /// Treats all sealed segments as possibly compacted. Call this after opening a compacted topic's log, because the
+    /// cleaner checkpoint does not record how far an interrupted pass got.
     pub(crate) fn assume_compacted(&mut self) {
         self.cleaning_to = self.cleaning_to.max(self.active_base());
     }

@@ -49,8 +49,10 @@ impl Log {
     /// offset gaps, and recovery treats a gap above the recovery point as corruption.
     pub(crate) fn begin_compaction(&mut self, dirty: &DirtyRange, input: CleanerInput) -> Result<Compaction, LogError> {
         self.check_usable()?;
-        let dirty = DirtyRange { until: dirty.until.min(self.active_base()), ..*dirty }; // in case of a truncation
-        let sources = self.segments_with_ends().filter(|(_, next)| *next <= dirty.until); // later ones may be truncated
+        // the log may have been truncated
+        let dirty = DirtyRange { until: dirty.until.min(self.active_base()), ..*dirty };
+        // segments past `until` could be truncated mid-pass
+        let sources = self.segments_with_ends().filter(|(_, next)| *next <= dirty.until);
         let sources = sources.map(|(segment, next)| SourceSegment {
             base: segment.base(),
             next,
@@ -74,7 +76,9 @@ impl Compaction {
                 let bytes = keys.step(&mut self.reader)?;
                 if let Some(end) = keys.end() {
                     let stage = std::mem::replace(&mut self.stage, CompactionStage::Done { cleaned_to: end });
-                    let CompactionStage::KeyScan(keys) = stage else { unreachable!("the stage was matched above") };
+                    let CompactionStage::KeyScan(keys) = stage else {
+                        unreachable!("the stage should be `KeyScan`, as matched above")
+                    };
                     if end > keys.start() {
                         self.stage = CompactionStage::Rewrite(Box::new(Rewrite::new(*keys, end)));
                     }
@@ -177,7 +181,7 @@ impl SourceReader {
         }
     }
 
-    /// Reads the next batch and verifies its checksum, so that corrupt data is never rewritten with a valid one.
+    /// Reads the next batch and verifies its checksum, so that compaction never gives corrupt data a valid checksum.
     pub(super) fn read_batch(
         &self,
         scan: &mut BatchScanner,

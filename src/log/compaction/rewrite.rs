@@ -26,7 +26,7 @@ pub(super) struct Rewrite {
     end: Offset,
     cursor: ScanCursor,
     group: Option<SegmentGroup>,
-    /// The base offset of the most recent group, whose `.cleaned` files are deleted if the pass is aborted.
+    /// The base offset of the latest cleaned segment, whose `.cleaned` files are deleted if the pass is aborted.
     unfinished: Option<Offset>,
     /// The producers for which a transactional batch has been read since their last marker.
     open_txns: BTreeSet<ProducerId>,
@@ -63,7 +63,7 @@ impl Rewrite {
         };
         self.unfinished = Some(group.sources[0].base);
         let bytes = self.copy_batches(reader, input, options, &mut group)?;
-        let last = group.sources.last().expect("a group is never empty").base;
+        let last = group.sources.last().expect("a segment group should not be empty").base;
         let is_complete = reader.sources.get(self.cursor.source).is_none_or(|source| source.base > last);
         if is_complete {
             return Ok(CompactionStep::Swap(Box::new(group.finish(reader, options, generation)?)));
@@ -72,7 +72,7 @@ impl Rewrite {
         Ok(CompactionStep::More { bytes })
     }
 
-    /// Deletes the `.cleaned` files of the unfinished group.
+    /// Deletes the `.cleaned` files of the segment that was being written.
     pub(super) fn abort(&self, reader: &SourceReader) -> Result<(), LogError> {
         self.unfinished.map_or(Ok(()), |base| remove_cleaned(reader, base))
     }
@@ -96,10 +96,10 @@ impl Rewrite {
             source.base == first.base || (offsets_fit && size_fits && source.base < self.end)
         };
         let sources: Vec<SourceSegment> = rest.iter().take_while(fits).copied().collect();
-        remove_cleaned(reader, first.base)?; // left over from an interrupted pass
+        remove_cleaned(reader, first.base)?; // an interrupted pass may have left `.cleaned` files
         let mut segment = Segment::empty(first.base, input.now);
         if sources.iter().any(|source| source.has_aborted) {
-            segment.aborted_index(); // even an empty index must replace the old one
+            segment.aborted_index(); // create a transaction index, even an empty one, to replace the old one
         }
         Ok(Some(SegmentGroup { sources, segment, buffer: Vec::new(), buffered_bytes: 0, written: 0 }))
     }
@@ -258,7 +258,7 @@ impl SegmentGroup {
         seal(&mut self.segment, &reader.dir.with_suffix(CLEANED))?;
         self.segment.release(true);
         let bases = self.sources.iter().map(|source| source.base).collect();
-        let next = self.sources.last().expect("a group is never empty").next;
+        let next = self.sources.last().expect("a segment group should not be empty").next;
         Ok(CleanedSegment::new(self.segment, bases, next, generation))
     }
 }

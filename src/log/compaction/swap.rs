@@ -63,7 +63,8 @@ impl Log {
             return Ok(false);
         }
         self.guard_write(|log| {
-            // A replay from an earlier snapshot could miss a removed marker and leave its transaction open.
+            // Delete earlier producer snapshots: a replay from one could miss a removed marker and leave its
+            // transaction open.
             log.remove_snapshots(|at| at < cleaned.next)?;
             let to = log.dir.with_suffix(SWAP);
             log.staged.push(cleaned.base());
@@ -91,7 +92,7 @@ impl Log {
             let from = log.dir.with_suffix(SWAP);
             cleaned.rename(&from, &log.dir)?;
             log.staged.retain(|base| *base != cleaned.base());
-            // The cache may hold aborted records that the new transaction index no longer lists.
+            // Evict the compacted range: it may hold aborted records that the new transaction index no longer lists.
             log.tail.evict_before(cleaned.next);
             log.segments.splice(index..index + cleaned.bases.len(), [cleaned.segment]);
             log.dir_changes += 1;
@@ -116,7 +117,7 @@ impl Log {
         (bases.eq(cleaned.bases.iter().copied()) && next == cleaned.next).then_some(index)
     }
 
-    /// Deletes all staged swaps, because their source segments are about to change.
+    /// Deletes all staged `.swap` files. Call this before changing the segments that they would replace.
     pub(in crate::log) fn drop_staged(&mut self) -> Result<(), LogError> {
         let swaps = self.dir.with_suffix(SWAP);
         for base in std::mem::take(&mut self.staged) {
@@ -130,8 +131,8 @@ impl Log {
 }
 
 impl SegmentDir {
-    /// Completes the swaps that a crash interrupted. Their offset and time indexes are deleted so that they are
-    /// rebuilt.
+    /// Completes the swaps that a crash interrupted. Deletes the swapped segments' offset and time indexes, so that
+    /// recovery rebuilds them.
     pub(in crate::log) fn complete_swaps(&self) -> Result<(), LogError> {
         let swaps = self.with_suffix(SWAP);
         let staged = self.list_swap_files()?;
@@ -139,11 +140,11 @@ impl SegmentDir {
             return Ok(());
         }
         for (base, _) in staged.iter().copied().filter(|(_, kind)| *kind == FileKind::Log) {
-            let has_aborted = staged.contains(&(base, FileKind::TxnIndex)); // if not, it may already have been renamed
+            let has_aborted = staged.contains(&(base, FileKind::TxnIndex)); // false if the index was already renamed
             self.complete_swap(&swaps, base, has_aborted)?;
         }
         for (base, kind) in staged {
-            swaps.remove(base, kind)?; // a `.log.swap` file was already renamed above
+            swaps.remove(base, kind)?; // delete leftover index files; the `.log.swap` files were renamed above
         }
         self.sync()
     }

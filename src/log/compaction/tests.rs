@@ -297,7 +297,7 @@ fn partly_uncommitted_segment_is_not_compacted() {
     test.put("k", Some("replaced"));
     test.put("k", Some("the last one below the bound"));
     let bound = test.log.log_end();
-    test.log.set_cleaned_to(bound); // as after a restart
+    test.log.set_cleaned_to(bound); // as the broker does after a restart
     test.put("k", Some("not committed"));
     test.close_segment();
     test.put("end", Some("active"));
@@ -413,7 +413,7 @@ fn aborted_records_are_removed_and_supersede_nothing() {
     // 1,000,500), and is removed after that horizon. The commit marker stays because its record remains.
     let horizon = Some(1_001_500);
     assert_eq!(markers, [vec![None; 3], vec![horizon, None, horizon], vec![horizon, None, horizon], vec![None]]);
-    // A transaction must not be reported once its marker is removed, or consumers would skip later records too.
+    // Once its marker is removed, an aborted transaction must not be listed, or consumers would skip later records.
     let both = vec![(2, 4), (6, 7)];
     assert_eq!(reported, [both.clone(), both.clone(), both, vec![]]);
 }

@@ -113,7 +113,7 @@ fn files_match_kafka_format() {
     assert_eq!(Log::topic_id(&disk, Path::new(DIR)).expect("valid metadata"), Some(TopicId(Uuid([7; 16]))));
 }
 
-/// Offsets in a compaction gap were committed. If they were reused, a consumer past them would miss the new records.
+/// Offsets that compaction removed must not be reused, or a consumer already past them would miss the new records.
 #[test]
 fn truncation_in_a_compaction_gap_does_not_reuse_offsets() {
     for (target, bytes_left) in [(13, 200), (12, 161), (6, 161), (5, 100), (4, 61), (1, 61)] {
@@ -185,7 +185,7 @@ fn new_partition_becomes_durable_with_its_first_non_empty_flush() {
     assert!(topic_id(&disk).is_some() && contents(&disk, "leader-epoch-checkpoint").is_none());
 
     append(&mut log, batch(500));
-    disk.lose_power(&mut Rng::new(1)); // this seed keeps both files, but cuts the topic id short
+    disk.lose_power(&mut Rng::new(1)); // with this seed both files survive, but the topic id is incomplete
     assert_eq!(topic_id(&disk), None, "the topic id was not synced");
     let log = Log::create(Arc::new(disk.clone()), path, TopicId(Uuid([8; 16])), LogOptions::default(), NOW);
     let mut log = log.expect("leftover files are deleted");

@@ -175,7 +175,7 @@ impl SegmentDir {
         self.path.join(EPOCHS_FILE)
     }
 
-    /// Creates the directory of a new partition. Call `root` to make it durable.
+    /// Creates the directory of a new partition. Call `sync_creation` to make it durable.
     ///
     /// Existing files are leftovers from a machine crash or from `remove_topic_id`. They are deleted so that stale data
     /// cannot reappear after new writes.

@@ -204,7 +204,7 @@ impl Workload {
         }
         let safe = self.log.prepare_truncation(offset)?;
         self.checkpoint.recovery_point = self.checkpoint.recovery_point.min(safe);
-        self.end = safe; // until the truncation is done
+        self.end = safe; // a crash during the truncation may leave the log ending here
         self.log.truncate_to(offset)?;
         self.forget_from(end);
         self.log.visit_producers(&mut self.owner)
@@ -214,7 +214,7 @@ impl Workload {
     fn reset(&mut self) -> Result<(), LogError> {
         let at = self.end.plus(self.rng.below(5) as i64);
         (self.checkpoint.recovery_point, self.checkpoint.log_start) = (Offset(0), at);
-        (self.end, self.max_end) = (at, at); // also the only valid end after a crash during the reset
+        (self.end, self.max_end) = (at, at); // the log must end at `at` even if the reset crashes
         self.cleaned_to = at;
         self.transactions.clear();
         self.owner = TxnTracker::default();

@@ -175,7 +175,7 @@ fn surviving_bytes(content: &FileContent, rng: &mut Rng) -> Vec<u8> {
     if rng.one_in(3) && kept.len() > same {
         let from = same + rng.below(kept.len() - same);
         let to = kept.len().min(from + 64);
-        kept[from..to].fill(0); // an unwritten page followed by a written one
+        kept[from..to].fill(0); // simulate a page that was lost while a later one reached the disk
     }
     kept
 }

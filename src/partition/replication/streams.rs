@@ -23,7 +23,8 @@ pub(crate) struct OutgoingData {
     pub leader_epoch: LeaderEpoch,
     pub base_offset: Offset,
     pub marks: Watermarks,
-    /// Whole batches from `base_offset`, or empty if only the watermarks changed. Call `mark_sent` after a cold read.
+    /// Whole batches from `base_offset`, or empty if only the watermarks changed. If they still have to be read from
+    /// disk, the caller must call `mark_sent` afterwards.
     pub records: ReadOutcome,
 }
 
@@ -242,13 +243,13 @@ impl Partition {
         let moment = self.context.moment();
         self.with_state(|state, after| {
             if !state.needs_reset(at, epoch) {
-                return Ok(()); // the log was closed, and the checkpoints are rewritten after closing
+                return Ok(()); // the log has been closed, after which checkpoints are rewritten
             }
             state.fail_commit_waiters(after);
             state.truncations += 1;
             state.log.truncate_fully_and_start_at(at, moment.wall)?;
             state.producers = ProducerLoader::new(moment).producers;
-            state.verifications = Verifications::default(); // their end markers are skipped too
+            state.verifications = Verifications::default(); // the reset skips these transactions' end markers
             let follower = state.follower();
             follower.core.on_restarted(at, &mut follower.effects);
             Ok(())

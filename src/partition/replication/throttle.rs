@@ -17,7 +17,7 @@ use crate::base::ids::NodeId;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 
-/// The maximum idle time whose unused quota may later be spent in a burst.
+/// How much unused quota may be saved up for a burst, expressed as sending time at the full rate.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The broker-wide rate limiter for data sent to replicas that a reassignment is adding.
@@ -36,7 +36,7 @@ enum LimitScope {
 
 struct RateLimit {
     bytes_per_second: u64,
-    /// The time until which the bytes already sent use up the quota.
+    /// The time at which the bytes sent so far no longer exceed the rate. Sending is throttled until then.
     used_until: Option<Instant>,
 }
 
@@ -52,7 +52,8 @@ impl ReassignmentThrottle {
         self.set_rates(leader_rate.into_iter().chain(follower_rates).collect());
     }
 
-    /// Sets the rates. A changed rate resets its usage, because debt from a very low rate could take forever to repay.
+    /// Sets the rate limits. Changing a rate clears the bytes charged to it, or a very low old rate could block sends
+    /// for a long time.
     fn set_rates(&self, rates: BTreeMap<LimitScope, u64>) {
         let mut limits = self.limits();
         limits.retain(|receiver, limit| rates.get(receiver) == Some(&limit.bytes_per_second));
@@ -117,7 +118,10 @@ mod tests {
         throttle.record_sent(FOLLOWER, 1 << 20);
         assert!(throttle.throttled_until(FOLLOWER) > Some(Instant::now() + Duration::from_secs(1_000_000)));
         throttle.set_rates([(LimitScope::All, 1)].into());
-        assert!(throttle.throttled_until(FOLLOWER).is_some(), "an unchanged rate should keep throttling");
+        assert!(
+            throttle.throttled_until(FOLLOWER).is_some(),
+            "setting the same rate again should not lift the throttle"
+        );
         throttle.set_rates([(LimitScope::All, 10_000_000)].into());
         assert_eq!(throttle.throttled_until(FOLLOWER), None);
     }

@@ -144,7 +144,7 @@ impl Partition {
             ReadOutcome::Ready(slice) => slice,
             ReadOutcome::Cold(cold) => cold.run()?,
         };
-        // If the read made no progress, the next batch (if any) extends to `until`, so the replay is complete.
+        // An empty read means that no whole batch is left before `until`, so the replay is complete.
         let next = if slice.next > from { slice.next } else { until };
         Ok(ReplayChunk { batches: parse_batches(slice)?, next })
     }
@@ -171,7 +171,7 @@ impl PartitionInner {
     }
 }
 
-/// Parses a slice, whose parts each hold whole batches. A corrupt batch is a storage error, not a client error.
+/// Parses the batches in a log slice. A corrupt batch is reported as a storage error, not a client error.
 fn parse_batches(slice: LogSlice) -> Result<Vec<Batch>, PartitionError> {
     let parts = slice.parts.into_iter().map(check::from_leader);
     let batches: Result<Vec<_>, _> = parts.collect();

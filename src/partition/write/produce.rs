@@ -251,10 +251,10 @@ impl PartitionInner {
 
     /// Rejects a batch that could overtake earlier batches of its producer.
     ///
-    /// Earlier batches may not have fit in the parking queue, or the old leader may not have replicated them, so the
-    /// producer will retry them. For an unknown producer, any sequence would be accepted as the first, and the earlier
-    /// batches would then be rejected permanently. A producer whose state has merely expired also retries, and then
-    /// finds the leader.
+    /// The producer will retry earlier batches that did not fit in the parking queue or that the old leader did not
+    /// replicate. If this replica does not know the producer, it would accept any sequence as the first, and then
+    /// reject those retries permanently. A producer whose state has merely expired is rejected too, but its retry finds
+    /// the leader.
     pub(crate) fn check_order(&self, batch: &Batch) -> Result<(), PartitionError> {
         let (header, committed) = (batch.header(), self.role.as_leader(self.leader_hint)?.high_watermark());
         let verdict = self.producers.check(&[batch_info(batch)], committed);

@@ -130,8 +130,8 @@ impl PartitionInner {
 
     /// Rejects a batch that would overtake an earlier, rejected batch of its transaction, which must be retried first.
     ///
-    /// A known producer is already held to its exact next sequence. The lowest sequence that was verified for it may
-    /// belong to a late copy of a batch from an earlier transaction, so it must not be used.
+    /// Known producers skip this check, because their exact next sequence is already enforced. For them, the lowest
+    /// verified sequence could be wrong: it may come from a delayed duplicate of an earlier transaction's batch.
     fn check_first_sequence(&self, stamp: &ProducerStamp) -> Result<(), PartitionError> {
         if self.producers.contains(stamp.id) {
             return Ok(());
@@ -151,7 +151,7 @@ impl PartitionInner {
         }
         let high_watermark = self.role.high_watermark();
         for batch in batches {
-            // An uncommitted batch was appended just now, so ignore the producer's timestamp.
+            // Date an uncommitted batch by the broker's clock, not its timestamp, since it was only just produced.
             let is_new = batch.header().last_offset() >= committed;
             let at = if is_new { moment.now } else { moment.to_monotonic(batch.header().max_timestamp) };
             let info = batch_info(batch);
@@ -237,7 +237,7 @@ impl ProducerVisitor for ProducerLoader {
     }
 
     fn visit_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction> {
-        // The high watermark is not known yet, and no producer is expired until it is.
+        // Pass 0 because the high watermark is not known during recovery. No producer expires until it is known.
         self.producers.record(&header_info(header, marker), Offset(0), self.moment.to_monotonic(header.max_timestamp))
     }
 }

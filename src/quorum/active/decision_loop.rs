@@ -38,7 +38,7 @@ use crate::quorum::membership::reconciler::VoterReconciler;
 use crate::quorum::raft::handle::{LeaderTerm, ProposeError, Quorum};
 use crate::quorum::raft::log::RaftLog;
 
-/// The reply to a command, with the metadata log index at which the reply is valid.
+/// The reply to a command, with the metadata log index of the state that the reply reflects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedReply {
     pub reply: Reply,
@@ -168,7 +168,7 @@ impl DecisionLoop {
                     event = "controller.activation_failed",
                     term = leader_term.term,
                     %error,
-                    "controller failed to lead, retrying"
+                    "failed to act as the active controller, retrying"
                 );
                 while let Ok(pending) = self.commands.try_recv() {
                     pending.respond(Err(self.not_active()));
@@ -216,7 +216,8 @@ impl DecisionLoop {
     /// Waits for a command, then moves the queued commands to `waiting`. Returns `false` if the term has ended or the
     /// queue is closed.
     ///
-    /// Membership changes are made during this wait, when they cannot take the log index of an in-flight entry.
+    /// Raft membership changes are made during this wait, so that they cannot take the log index that an in-flight
+    /// metadata entry expects.
     async fn collect_commands(
         &mut self,
         leader_term: LeaderTerm,

@@ -50,7 +50,8 @@ pub(crate) fn validate_together(
         let names = [format!("{kind}.session.timeout.ms"), format!("{kind}.heartbeat.interval.ms")];
         let is_set = names.iter().any(|name| set.contains_key(name.as_str()));
         let [session, heartbeat] = [&names[0], &names[1]].map(|name| {
-            let key = table::group_key(name).expect("both keys exist for every group type");
+            let key = table::group_key(name)
+                .expect("every group type should have a session timeout key and a heartbeat interval key");
             let own = set.get(name.as_str()).and_then(|text| key.parse(text).ok());
             own.unwrap_or_else(|| node.inherited(key).0)
         });
@@ -107,7 +108,7 @@ mod tests {
         assert_eq!(
             validate(node, "sasl.kerberos.min.time.before.relogin", "58000"),
             Ok(()),
-            "a Kafka key that Dohle ignores is accepted"
+            "a Kafka key that Dohle ignores should be accepted"
         );
         assert!(validate(node, "zookeeper.connect", "localhost").unwrap_err().contains("dohle.seeds"));
         assert_eq!(validate(node, "listener.name.outside.max.connections", "1"), Ok(()));

@@ -70,7 +70,7 @@ fn next_step(image: &Image, internal: &InternalTopic, settings: &ResolvedConfig)
 fn raise_min_isr(image: &Image, internal: &InternalTopic, topic: &Topic, settings: &ResolvedConfig) -> Option<Command> {
     let replicas = topic.partitions().map(|(_, partition)| partition.replicas.len()).min()?;
     let wanted = internal.min_isr_with(replicas, settings)?;
-    // An operator may have lowered the value during an outage, so do not raise it until the outage is over.
+    // An operator may have lowered `min.insync.replicas` for an outage, so wait until all replicas are in sync.
     if topic.partitions().any(|(_, partition)| partition.is_under_replicated()) {
         return None;
     }

@@ -47,8 +47,8 @@ struct LeaderBalancer {
 /// Returns the interval between leader balance checks, or `None` if automatic balancing is disabled.
 fn leader_balance_interval(settings: &ResolvedConfig) -> Option<Duration> {
     let is_set = *settings.origin(LEADER_BALANCE_INTERVAL) != Origin::Default;
-    let seconds =
-        u64::try_from(settings.number(LEADER_BALANCE_INTERVAL)).expect("the interval is validated to be at least 1");
+    let seconds = u64::try_from(settings.number(LEADER_BALANCE_INTERVAL))
+        .expect("the leader balance interval should have been validated to be at least 1");
     let interval = if is_set { Duration::from_secs(seconds) } else { REBALANCE_INTERVAL };
     settings.boolean(key!("auto.leader.rebalance.enable")).then_some(interval)
 }
@@ -120,7 +120,7 @@ async fn start_moves(controller: &Controller, image: &Image) -> bool {
         let partition = image.topics().named(&it.topic).and_then(|topic| topic.partition(it.partition));
         partition.is_some_and(|partition| partition.is_reassigning())
     };
-    // Partitions that are already being reassigned are counted in `moving`, so replanning them is free.
+    // Replanning an ongoing reassignment does not count against the limit, because `moving` already includes it.
     let (mut partitions, new): (Vec<_>, Vec<_>) = plan(image, &Default::default()).into_iter().partition(is_stuck);
     let left = new.len();
     partitions.extend(new.into_iter().take(REASSIGNMENT_BATCH_SIZE.saturating_sub(moving)));

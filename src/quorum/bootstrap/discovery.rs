@@ -104,9 +104,9 @@ pub(crate) struct Bootstrap {
     state: Arc<watch::Sender<BootstrapState>>,
     /// Whether this process started with an empty data directory.
     started_empty: bool,
-    /// The address of a node that called while this one had no cluster. Empty if the call did not include one.
+    /// The address of a node that contacted this one as its controller before this one had a cluster. May be empty.
     early_caller: Arc<Mutex<Option<String>>>,
-    /// The address of a caller from a cluster that is older than the one which this node bootstrapped.
+    /// Set to a caller's address when its request shows that an older cluster expects a controller at this address.
     older_caller: watch::Sender<Option<String>>,
 }
 
@@ -129,7 +129,7 @@ impl Bootstrap {
 
     /// Records that a node with the encoded identity `cluster` called this node as one of its controllers.
     pub fn record_call(&self, cluster: &[u8], address: &str) {
-        // Older releases send no identity in Raft requests.
+        // The identity may be empty, because older releases do not send it in Raft requests.
         let theirs = ClusterIdentity::decode(cluster);
         let is_other_id = |theirs: ClusterIdentity| self.me.cluster.is_some_and(|id| id != theirs.id);
         if theirs.map_or(!cluster.is_empty(), is_other_id) {
@@ -143,10 +143,10 @@ impl Bootstrap {
                     *caller = Some(address.to_owned());
                 }
             }
-            // A cluster that has gained other voters is not an accident, and must not be stopped from outside.
+            // Only a sole voter is stopped by such a call: a cluster with more voters was not bootstrapped by accident.
             BootstrapState::Bootstrapping { plan: roster, .. } | BootstrapState::Member(roster) => {
                 let is_sole_voter = matches!(&roster.controllers[..], [only] if only.directory == self.me.directory);
-                // After a restart, a caller with another cluster id has probably just met a reused address.
+                // After a restart, ignore callers with another cluster id: this address has probably just been reused.
                 let is_related = self.started_empty || theirs.id == roster.cluster.id;
                 if is_sole_voter && is_related && theirs.bootstrap < roster.cluster.bootstrap {
                     self.older_caller.send_replace(Some(address.to_owned()));
@@ -365,7 +365,7 @@ impl Bootstrap {
             let is_me = remote.directory_id.as_ref() == self.me.directory.0.0;
             match Roster::from_message(&remote.cluster_id, &remote.controllers).filter(|_| !is_me) {
                 Some(roster) if roster.cluster == ours.cluster => return SeedCheck::SameCluster(roster),
-                // One of the two nodes has yet to learn of a recovery.
+                // Same cluster, but this node or the seed has missed a metadata recovery, so ignore the seed.
                 Some(roster) if roster.cluster.has_same_origin(ours.cluster) => {}
                 Some(roster) if has_replaced_controller(ours, &roster, seed) => {
                     result = SeedCheck::Rebootstrapped { seed: seed.clone() };
@@ -428,7 +428,7 @@ impl Bootstrap {
             State::Initialized(remote) => Some(Roster::from_message(&remote.cluster_id, &remote.controllers)),
             State::Uninitialized(_) => None,
         });
-        // A seed that has missed a recovery names controllers that no longer exist.
+        // Use the roster with the latest recovery, because older ones list controllers that no longer exist.
         match rosters.rev().max_by_key(|roster| roster.as_ref().map(|roster| roster.cluster.recovery)) {
             Some(Some(roster)) => {
                 return RoundOutcome::Discovery(Discovery::Cluster {
@@ -451,9 +451,9 @@ impl Bootstrap {
         }
     }
 
-    /// Returns this node's id in an existing cluster: that of the controller with our directory or, after a disk
-    /// replacement, with our address. Our position in the seed list cannot be used, because the initial voters may have
-    /// had the seeds in a different order.
+    /// Returns this node's id in an existing cluster by finding the controller with this node's directory id or, after
+    /// a disk replacement, its address. The position in the seed list cannot serve as the id, because the initial
+    /// voters may have had the seeds in a different order.
     fn node_id_in(&self, roster: &Roster, position: Option<usize>) -> Option<NodeId> {
         // A controller is known by its seed address at first, and later by the address that it advertises.
         let is_ours =

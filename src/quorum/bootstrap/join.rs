@@ -103,13 +103,13 @@ impl WaitLogger {
     }
 }
 
-/// Keeps track of the other controllers, for as long as this node is one.
+/// Keeps the list of controllers and their addresses up to date while this node is a controller.
 ///
 /// If one controller moves, the others learn its address from its requests (see `network.rs`). If all of them move,
 /// none can send the first request, so a controller without a leader probes its seeds. It may also have been removed
 /// from the quorum or never added, so it sends a join request as well.
 ///
-/// Only a seed's own address is trusted, because its addresses for other nodes may be as stale as ours.
+/// A seed is trusted only about its own address, because its addresses for other nodes may be stale too.
 pub(crate) async fn follow_controllers(world: World, bootstrap: Bootstrap, quorum: Quorum) {
     loop {
         if quorum.is_participating() {
@@ -117,7 +117,7 @@ pub(crate) async fn follow_controllers(world: World, bootstrap: Bootstrap, quoru
         } else if let Some(cluster) = bootstrap.cluster() {
             let among_seeds = bootstrap.controllers_among_seeds(&world).await;
             quorum.update_addresses(&among_seeds);
-            // A node that has just rejoined has no Raft log yet, and may be its own only seed.
+            // Also try the stored roster: a node that has just rejoined has no Raft log, and may have no other seed.
             let reported = bootstrap.roster().map(|roster| roster.controllers).unwrap_or_default();
             let known = among_seeds.into_iter().chain(quorum.voters()).chain(reported);
             let addresses = known.map(|controller| controller.address).collect();

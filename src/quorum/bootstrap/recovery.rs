@@ -130,7 +130,7 @@ impl Backup {
 
 /// Probes `addresses`, and returns the newest recovery of cluster `ours` that this node has missed, if any.
 ///
-/// This waits for all replies, because former voters would otherwise only confirm each other.
+/// This waits for all replies, because the first ones may come from former voters that also missed the recovery.
 pub(crate) async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTreeSet<String>) -> Option<Roster> {
     let peers = Seeds::new(world, &Vec::from_iter(addresses));
     let probes = peers.iter().map(|peer| timeout(SEED_TIMEOUT, peer.probe()));

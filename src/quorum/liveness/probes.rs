@@ -1,7 +1,7 @@
-//! Probes the ports of nodes that may have died, and publishes the nodes that missed heartbeats for indirect probes.
+//! Probes the ports of nodes that may have died, and publishes the list of suspects (nodes that missed heartbeats).
 //!
-//! Each node has at most one probe in flight. Every session sends the list to its broker. The probe results are
-//! interpreted in `controller/liveness.rs`.
+//! Each session sends that list to its broker, which probes the suspects too. Each node has at most one probe in
+//! flight. The probe results are interpreted in `controller/liveness.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl SuspectProber {
         suspects.truncate(MAX_PROBES);
         let list: Vec<NodeId> = suspects.iter().map(|(node, _)| *node).collect();
         // Log each node once, because a node that responds to probes without sending heartbeats is suspected
-        // repeatedly. If this node is a suspect, its broker just has no session yet.
+        // repeatedly. Never log the local node: it is a suspect only while its broker has no session yet.
         for node in list.iter().filter(|node| **node != self.me) {
             if self.logged.insert(*node) {
                 info!(event = "node.unresponsive", %node, "node missed heartbeats, probing it");
@@ -66,7 +66,7 @@ impl SuspectProber {
     }
 }
 
-/// The number of refused connections that indicate a dead process. A restarting process also refuses briefly.
+/// How many connections in a row must be refused before a process counts as dead. A restart also refuses briefly.
 pub(crate) const PROBE_ATTEMPTS: usize = 2;
 
 /// The result of probing a port.

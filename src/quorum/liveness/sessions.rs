@@ -80,7 +80,7 @@ struct MonitorState {
     streams: BTreeMap<NodeId, StreamInfo>,
     /// The nodes with a `Fence` command in flight.
     fencing: BTreeSet<NodeId>,
-    /// When the quorum last confirmed this leader. The next confirmation needs a heartbeat sent after this time.
+    /// When the quorum last confirmed this leader. Only a Raft heartbeat sent after this time can confirm it again.
     confirmed_at: Instant,
 }
 
@@ -343,7 +343,7 @@ impl<S: Stream<Item = Result<proto::SessionRequest, Status>> + Unpin> Session<S>
         tokio::select! {
             biased;
             request = self.requests.next() => {
-                // A stream error also ends the session. Dropping `open` reports that.
+                // A stream error also ends the session. Dropping `open` then sends the `Closed` event.
                 let Some(Ok(proto::SessionRequest { message: Some(message) })) = request else { return Ok(None) };
                 // A node that has just reported a probe result gets no new suspects until its next heartbeat.
                 let is_probe_report = matches!(message, Message::UnreachableNodes(_) | Message::ReachableNodes(_));

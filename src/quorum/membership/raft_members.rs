@@ -119,8 +119,8 @@ impl Quorum {
         membership.nodes().map(progress_of).collect()
     }
 
-    /// Returns the state of each member. A member that has never responded counts as silent since its time in
-    /// `known_since`, which this function keeps up to date.
+    /// Returns the status of each member, and records in `known_since` when each was first seen. A member that has
+    /// never responded counts as unreachable since that time.
     pub(crate) fn member_statuses(&self, known_since: &mut BTreeMap<RaftId, Instant>) -> Vec<MemberStatus> {
         let progress = self.progress();
         let since = |id| (id, known_since.get(&id).copied().unwrap_or_else(Instant::now));

@@ -40,7 +40,7 @@ struct ReconcilerState {
     known_since: BTreeMap<RaftId, Instant>,
     /// The nodes that run Raft and have requested to join.
     join_requests: BTreeMap<RaftId, Member>,
-    /// The time since which some voter has been marked for removal.
+    /// Since when the quorum has had a voter that is marked for removal, or `None` if it has no such voter.
     unwanted_since: Option<Instant>,
 }
 
@@ -66,7 +66,7 @@ impl VoterReconciler {
         self.with_policy(|policy| policy.has_slot_for(node, &self.members()))
     }
 
-    /// Resets the silence timers when this controller becomes the leader.
+    /// Restarts the timers that measure how long members have been unreachable. Called when this controller is elected.
     pub fn on_elected(&self) {
         self.state().known_since.clear();
     }
@@ -89,7 +89,8 @@ impl VoterReconciler {
         let mode = |node: NodeId| match configs.value(&ConfigScope::Node(node), QUORUM_MEMBER) {
             Some("always") => VoterMode::Always,
             Some("never") => VoterMode::Never,
-            // Removing a node deletes its settings, but the node briefly still counts as responsive.
+            // Never promote a removed node. Its `never` setting, if any, is gone, and it briefly still looks
+            // responsive.
             _ if is_removed(node) && self.quorum.voters().iter().all(|voter| voter.node != node) => VoterMode::Never,
             _ => VoterMode::Auto,
         };

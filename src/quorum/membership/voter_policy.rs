@@ -25,7 +25,7 @@ pub(crate) struct MemberStatus {
     pub silence: Duration,
 }
 
-/// A learner is removed after it has been silent for this multiple of `unresponsive_after`.
+/// A learner is removed once it has been unreachable for this many times `unresponsive_after`.
 const LEARNER_EXPIRY_FACTOR: u32 = 10;
 
 /// The per-node setting that controls whether the node should be a voter.
@@ -40,11 +40,11 @@ pub(crate) enum VoterMode {
 /// The rules for choosing the voters of the quorum.
 pub(crate) struct VoterPolicy<'a> {
     pub voter_count: usize,
-    /// The silence after which a learner may replace a voter.
+    /// How long a voter must be unreachable before a learner may replace it.
     pub lost_after: Duration,
-    /// Whether to keep a `Never` voter for now, because a replacement may still join.
+    /// Whether to delay removing a voter that is set to `Never`, because a replacement may still join.
     pub awaits_replacement: bool,
-    /// The silence after which a member is considered unresponsive.
+    /// How long a member may go without responding before it counts as unresponsive.
     pub unresponsive_after: Duration,
     pub mode: &'a dyn Fn(NodeId) -> VoterMode,
     /// Returns the rack of a node, if it is known.
@@ -73,7 +73,7 @@ impl VoterPolicy<'_> {
             let is_unwanted = (self.mode)(voter.id.node()) == VoterMode::Never;
             let is_free = is_unwanted || self.is_lost(voter);
             let same_node = learners.iter().position(|id| id.node() == voter.id.node() && !self.is_responsive(voter));
-            // A node on a new disk replaces only its former self, or it would hold two of the votes.
+            // A node that returns with a new disk may replace only its own old voter, or it would hold two votes.
             let other = || learners.iter().position(|id| is_free && next.iter().all(|it| it.node() != id.node()));
             let replacement = same_node.or_else(other);
             if replacement.is_some() || is_unwanted && !self.awaits_replacement && next.len() > 1 {
@@ -81,7 +81,7 @@ impl VoterPolicy<'_> {
                 next.extend(replacement.map(|replacement| learners.remove(replacement)));
             }
         }
-        // A node that returns with a new disk waits until its former vote is free, even if an operator added it.
+        // Do not promote a node whose old disk is still a voter, even if an operator set the node to `Always`.
         let mut nodes: BTreeSet<NodeId> = next.iter().map(|id| id.node()).collect();
         learners.retain(|id| nodes.insert(id.node()));
         let is_forced = |id: &RaftId| (self.mode)(id.node()) == VoterMode::Always;
@@ -141,7 +141,7 @@ impl VoterPolicy<'_> {
         }
     }
 
-    /// Returns the learners that have been silent long enough to be removed. They can rejoin later.
+    /// Returns the learners that have been unreachable long enough to be removed. They can rejoin later.
     pub fn expired_learners(&self, members: &[MemberStatus]) -> BTreeSet<RaftId> {
         let is_expired = |it: &&MemberStatus| it.silence >= LEARNER_EXPIRY_FACTOR * self.unresponsive_after;
         members.iter().filter(|member| !member.is_voter).filter(is_expired).map(|member| member.id).collect()
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(next(&[voter(1), learner(2), learner(3)]), [1, 2, 3]);
         let behind = MemberStatus { is_caught_up: false, ..learner(3) };
         assert_eq!(next(&[voter(1), learner(2), behind]), [1]);
-        assert_eq!(next(&[voter(1), voter(2), learner(3)]), [1, 2, 3], "three voters are better than two");
+        assert_eq!(next(&[voter(1), voter(2), learner(3)]), [1, 2, 3], "a quorum of two voters should grow to three");
         assert_eq!(next(&[voter(1), voter(2), voter(3), learner(4), learner(5)]), [1, 2, 3]);
     }
 
@@ -217,7 +217,11 @@ mod tests {
         let voters = policy(3, &|_| VoterMode::Auto).next_voters(&[voter(1), voter(2), dead, returned]);
         assert_eq!(voters, [id(1, 1), id(2, 1), id(3, 2)].into());
         let duplicate = policy(3, &|_| VoterMode::Auto).next_voters(&[voter(1), voter(2), voter(3), returned]);
-        assert_eq!(duplicate, [id(1, 1), id(2, 1), id(3, 1)].into(), "a duplicate does not replace a live voter");
+        assert_eq!(
+            duplicate,
+            [id(1, 1), id(2, 1), id(3, 1)].into(),
+            "a learner with the same node id should not replace a live voter"
+        );
     }
 
     #[test]
@@ -257,8 +261,16 @@ mod tests {
         assert_eq!(next(&[voter(1), voter(2), voter(3), learner(4)]), [1, 2, 3]);
         assert!(!policy.has_slot_for(NodeId(4), &[voter(1), voter(2), voter(3)]));
         let silent = member(2, true, 2 * UNRESPONSIVE);
-        assert_eq!(next(&[voter(1), silent, voter(4), learner(3)]), [1, 2, 4], "a degraded quorum is left alone");
-        assert_eq!(next(&[voter(1), voter(2), voter(4), learner(5)]), [1, 2, 4], "the rack of node 5 is unknown");
+        assert_eq!(
+            next(&[voter(1), silent, voter(4), learner(3)]),
+            [1, 2, 4],
+            "voters should not be spread over racks while one is unresponsive"
+        );
+        assert_eq!(
+            next(&[voter(1), voter(2), voter(4), learner(5)]),
+            [1, 2, 4],
+            "a learner with an unknown rack should not replace a voter"
+        );
     }
 
     #[test]
@@ -271,12 +283,16 @@ mod tests {
         assert_eq!(next_with(&three, &never(1)), [2, 3]);
         assert_eq!(next_with(&[voter(1), voter(2), voter(3), learner(4)], &never(1)), [2, 3, 4]);
         assert_eq!(next_with(&[voter(1), voter(2), voter(3), learner(4)], &always(4)), [1, 2, 3, 4]);
-        assert_eq!(next_with(&[voter(1)], &never(1)), [1], "the last voter is never removed");
+        assert_eq!(next_with(&[voter(1)], &never(1)), [1], "the last voter should never be removed");
         let without_first = never(1);
         let waiting = VoterPolicy { awaits_replacement: true, ..policy(3, &without_first) };
-        assert_eq!(waiting.next_voters(&three).len(), 3, "a replacement may still join");
+        assert_eq!(waiting.next_voters(&three).len(), 3, "a voter should be kept while its replacement may still join");
         let without = [voter(1), voter(2), member(3, true, 2 * UNRESPONSIVE)];
-        assert_eq!(next_with(&without, &never(2)), [1, 2, 3], "one live voter of two is no majority");
+        assert_eq!(
+            next_with(&without, &never(2)),
+            [1, 2, 3],
+            "a voter should be kept if the rest would have no live majority"
+        );
         assert_eq!(next_with(&without, &never(3)), [1, 2]);
     }
 

@@ -51,13 +51,14 @@ pub struct Quorum {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RaftTuning {
     pub heartbeat_ms: u64,
-    /// The minimum time without a leader after which a voter stands for election.
+    /// The minimum time that a voter waits without a leader before it starts an election.
     pub election_ms: u64,
     /// The minimum timeout of a request to another controller.
     pub request_ms: u64,
     /// The number of new entries that triggers a snapshot.
     pub snapshot_after_entries: u64,
-    /// The number of entries retained before the snapshot, so that a briefly absent follower needs no snapshot.
+    /// How many entries to keep in the log after a snapshot covers them, so that a briefly absent follower can catch
+    /// up.
     pub kept_entries: u64,
 }
 
@@ -373,10 +374,10 @@ impl Quorum {
     pub(crate) async fn on_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
         self.accept_request(&request.cluster_id, request.to, request.vote.as_ref(), &request.sender_address)?;
         let mut request = codec::decode_vote_request(request).map_err(invalid_request)?;
-        // This flag overrides openraft's leader lease, which is far longer than ours.
+        // If the leader looks dead, set the transfer flag to bypass openraft's leader lease, which is far too long.
         request.leadership_transfer |= !self.has_live_leader();
         let (vote, last) = self.log.vote_and_last_id();
-        // The timer restarts before the vote is synced, so that this node does not compete with the candidate.
+        // Restart the election timer before syncing the vote, so that this node does not compete with the candidate.
         if request.leadership_transfer && request.last_log_id >= last && Some(request.vote) > vote {
             self.connections.timeouts.lock().on_election(Instant::now());
         }
@@ -430,9 +431,10 @@ impl Quorum {
         Ok(codec::encode_transfer_reply(&reply))
     }
 
-    /// Starts an election to replace a dead leader, ignoring its lease. Does nothing if there is a later vote.
+    /// Starts an election to replace the dead leader, without waiting for its lease to expire. Does nothing if this
+    /// node has already seen a later vote.
     ///
-    /// All voters detect the crash at the same time, so they are staggered by id to avoid a split vote.
+    /// All voters detect the crash at the same time, so they start their elections in id order to avoid a split vote.
     pub(crate) async fn campaign_against(&self, dead: RaftId) {
         let LeaderTerm { term, leader: Some(leader), is_leader: false } = self.leader_term() else { return };
         if leader != dead || !self.is_voter() {
@@ -494,7 +496,7 @@ fn raft_config(tuning: RaftTuning) -> Result<Config, openraft::ConfigError> {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_after_entries),
         max_in_snapshot_log_to_keep: tuning.kept_entries,
         purge_batch_size: PURGE_BATCH_ENTRIES.min(tuning.snapshot_after_entries),
-        // A returning peer must not wait for the default's 200 ms steps.
+        // Retry unreachable peers sooner than openraft's default of 200 ms steps, so that they rejoin quickly.
         backoff: "20ms 50ms 100ms 200ms 500ms".to_owned(),
         ..Config::default()
     }
@@ -513,9 +515,9 @@ fn unavailable(error: RaftError<crate::quorum::Types>) -> tonic::Status {
 pub(crate) struct Freshness {
     /// When the last message from the leader arrived, including heartbeats.
     contact_at: Option<Instant>,
-    /// The latest time for which all entries committed by then have been applied locally.
+    /// The latest time as of which the local metadata is known to include every committed entry.
     fresh_at: Option<Instant>,
-    /// The arrival time and commit index of a leader message that has not been matched by applied entries yet.
+    /// The arrival time and commit index of a leader message whose commit index has not been applied locally yet.
     awaited: Option<(Instant, u64)>,
 }
 
@@ -553,7 +555,10 @@ mod tests {
     fn a_follower_is_fresh_while_it_applies_recent_commits() {
         let (start, mut freshness) = (Instant::now(), Freshness::default());
         let at = |ms| start + Duration::from_millis(ms);
-        assert!(!freshness.is_fresh_within(WINDOW, start), "no message from the leader yet");
+        assert!(
+            !freshness.is_fresh_within(WINDOW, start),
+            "a follower should be stale before its first message from the leader"
+        );
         freshness.on_leader_message(5, 5, at(0));
         assert!(freshness.is_fresh_within(WINDOW, at(999)) && !freshness.is_fresh_within(WINDOW, at(1_000)));
 

@@ -129,8 +129,8 @@ impl HardState {
     }
 }
 
-/// Moves the file from its former location inside the store's directory. A file that is still there is the newest copy,
-/// because it is durably removed before the new location is updated.
+/// Moves the hard state file out of the store's directory, where it used to be kept. A file found there is always the
+/// newest copy, because nothing new is recorded at `path` until the old file has been durably removed.
 fn migrate_file(disk: &dyn Disk, store: &Path, path: &Path) -> io::Result<()> {
     let former = store.join(HARD_STATE_FILE);
     let Some(bytes) = disk.read(&former)? else { return Ok(()) };
@@ -149,7 +149,9 @@ fn encode_slot(sequence: u64, acked: AckedState) -> Vec<u8> {
     slot.put_u32(MAGIC);
     slot.put_u32(0);
     slot.put_u64(sequence);
-    slot.put_u32(u32::try_from(hard_state.len()).expect("a vote and a log id take only a few dozen bytes"));
+    slot.put_u32(
+        u32::try_from(hard_state.len()).expect("the encoded hard state should be only a few dozen bytes long"),
+    );
     slot.put_slice(&hard_state);
     slot.resize(SLOT_BYTES, 0);
     let checksum = crc32c::crc32c(&slot[CHECKSUMMED_OFFSET..]);

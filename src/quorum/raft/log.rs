@@ -58,7 +58,7 @@ struct LogInner {
     tail: LogTail,
     pending: StoreBatch,
     waiters: Vec<SyncWaiter>,
-    /// The lowest last log id to which the pending batch truncates the log, if it contains a truncation.
+    /// If the pending batch truncates the log, the id of the last entry that survives all of its truncations.
     truncation: Option<Option<LogIdOf<Types>>>,
     /// Whether a job that will write the pending batch has been scheduled.
     flush_scheduled: bool,
@@ -95,7 +95,7 @@ impl RaftLog {
         Ok(Self { store, worker, inner: Arc::new(Mutex::new(inner)), hard_state: Arc::new(Mutex::new(hard_state)) })
     }
 
-    /// Returns the index of the next entry, assuming that no other leader appends first.
+    /// Returns the index that the next appended entry will get, unless another leader appends first.
     pub(crate) fn end(&self) -> MetadataIndex {
         MetadataIndex(self.lock().last.map_or(0, |last| last.index() + 1))
     }
@@ -323,7 +323,7 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
-        // The commit index is saved with the next write. Losing it only leaves more to apply after a restart.
+        // Save the commit index with the next write. If a crash loses it, some entries are just applied later.
         let mut inner = self.lock();
         inner.committed = committed;
         if let Some(id) = &committed {

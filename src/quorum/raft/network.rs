@@ -109,7 +109,7 @@ impl RaftConnections {
         request: &VoteRequest<Types>,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = codec::encode_vote_request(to, request, &self.sender);
-        // Without a leader, pre-votes are the only source of latency samples, so they must not time out early.
+        // Triple the timeout: while there is no leader, pre-vote replies are the only way to measure a slow link.
         let (timeout, sent_at) = (3 * self.timeouts.lock().request(Instant::now()), Instant::now());
         let reply = call(peer, timeout, |mut client| async move { client.pre_vote(request).await }).await?;
         self.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
@@ -215,7 +215,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = codec::encode_vote_request(self.to, &request, &self.connections.sender);
-        // A voter syncs twice before it replies, so a vote gets the longest timeout that openraft allows.
+        // A voter syncs its disk twice before it replies, so use the longest timeout that openraft allows.
         let (peer, max_wait) = (self.peer(), option.soft_ttl());
         let reply = call(&peer, max_wait, |mut client| async move { client.vote(request).await }).await?;
         or_unreachable(codec::decode_vote_reply(reply))
@@ -249,7 +249,7 @@ impl RaftNetworkV2<Types> for MemberClient {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let unreachable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let (progress, stalled) = watch_for_stall(snapshot.snapshot.len());
-        // The stream is polled only when the connection has capacity, so each poll shows progress.
+        // gRPC takes the next part only when the connection can send more, so each part taken counts as progress.
         let parts = codec::encode_install(self.to, &vote, snapshot, &self.connections.sender)
             .inspect(move |_| progress.send_replace(()));
         let install = |mut client: RaftPeerClient| async move { client.install(stream::iter(parts)).await };

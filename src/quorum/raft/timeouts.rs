@@ -65,7 +65,7 @@ impl Timeouts {
         }
     }
 
-    /// Returns the extra time that a deadline needs on this hardware.
+    /// Returns the extra time to add to timeouts: twice the recent peak latency, which fades over time.
     pub(crate) fn slack(&self, now: Instant) -> Duration {
         let (peak, observed_at) = self.peak;
         let remaining = LATENCY_MEMORY.saturating_sub(now - observed_at);
@@ -77,7 +77,7 @@ impl Timeouts {
         self.min_request + self.slack(now)
     }
 
-    /// Records a latency. One sample at most doubles the election timeout, so a single pause has a limited effect.
+    /// Records a latency sample, capped so that a single pause can at most double the election timeout.
     pub(crate) fn record_latency(&mut self, latency: Duration, now: Instant) {
         let slack = self.slack(now);
         let latency = latency.min(self.min_election / 2 + slack).min(MAX_LATENCY);
@@ -100,7 +100,7 @@ impl Timeouts {
         self.elections += 1;
     }
 
-    /// Returns whether the last contact with a leader is so recent that this node must not vote to replace it.
+    /// Returns whether this node was in contact with a leader so recently that it must not vote to replace that leader.
     pub(crate) fn has_live_leader(&self, now: Instant) -> bool {
         self.leader_contact.is_some_and(|(_, at)| now - at < (self.min_election + self.slack(now)) * 2 / 3)
     }
@@ -148,7 +148,10 @@ mod tests {
             assert_eq!(timeouts.election_deadline(ms(1), 0.0, now) - now, ms(expected));
         }
         now = deliver_heartbeats(&mut timeouts, now + LATENCY_MEMORY, ms(100));
-        assert!(timeouts.election_deadline(ms(1), 0.0, now) - now <= ms(1_200), "a pause at most doubles it");
+        assert!(
+            timeouts.election_deadline(ms(1), 0.0, now) - now <= ms(1_200),
+            "one pause should at most double the timeout"
+        );
         assert_eq!(timeouts.slack(now + LATENCY_MEMORY), Duration::ZERO);
     }
 

@@ -29,7 +29,8 @@ use crate::base::network::Network;
 use crate::quorum::liveness::probes::{PortStatus, probe_port};
 use crate::quorum::membership::raft_members::PeerVoter;
 
-/// A leader steps down when no quorum has acknowledged it for this many minimum election timeouts, plus the slack.
+/// How long a leader may go without an acknowledgement from a quorum before it steps down, in multiples of the minimum
+/// election timeout. The allowance for recent latency (`slack`) is added on top.
 const STEP_DOWN_TIMEOUTS: u32 = 4;
 
 /// Runs the timers until Raft stops.
@@ -67,12 +68,12 @@ impl Timers {
                 break;
             }
             quorum.connections.timeouts.lock().on_leader_contact(term, Instant::now());
-            // This fails only when Raft has stopped, which `run` notices.
+            // Triggering a heartbeat fails only when Raft has stopped, which `run` detects.
             let _ = quorum.raft.trigger().heartbeat().await;
         }
         warn!(event = "quorum.stepped_down", term, "the leader stepped down because it cannot reach a quorum");
-        // openraft has no call for this. A vote for a greater id in the same term deposes the leader, and cannot
-        // disrupt a successor, whose term is higher.
+        // openraft has no method for stepping down, so send it a vote request from a greater id in the same term. That
+        // deposes this leader, but cannot disrupt a successor, whose term is higher.
         let vote = Vote { leader_id: LeaderId { term, node_id: RaftId(quorum.me.0 + 1) }, committed: false };
         let last_log_id = quorum.log.vote_and_last_id().1;
         let _ = quorum.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await;
@@ -85,7 +86,7 @@ impl Timers {
         let retry_interval = Duration::from_millis(self.tuning.election_ms / 2);
         let mut ticks = interval(Duration::from_millis(self.tuning.heartbeat_ms / 2));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Requests from earlier rounds stay here, so a late grant still counts until the term changes.
+        // Keep the pre-vote requests of earlier rounds, so that a late grant counts as long as the term is unchanged.
         let mut replies = FuturesUnordered::new();
         let mut granted = BTreeSet::new();
         let mut next_round = Instant::now();
@@ -112,7 +113,7 @@ impl Timers {
         quorum.campaign().await;
     }
 
-    /// Extends the timeouts while a write is still running. Waiting for a slow write to finish would be too late.
+    /// Records a log write that is still running as a latency sample, so that timeouts grow before a slow write ends.
     fn observe_disk(&self) {
         if let Some(elapsed) = self.quorum.log.pending_write() {
             self.quorum.connections.timeouts.lock().record_latency(elapsed, Instant::now());
@@ -181,7 +182,7 @@ async fn watch_voter(
 ) -> Infallible {
     let mut disconnected = false;
     loop {
-        // A connection that was never made is no evidence that a process died.
+        // Only the loss of an established connection suggests that the voter died. A failure to connect does not.
         disconnected |= voter.peer.wait_for_close(VOTER_CONNECT_TIMEOUT).await.is_ok();
         // A dying process may still accept connections briefly. In that case, the next iteration probes again.
         if disconnected && probe_port(Arc::clone(network), voter.address.clone()).await == PortStatus::Refused {

@@ -11,8 +11,8 @@ use openraft_rt_tokio::TokioRuntime;
 use crate::base::ids::{DirectoryId, NodeId};
 
 openraft::declare_raft_types!(
-    /// The openraft type configuration. With `adv` leader ids, two candidates in the same term do not split the vote,
-    /// because the greater id wins. The runtime's randomness is always seeded.
+    /// The openraft type configuration. With openraft's advanced (`adv`) leader ids, two candidates in the same term do
+    /// not split the vote, because the greater id wins. openraft's random numbers come from a seeded generator.
     pub Types:
         D = EncodedRecords,
         R = (),

@@ -105,7 +105,7 @@ fn invalid_headers_are_rejected() {
 #[test]
 fn malformed_records_are_rejected() {
     let malformed = |record, reason| RecordError::Malformed { record, reason };
-    let first = HEADER_LEN; // length, attributes, timestamp, offset, key length…
+    let first = HEADER_LEN; // a record starts with its length, attributes, timestamp delta and offset delta
     assert_eq!(corrupt_records(|b| b[first + 3] = 2), RecordError::OffsetDelta { record: 0, offset_delta: 1 });
     assert_eq!(corrupt_records(|b| b[first] += 2), malformed(0, "trailing bytes after the last field"));
     assert_eq!(corrupt_records(|b| b[first] = 0), malformed(0, "the record is empty"));

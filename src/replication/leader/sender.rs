@@ -197,7 +197,7 @@ impl FrameSender {
         let throttle = &self.leader.context.copy_throttle;
         let is_throttled = throttle.is_enabled() && partition.is_being_added(stream);
         if is_throttled && let Some(at) = throttle.throttled_until(self.connection.follower.id) {
-            // Check again soon, because the rate may be raised or commits may start to depend on this replica.
+            // Recheck the throttle soon, because its rate may be raised or commits may start to wait for this replica.
             let soon = Instant::now() + MAX_THROTTLE_DELAY;
             self.throttled_until.get_or_insert(at.min(soon));
             self.throttled.push((stream, Arc::clone(partition)));
@@ -323,7 +323,7 @@ async fn sleep_until_some(due: Option<Instant>) {
     }
 }
 
-/// Concatenates the parts of a slice into one buffer.
+/// Concatenates the parts of a log slice into one buffer.
 fn concat_parts(mut slice: LogSlice) -> Bytes {
     if let [_] = slice.parts[..] {
         return slice.parts.swap_remove(0);

@@ -56,8 +56,8 @@ struct MetricSources {
     admin: AdminServices,
     disk: Arc<dyn Disk>,
     worker: Arc<dyn Worker>,
-    /// Admits one scrape at a time, since each copies all committed offsets. A queued scrape ends if its client
-    /// disconnects.
+    /// Limits scrapes to one at a time, because each copies all committed offsets. A waiting scrape is cancelled if its
+    /// client disconnects.
     scrapes: Arc<Semaphore>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn routes(admin: AdminServices, world: &World) -> Router {
 }
 
 async fn scrape(State(sources): State<MetricSources>) -> Response {
-    let permit = Arc::clone(&sources.scrapes).acquire_owned().await.expect("the semaphore is never closed");
+    let permit = Arc::clone(&sources.scrapes).acquire_owned().await.expect("the scrape semaphore should stay open");
     let snapshot = match sources.admin.metric_sources().and_then(|(services, _)| services.broker.as_ref()) {
         Some(broker) => CoordinatorSnapshot::collect(broker).await,
         None => CoordinatorSnapshot::default(),
@@ -113,7 +113,7 @@ pub(crate) fn write_process(disk: &dyn Disk, out: &mut Exposition) {
     if let Some(pages) = read_numbers(disk, "/proc/self/statm").and_then(|pages| pages.get(1).copied()) {
         out.gauge("process_resident_memory_bytes", "Resident memory in bytes.").value(pages * PAGE_BYTES);
     }
-    // Fields 14 and 15 of `/proc/self/stat` are the user and system CPU time. Only numbers after the name are indexed.
+    // User and system CPU time are fields 14 and 15. `read_numbers` starts at field 4, so they are at 10 and 11.
     if let Some([user, system]) = read_numbers(disk, "/proc/self/stat").as_ref().and_then(|all| all.get(10..12)) {
         let seconds = (user + system) as f64 / TICKS_PER_SECOND;
         out.counter("process_cpu_seconds_total", "User and system CPU time in seconds.").value(seconds);
@@ -129,7 +129,7 @@ fn read_numbers(disk: &dyn Disk, path: &str) -> Option<Vec<u64>> {
     Some(after_name.split_whitespace().filter_map(|word| word.parse::<i64>().ok()).map(|it| it as u64).collect())
 }
 
-/// The quantiles that Kafka reports, each with its value in thousandths.
+/// The quantiles that Kafka reports, as pairs of a label and the quantile in thousandths.
 const QUANTILES: [(&str, u64); 6] =
     [("0.50", 500), ("0.75", 750), ("0.95", 950), ("0.98", 980), ("0.99", 990), ("0.999", 999)];
 

@@ -5,8 +5,8 @@
 //! several operations. It can look up topics only through a [`MetadataView`], which checks access itself, and it needs
 //! an [`Authorized`] token to submit a command or to access the broker.
 //!
-//! The compiler therefore proves that a handler made a check, but not that it made the right one, and a view shows
-//! nodes and settings to every client. `tests/it/kafka_api/access.rs` tests what each handler checks and hides.
+//! The compiler therefore proves that a handler made a check, but not that it made the right one. A `MetadataView` does
+//! not hide nodes or settings. `tests/it/kafka_api/access.rs` tests what each handler checks and hides.
 //!
 //! There is no real authorizer yet: every client may do everything, and a node does not start with a listener or
 //! setting that implies otherwise. Unlike in Kafka, one unauthorized topic fails an entire group request, and an
@@ -64,7 +64,7 @@ pub trait Authorizer: Send + Sync + 'static {
 /// An authorizer that allows every operation.
 pub struct AllowAll;
 
-/// The authorizer, bound to one client.
+/// The authorizer together with the address of the client whose requests it checks.
 pub struct ClientAccess {
     authorizer: Arc<dyn Authorizer>,
     client: SocketAddr,
@@ -73,7 +73,7 @@ pub struct ClientAccess {
 /// The permission that an API requires: an operation on a type of resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Permission {
-    /// Open to every client. Once authentication exists, these APIs will be served to unauthenticated clients.
+    /// No permission is required. Once authentication exists, even unauthenticated clients may use such an API.
     Public,
     Required(Operation, ResourceType),
 }
@@ -99,7 +99,7 @@ pub enum Resource<'a> {
 /// Proof that a request was authorized and its forbidden parts were rejected. Only this module can create one.
 pub(crate) struct Authorized(());
 
-/// The cluster metadata, restricted to the topics on which the client has the permission that its request needs.
+/// A view of the cluster metadata that hides the topics on which the client lacks the request's permission.
 pub struct MetadataView {
     image: Arc<Image>,
     pub(crate) access: Rc<ClientAccess>,
@@ -157,7 +157,7 @@ impl ClientAccess {
 
     fn has_permission(&self, permission: Permission, resource: Resource<'_>) -> bool {
         match permission {
-            Permission::Public => false, // such an API must not access any resource
+            Permission::Public => false, // a public API must not access any resource
             Permission::Required(operation, _) => self.allows(operation, resource),
         }
     }
@@ -260,5 +260,5 @@ const TRANSACTIONAL_ID: &[Operation] = &[Write, Describe];
 /// The operations that apply to the cluster.
 const CLUSTER: &[Operation] = &[Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite];
 
-/// The value returned when the client did not request its authorized operations.
+/// The value of an `authorized_operations` response field if the client did not request it.
 pub(crate) const NOT_REQUESTED: i32 = i32::MIN;

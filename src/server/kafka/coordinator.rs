@@ -84,5 +84,5 @@ impl RequestContext {
     }
 }
 
-/// The permission that a producer needs on its transactional id, in addition to any other that its request needs.
+/// Write permission on a transactional id, which a producer needs in addition to its API's own permission.
 pub(crate) const TXN_WRITE: Permission = Permission::Required(Operation::Write, ResourceType::TransactionalId);

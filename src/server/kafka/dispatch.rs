@@ -103,12 +103,12 @@ pub(crate) struct Dispatcher {
     client: Rc<Client>,
     /// The produce requests collected for execution as one group.
     produces: Vec<(RequestContext, ProduceRequest)>,
-    /// The produce group that awaits decompression or verification. `next` is the request that followed it.
+    /// The produce group that is being decompressed or verified. `next` holds the request that is waiting behind it.
     preparing: Option<LocalBoxFuture<'static, ProduceGroup>>,
     next: Option<DecodedRequest>,
     times: ReactorTimes,
     stalled: StallDetector,
-    /// Changes when the port starts closing.
+    /// Signals that the Kafka port has started to close.
     closing: watch::Receiver<()>,
 }
 
@@ -169,7 +169,7 @@ impl RequestHandler for Dispatcher {
             },
             other => other.inspect(|(header, _)| self.stalled.on_request(header)).map_err(DisconnectReason::from),
         };
-        self.flush_produces(responses)?; // even if this request closes the connection
+        self.flush_produces(responses)?; // earlier produce requests must run even if this request is invalid
         if self.is_busy() {
             self.next = Some(decoded);
         } else {
@@ -238,15 +238,16 @@ fn custom<R: Request>(
     handle(context, request)
 }
 
-/// The time after which a producer counts as stalled. Committing offsets to a live coordinator is far quicker.
+/// How long a producer may take to commit offsets before it counts as stalled. A normal commit is far quicker.
 const STALL_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The progress of a producer's offset commit, as observed on its connection to the transaction coordinator.
+/// Detects a librdkafka producer that hangs while it commits offsets in a transaction.
 ///
-/// After AddOffsetsToTxn, the producer sends its offsets to the cached coordinator. If that broker is down, the
+/// After AddOffsetsToTxn, the producer sends its offsets to its cached group coordinator. If that broker is down, the
 /// producer looks up the new one only when a connection attempt fails or any of its connections opens or closes. Once
-/// it stops reconnecting, it hangs (seen in 2.12 and 2.16). So the broker closes the producer's connection, which every
-/// client must tolerate. It does so only if no request is in flight and a broker was lost recently.
+/// it stops reconnecting, it hangs (seen in librdkafka 2.12 and 2.16). To trigger a lookup, the transaction
+/// coordinator's broker closes the producer's connection, which every client must tolerate. It does so only if no
+/// request is in flight and a broker was lost recently.
 pub(crate) enum StallDetector {
     Idle,
     /// The producer has sent AddOffsetsToTxn.
@@ -258,14 +259,14 @@ pub(crate) enum StallDetector {
 impl StallDetector {
     pub fn on_request(&mut self, header: &RequestHeader) {
         match header.api {
-            // Clients other than librdkafka use later versions.
+            // Only librdkafka sends AddOffsetsToTxn v0, so this ignores all other clients.
             ApiKey::AddOffsetsToTxn if header.version == 0 => *self = Self::AddingOffsets,
             ApiKey::EndTxn | ApiKey::InitProducerId => *self = Self::Idle,
             _ => {}
         }
     }
 
-    /// Returns true once when the producer becomes stalled. Call this only while no request is in flight.
+    /// Returns true, once per stall, if the producer has stalled. Call this only while no request is in flight.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         if matches!(self, Self::AddingOffsets) {
             *self = Self::CommittingOffsets(Box::pin(sleep(STALL_TIMEOUT)));

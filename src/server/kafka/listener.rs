@@ -82,8 +82,8 @@ impl KafkaPort {
         Self { metrics, peer_handler, acceptors, _limits_task: limits_task, open }
     }
 
-    /// Stops accepting connections, and waits briefly for each open one to close right after a response. A request is
-    /// unlikely to be in flight at that point, which matters because some applications see a lost request as an error.
+    /// Stops accepting connections, and waits briefly for each open one to close right after it sends a response.
+    /// Closing at that point rarely loses a request, which some applications would treat as an error.
     pub async fn close(self) {
         drop(self.acceptors);
         self.open.send_replace(());
@@ -132,7 +132,7 @@ struct Acceptor {
     quota: ListenerQuota,
     context: Arc<ListenerContext>,
     config: ConnectionConfig,
-    /// Changes when the port starts closing. The sender is dropped once the port is closed.
+    /// Signals that the Kafka port has started to close. The sender is dropped once the port is closed.
     closing: watch::Receiver<()>,
 }
 
@@ -169,8 +169,8 @@ fn detach(stream: Connection) -> io::Result<(SocketAddr, Box<dyn DetachedStream>
     Ok((stream.peer_addr()?, stream.detach()?))
 }
 
-/// Runs a connection's future and catches its panics, so that one client's request cannot crash one broker after
-/// another. A panic that leaves a partition half updated still stops the node (`partition/state.rs`).
+/// Runs a connection's future and catches its panics, so that a client cannot crash every broker by retrying one
+/// request. A panic that leaves a partition half updated still stops the node (`partition/state.rs`).
 async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
     if AssertUnwindSafe(connection).catch_unwind().await.is_err() {
         error!(event = "kafka.panicked", %from, "closed a connection after its handler panicked; this is a bug");
@@ -195,7 +195,7 @@ async fn serve_client(
     let client = Rc::new(Client::new(context, from, local_addr));
     let dispatcher = Dispatcher::new(client, times, closing.clone());
     let connection = async {
-        // A broker without current metadata would report that topics do not exist, and clients would drop records.
+        // Wait for current metadata, or the broker would report topics as missing and clients would drop records.
         match timeout(MAX_STARTUP_HOLD, broker.wait_until_caught_up()).await {
             Ok(()) => serve(stream, dispatcher, memory, config, slot.last_use(), cold_reads).await,
             Err(_) => DisconnectReason::NoMetadata,
@@ -205,7 +205,7 @@ async fn serve_client(
         biased;
         reason = connection => reason.log(from),
         () = slot.evicted() => DisconnectReason::Evicted.log(from),
-        // The first change only wakes the connection, which then closes itself. A dropped sender closes it at once.
+        // A shutdown signal only wakes the connection to close itself. Once the sender is dropped, close it at once.
         () = async { while closing.changed().await.is_ok() {} } => {}
     }
 }

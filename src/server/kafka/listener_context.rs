@@ -34,9 +34,9 @@ pub struct ListenerContext {
     pub memory: MemoryBudget,
     pub metrics: PortMetrics,
     pub authorizer: Arc<dyn Authorizer>,
-    /// `fetch.max.bytes`
+    /// The maximum size of the records in a Fetch response (`fetch.max.bytes`).
     pub max_fetch_bytes: usize,
-    /// `auto.create.topics.enable`
+    /// Whether Metadata requests may create missing topics (`auto.create.topics.enable`).
     pub auto_create_topics: bool,
 }
 

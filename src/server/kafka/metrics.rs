@@ -42,7 +42,8 @@ impl RequestErrors {
     }
 }
 
-/// Quantiles cover the last one to two windows, so that old requests do not mask the current latency.
+/// The length of a latency window. Quantiles use only the current and previous window, so that old requests do not mask
+/// the current latency.
 const WINDOW: Duration = Duration::from_secs(60);
 
 /// The request latencies of all reactors. Clones share the same data.
@@ -165,7 +166,7 @@ mod tests {
         assert_eq!(snapshot(), (2, Some(503)));
         tokio::time::advance(WINDOW).await;
         record(1, 7);
-        assert_eq!(snapshot(), (3, Some(503)), "the previous window still counts");
+        assert_eq!(snapshot(), (3, Some(503)), "quantiles should include the previous window");
         tokio::time::advance(WINDOW).await;
         assert_eq!(snapshot(), (3, Some(7)));
         tokio::time::advance(2 * WINDOW).await;

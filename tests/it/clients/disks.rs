@@ -22,7 +22,7 @@ use crate::process::{DOHLE, poll_until};
 /// The size of the file system that the tests fill up. The node's metadata uses part of it.
 const DISK_MIB: usize = 200;
 
-/// A follower with a full disk must leave the ISR at once. With this setting, waiting for it to lag stalls the test.
+/// A lag limit so long that the test stalls unless a follower with a full disk leaves the ISR at once.
 const LAG_TIME_OF_ONE_HOUR: &str = "replica.lag.time.max.ms=3600000";
 
 /// Creates a topic on all nodes and starts a producer and a consumer for it.
@@ -130,7 +130,7 @@ fn full_follower_frees_space_when_the_leader_deletes_records() {
     cluster.wait_until("the follower rejoins the ISR", || wire.partition(TOPIC).isr_nodes.len() == 2);
 }
 
-/// Returns the full log directory of node 1, as reported by node 2.
+/// Returns the path of node 1's log directory that is out of space, as reported by node 2.
 fn full_disk(cluster: &Cluster) -> String {
     let output =
         Command::new(DOHLE).args(["node", "list", "-o", "json", "--admin", cluster.admin(2)]).output().unwrap();

@@ -143,7 +143,7 @@ struct Programs {
     reader: BaseConsumer,
     /// The number of output records read, by topic.
     counts: BTreeMap<&'static str, usize>,
-    /// The latest number by topic, partition and last digit.
+    /// The last number read for each combination of topic, partition and the number's last digit.
     latest: BTreeMap<(String, i32, u64), u64>,
 }
 

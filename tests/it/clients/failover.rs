@@ -37,8 +37,8 @@ const SEGMENT_BYTES: &str = "1048576";
 /// The minimum number of acks before the first kill, and between a restart and the next kill.
 const ACKS_PER_KILL: usize = 500;
 
-/// The number of acks between kills when gaps are measured, which takes 10 s. librdkafka's reconnect backoff doubles
-/// with each attempt and resets after 10 s without one, so faster kills would measure that backoff instead.
+/// The number of acks between kills (10 s of load) when outages are measured. librdkafka's reconnect backoff doubles
+/// with each attempt and resets only after 10 s without one, so faster kills would measure that backoff instead.
 const MEASURED_ACKS_PER_KILL: usize = 5_000;
 
 #[test]

@@ -84,7 +84,7 @@ fn consume(cluster: &mut Cluster, protocol: &str, count: usize) -> BaseConsumer 
     consumer.subscribe(&[TOPIC]).unwrap();
     let mut read = 0;
     cluster.wait_until("the group has read all records", || {
-        // A poll also returns nothing when the group moves to a new generation.
+        // An empty poll does not mean that all records were read: it also happens during a rebalance.
         read += usize::from(consumer.poll(Duration::from_millis(100)).is_some_and(|record| record.is_ok()));
         read == count
     });

@@ -150,7 +150,7 @@ impl MemberLog {
         }
     }
 
-    /// Returns the longest gap between commits that ends after `from`.
+    /// Returns the longest interval between two commits, ignoring intervals that ended by `from`.
     fn gap(&self, from: Instant) -> Duration {
         let commits = self.commits.lock().unwrap();
         let gaps = commits.windows(2).filter(|pair| pair[1] > from).map(|pair| pair[1] - pair[0]);

@@ -198,8 +198,8 @@ impl Acks {
         wait_for_count("more records are acknowledged", count, || self.count());
     }
 
-    /// Waits until every partition has acknowledged a record with at least this number. A backlog that shrinks counts
-    /// as progress, but a partition that is already past the number cannot hide one that is stuck.
+    /// Waits until every partition has acknowledged a record numbered `number` or higher. Progress is counted only up
+    /// to `number` in each partition, so that a fast partition cannot hide a stuck one.
     #[track_caller]
     pub fn wait_for_every_partition_past(&self, number: u64) {
         let per_partition = number as usize + 1;

@@ -23,7 +23,7 @@ use crate::process::{TIMEOUT, eventually, wait_for_count};
 const TOPIC: &str = "orders";
 const GROUP: &str = "readers";
 
-/// The number of records produced before the migration, mirrored between two kills, and produced afterwards.
+/// The record counts: produced before the migration, mirrored between two kills, and produced after the migration.
 const RECORDS: usize = 5_000;
 const RECORDS_PER_KILL: usize = 500;
 const LATE_RECORDS: usize = 100;
@@ -50,8 +50,8 @@ fn mirror_maker_migrates_a_topic_and_its_group_exactly_once() {
         wait_for_progress(&observer);
         new.kill(id);
         if id == 2 {
-            // Start the replacement after the kill. Connect fails a task permanently if the group leader dies while
-            // another worker forwards a fencing request to it.
+            // Kill the old worker before starting the new one. Connect fails a task permanently if the group leader
+            // dies while another worker forwards a fencing request to it.
             worker.process.kill();
             worker = ConnectWorker::start(&new, dir.path(), WORKER_SETTINGS);
         }

@@ -29,7 +29,7 @@ const NODES: usize = 4;
 /// Kafka's config resource type for brokers.
 const BROKER: i8 = 4;
 
-/// The number of acks between two reassignments.
+/// How many produced records must be acknowledged before the next reassignment starts.
 const ACKS_PER_MOVE: usize = 500;
 
 #[test]
@@ -148,7 +148,7 @@ fn follower_throttle_limits_the_total_rate_from_two_leaders() {
 /// `ReassignmentThrottle` check the upper bound with a paused clock.
 fn assert_throttled(leaders: &[i32], key: &'static str, node: &'static str) {
     let seconds = seconds_to_move(leaders, key, node);
-    // Each leader sends its first megabyte at once.
+    // The bound is below 2 s because each leader sends its first megabyte without delay.
     assert!(seconds >= 1.85 - 0.25 * leaders.len() as f64, "8 MB took {seconds} s");
 }
 

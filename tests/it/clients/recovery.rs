@@ -18,7 +18,7 @@ const PARTITIONS: i32 = 6;
 const VALUE_BYTES: usize = 4_000;
 const MIB: usize = 1 << 20;
 
-/// The default amount of data, which is enough for a few entries in every index.
+/// How much data the test writes by default. This is enough to put a few entries in every segment index.
 const DEFAULT_MIB: usize = 24;
 
 #[test]
@@ -65,7 +65,7 @@ fn cluster_recovers_through_seeds_after_all_peer_addresses_change() {
     assert_eq!(found, PARTITIONS as usize, "records written before the move should survive");
 }
 
-/// Returns a librdkafka producer with typically small batches and a short reconnect backoff.
+/// Returns a librdkafka producer with small batches, as is typical of clients, and a short reconnect backoff.
 fn producer(cluster: &Cluster) -> BaseProducer {
     let mut config: ClientConfig = cluster.client();
     config.set("acks", "all").set("batch.size", "16384").set("linger.ms", "5").set("log_level", "0");

@@ -164,7 +164,7 @@ fn check_broker_configs(cluster: &Cluster) {
     let described = configs(&["--entity-name", "1", "--describe"]);
     let synonyms = format!("DYNAMIC_BROKER_CONFIG:{listener_key}=900, DYNAMIC_BROKER_CONFIG:max.connections=1000");
     assert!(described.contains(&synonyms), "{described}");
-    // The tool deletes only configs that DescribeConfigs returns.
+    // `kafka-configs` deletes only the configs that DescribeConfigs returns.
     configs(&["--entity-name", "1", "--alter", "--delete-config", &format!("{listener_key},max.connections")]);
     assert!(!configs(&["--entity-name", "1", "--describe"]).contains("max.connections"));
 }
@@ -175,7 +175,7 @@ fn check_log_level(cluster: &Cluster) {
     assert!(done.contains("Completed updating config for broker-logger 1."), "{done}");
 }
 
-/// A group can be configured before it has members. The tool describes the group's config before deleting a key.
+/// Configures a group that has no members yet. Deleting a key makes `kafka-configs` describe the group's config first.
 fn check_group_configs(cluster: &Cluster) {
     for change in
         [["--add-config", "consumer.session.timeout.ms=50000"], ["--delete-config", "consumer.session.timeout.ms"]]
@@ -242,8 +242,8 @@ fn check_log_files(cluster: &Cluster) {
     }
 }
 
-/// Runs `kafka-dump-log` and fails on any error that it writes to stderr. The tool wrongly reports a gap at the start
-/// of every file except the oldest, which is ignored.
+/// Runs `kafka-dump-log` and fails on any error that it writes to stderr, except for the offset gap that the tool
+/// wrongly reports at the start of every file but the oldest.
 pub(super) fn dump_log(arguments: &[&str]) -> String {
     dump(arguments, |line| line.starts_with("  -1 is followed by "))
 }

@@ -29,7 +29,7 @@ fn getting_started_reads_all_records_and_resumes_its_group_after_the_kill() {
     run_page("docs/getting-started.md", 12, &[1000, 1000, 1200, 200]);
 }
 
-/// Runs the commands of `page`, and checks that both the page and the real output show the record `counts`.
+/// Runs the commands of `page`, and checks that the documented and the real `wc -l` results both equal `counts`.
 ///
 /// `localhost:9xxx` becomes port `<port_prefix>xxx` on this process's own loopback address. These ports are free if
 /// each page has a different prefix below 20, because other tests allocate ports from 20,000.
@@ -49,7 +49,7 @@ fn run_page(page: &str, port_prefix: u8, counts: &[usize]) {
     let output = with_timeout("bash")
         .args(["-c", &script])
         .env("PATH", format!("{bin_dir}:{}", std::env::var("PATH").unwrap()))
-        // These replace the default ports, for commands that do not pass an address.
+        // Override the default peer and admin addresses, for commands that do not set them.
         .env("DOHLE_PEER_LISTEN", format!("{address_prefix}093"))
         .env("DOHLE_ADMIN_LISTEN", format!("{address_prefix}094"))
         .env_remove("DOHLE_ADMIN")

@@ -28,7 +28,7 @@ const INPUT: &str = "orders";
 const OUTPUT: &str = "bills";
 const PARTITIONS: i32 = 3;
 
-/// The number of inputs produced per node shutdown, and the maximum number per transaction.
+/// The number of input records produced for each node shutdown, and the maximum number in one transaction.
 const INPUTS: usize = 6_600;
 const MAX_TXN_RECORDS: usize = 50;
 
@@ -94,7 +94,7 @@ fn transaction_is_read_once_it_is_committed_and_never_if_it_is_aborted() {
     producer.begin_transaction().unwrap();
     send(&producer, OUTPUT, "kept").unwrap();
     producer.commit_transaction(TIMEOUT).unwrap();
-    // The next transaction must wait for the previous markers, so they are written once the flush below returns.
+    // A transaction waits for the previous one's markers, so those markers exist once the flush below returns.
     producer.begin_transaction().unwrap();
     send(&producer, OUTPUT, "lost with its producer").unwrap();
     producer.flush(TIMEOUT).unwrap();
@@ -259,7 +259,7 @@ fn copy_through_failover(shut_down: fn(&mut Cluster, usize)) -> Vec<KafkaError> 
         let stopped_at = Instant::now();
         shut_down(&mut cluster, id);
         let before = copier.copied();
-        feed(2 * MAX_TXN_RECORDS); // leaves work to do, however long the shutdown took
+        feed(2 * MAX_TXN_RECORDS); // ensures uncopied input remains, even after a slow shutdown
         wait_for_count("records are copied without the node", before + MAX_TXN_RECORDS + 1, || copier.copied());
         println!("node {id} went down; transactions resumed after {:?}", stopped_at.elapsed());
         cluster.restart(id);

@@ -38,8 +38,8 @@ use crate::wire_frames::{format_response, recorded_frame, recorded_requests};
 /// The name of the test's topic, group and transactional id. It must not appear in a response to a denied client.
 const SECRET: &str = "secret";
 
-/// The APIs that never return an authorization error. Two return public information, and the two list APIs omit the
-/// resources that the client may not see.
+/// The APIs that never return an authorization error. ApiVersions and DescribeCluster return public information, and
+/// ListGroups and ListTransactions omit the resources that the client may not see.
 const NEVER_REJECTED: [ApiKey; 4] =
     [ApiKey::ListGroups, ApiKey::ApiVersions, ApiKey::DescribeCluster, ApiKey::ListTransactions];
 
@@ -100,7 +100,7 @@ fn group_access_does_not_grant_topic_access() {
     let join =
         ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(vec![SECRET.into()]), ..Default::default() };
     assert_eq!(wire.call(1, &join).error_code, ErrorCode::TopicAuthorizationFailed);
-    // OffsetCommit by name and by id, TxnOffsetCommit, OffsetDelete.
+    // These recordings are OffsetCommit (by topic name and by topic id), TxnOffsetCommit and OffsetDelete.
     for name in ["08-v8-1", "08-v10-1", "28-v5-1", "47-v0-1"] {
         let request = recorded_frame(name, "request");
         wire.send_frame(&request).unwrap();

@@ -336,7 +336,7 @@ fn logging_is_bounded_for_a_request_with_many_partition_errors() {
     let set = |level| vec![change(BROKER_LOGGER, "1", &[("root", SET, Some(level))])];
     alter(&mut wire, set("DEBUG"));
     cluster.wait_for_event(1, "log.level_changed");
-    alter(&mut wire, set("DEBUG")); // does not change the level
+    alter(&mut wire, set("DEBUG")); // the log level is already DEBUG, so nothing changes
     let partitions = (0..1000).map(|partition| OffsetForLeaderPartition { partition, ..Default::default() }).collect();
     let topics = vec![OffsetForLeaderTopic { topic: "long".repeat(8000).into(), partitions, ..Default::default() }];
     wire.call_latest(&OffsetForLeaderEpochRequest { replica_id: -1, topics, ..Default::default() });

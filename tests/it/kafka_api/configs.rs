@@ -41,7 +41,7 @@ fn describe_configs_returns_every_kafka_key() {
             continue;
         };
         let DescribeConfigsResourceResult { value, config_source, .. } = ours;
-        // The key table records Kafka's default wherever ours differs.
+        // If Dohle's default deliberately differs from Kafka's, the table of config keys records Kafka's value.
         let is_known_to_differ = table::server_key(key).is_some_and(|ours| ours.kafka_default == Some(default));
         let is_default = *config_source == DEFAULT_SOURCE && default != "*";
         if is_default && !is_known_to_differ && value.as_deref().unwrap_or("null") != default {

@@ -15,7 +15,8 @@ use crate::process::TIMEOUT;
 
 #[test]
 fn connections_per_ip_are_limited() {
-    // All test clients share one address. The server's startup probe of itself has finished by now.
+    // All test clients share one IP address. The connection that the server makes to itself at startup is closed by
+    // now.
     let cluster = Cluster::start(1, &["max.connections.per.ip=20"]);
     let mut wires: Vec<WireClient> = Vec::new();
     while let Some(wire) = try_connect(&cluster) {
@@ -60,7 +61,7 @@ fn max_connections_can_be_lowered_and_raised_at_runtime() {
     let mut clients: Vec<WireClient> = (0..CLIENTS).map(|_| WireClient::connect(&cluster.bootstrap())).collect();
     clients.iter_mut().for_each(ping);
     set(&mut clients[0], "max.connections", Some(&LIMIT.to_string()));
-    // The least recently used connections are closed, so the limit is lifted through whichever connection survives.
+    // The server closes the least recently used connections. Keep the survivors, to lift the limit through one of them.
     cluster.wait_until("the connection count has dropped to the limit", || {
         clients.retain_mut(is_alive);
         clients.len() == LIMIT
@@ -100,7 +101,7 @@ fn per_ip_limits_can_be_changed_at_runtime() {
 #[test]
 fn connections_are_accepted_no_faster_than_the_broker_and_the_listener_allow() {
     const PER_SECOND: usize = 50;
-    /// The minimum time for the second `PER_SECOND` connections. It is under 1 s because the window starts earlier.
+    /// The minimum time to open `2 * PER_SECOND` connections. It is under 1 s because the rate window starts earlier.
     const SECOND: Duration = Duration::from_millis(950);
     const RATE: &str = "max.connection.creation.rate";
     let cluster = Cluster::start(1, &[]);
@@ -114,11 +115,11 @@ fn connections_are_accepted_no_faster_than_the_broker_and_the_listener_allow() {
     let unlimited = time_connects(2 * PER_SECOND);
     for key in [RATE.to_owned(), format!("listener.name.plaintext.{RATE}")] {
         set(&mut admin, &key, Some(&PER_SECOND.to_string()));
-        // One second's quota may be accepted at once, unless earlier connections have used it up.
+        // One second's quota of connections may be accepted at once, unless earlier connections have used it up.
         let limited = time_connects(2 * PER_SECOND);
         println!("{} connections take {unlimited:?}, and with {key}={PER_SECOND} {limited:?}", 2 * PER_SECOND);
         assert!(limited >= SECOND, "{limited:?}");
-        // If the last limit stayed in force, these connections would take twice the timeout.
+        // If the limit of 1 per second outlived its deletion, the connections below would take twice the timeout.
         set(&mut admin, &key, Some("1"));
         set(&mut admin, &key, None);
         assert!(time_connects(2 * TIMEOUT.as_secs() as usize) < TIMEOUT, "{key} still applies after it was deleted");

@@ -46,7 +46,7 @@ fn responses_match_those_recorded_from_kafka() {
     // Use Kafka's default heartbeat interval, because ours is shorter.
     let cluster = Cluster::start(1, &["group.consumer.heartbeat.interval.ms=5000"]);
     let mut wire = WireClient::connect(&cluster.bootstrap());
-    // Kafka sets this automatically when it enables eligible leader replicas.
+    // Kafka sets `min.insync.replicas` automatically when it enables eligible leader replicas.
     set_for_all_brokers(&mut wire, "min.insync.replicas", "1");
     let mut differences = Vec::new();
     for (label, name) in RECORDINGS.iter().flat_map(|(label, names)| names.iter().map(move |name| (label, name))) {

@@ -223,7 +223,7 @@ fn decompression_bombs_use_little_memory_and_block_no_other_client() {
     let mut others = connect_to_all(&cluster);
     let is_overtaken = || {
         wire.send(13, &request);
-        (0..2).for_each(|_| others.iter_mut().for_each(ping)); // the first round may arrive before the bombs
+        (0..2).for_each(|_| others.iter_mut().for_each(ping)); // the first pings may overtake the Produce request
         let is_overtaken = !wire.has_response();
         for result in &wire.read_response::<ProduceRequest>(13).responses[0].partition_responses {
             assert_eq!(result.error_code, ErrorCode::MessageTooLarge, "{result:?}");
@@ -298,6 +298,6 @@ fn unread_responses_use_bounded_memory() {
     let [peak, end] = ["VmHWM:", "VmRSS:"].map(|field| memory(cluster.pid(1), field).saturating_sub(before) / MIB);
     let before = before / MIB;
     println!("{READERS} stalled readers cost {peak} MiB at peak and {end} MiB afterwards, on top of {before} MiB");
-    assert!(peak <= 900, "{peak} MiB"); // without a limit, they would cost at least 3000 MiB
+    assert!(peak <= 900, "{peak} MiB"); // without a limit, the readers would need at least 3000 MiB
     ping(&mut WireClient::connect(&cluster.bootstrap()));
 }

@@ -156,7 +156,7 @@ fn surviving_nodes_report_a_killed_node_in_metrics() {
     };
     cluster.wait_until("the failover is counted", || failover_sum("dohle_failovers_total") == 1.0);
     let seconds = failover_sum("dohle_failover_seconds_total");
-    // The duration starts at the last contact with the node, which is before the kill.
+    // The failover time is measured from the last contact with the node, so it starts before the kill.
     let elapsed = started.elapsed().as_secs_f64();
     assert!(seconds > 0.0 && seconds <= elapsed, "a failover of {seconds} s was reported in a test of {elapsed} s");
 }

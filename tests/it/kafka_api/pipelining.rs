@@ -194,6 +194,6 @@ fn batch_after_a_rejected_one_gets_a_retriable_error() {
     cluster.restart(follower);
     cluster.wait_until("the follower rejoins the ISR", || in_sync() == Some(3));
     assert_eq!(send(&mut wire, 2), ErrorCode::NotLeaderOrFollower);
-    // The missing batch may also arrive on another connection.
+    // The batch that fills the sequence gap may also be resent on another connection.
     assert_eq!([send(&mut WireClient::connect(cluster.kafka(leader)), 1), send(&mut wire, 2)], [ErrorCode::None; 2]);
 }

@@ -55,7 +55,7 @@ fn find_coordinator_does_not_wait_behind_a_fetch() {
     let mut wire = WireClient::connect(&cluster.bootstrap());
     let topic = create(&mut wire, "idle", 1);
     wire.produce(topic, 0, b"record");
-    // The read would time out long before this Fetch does.
+    // If this Fetch waited for its full `max_wait_ms`, the client's socket read would time out first.
     let waiting = FetchRequest { max_wait_ms: 3_600_000, ..fetch((0, -1), topic, &[(0, 1)]) };
     let lookup = FindCoordinatorRequest { key: "group".into(), ..Default::default() };
     wire.send_bytes(&[framed(LATEST, 1, &waiting), framed(3, 2, &lookup)].concat()).unwrap();
@@ -195,7 +195,7 @@ fn an_idle_session_of_many_partitions_costs_no_more_than_one_of_few() {
         }
         cpu_time() - start
     };
-    // Some rounds include background work of the node, so the cheapest ones are compared.
+    // Background work on the node inflates the CPU time of some rounds, so compare the minimum times.
     let rounds = (0..5).map(|_| (time(1), time(MANY)));
     let (few, many) = rounds.reduce(|best, round| (best.0.min(round.0), best.1.min(round.1))).unwrap();
     println!("{REQUESTS} requests: {few:?} with one partition, {many:?} with {MANY}");

@@ -289,7 +289,7 @@ impl Broker {
         self.partition(index).produce(vec![batch(index, records, bytes)], acks).unwrap()
     }
 
-    /// Parks a one-record batch, to be appended when this broker becomes the leader.
+    /// Queues a one-record batch, to be appended when this broker becomes the leader.
     pub fn park(&self, index: i32, bytes: usize) -> Result<ParkedAppend, PartitionError> {
         self.partition(index).park(vec![batch(index, 1, bytes)], Acks::Leader)
     }

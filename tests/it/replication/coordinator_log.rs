@@ -45,7 +45,7 @@ fn a_coordinator_appends_only_in_its_epoch_and_is_notified_of_the_commit() {
     let outcome = committed.map_or(Ok(()), |committed| cluster.broker(1).wait_for_result(committed));
     assert!(matches!(outcome, Ok(()) | Err(PartitionError::NotLeader { .. })));
 
-    // After a leader change, the committed record at that offset could be the new leader's, so the wait must fail.
+    // After a leader change, the new leader may have committed another record at that offset, so the wait must fail.
     let late_wait = leader.commit_waiter(LeaderEpoch(3), appended).expect("the old epoch cannot confirm a commit");
     assert!(matches!(cluster.broker(1).wait_for_result(late_wait), Err(PartitionError::NotLeader { .. })));
 }
@@ -64,7 +64,7 @@ fn a_coordinator_append_waits_for_the_isr_unless_the_leader_is_isolated() {
     assert_eq!(committed.try_recv(), Err(TryRecvError::Empty));
 
     wait_until("the leader detects that it is isolated", || {
-        cluster.broker(1).parts().context.lease.renew(Millis(0), 0); // an expired lease
+        cluster.broker(1).parts().context.lease.renew(Millis(0), 0); // makes the broker's lease expire
         !leader.is_leader_in(LeaderEpoch(0))
     });
     let error = leader.append_in_epoch(LeaderEpoch(0), batch(0, 1, 10)).err();

@@ -136,7 +136,7 @@ fn grouped_appends_have_the_same_outcomes_as_separate_ones() {
         let mut producers = Producers { random: Rng::new(seed), states: [(0, 0); 3] };
         for _ in 0..20 {
             let batches: Vec<Batch> = (0..1 + producers.random.below(8)).map(|_| producers.batch()).collect();
-            // The segment size affects how much disk space the other files need.
+            // In a quarter of the seeds, leave so little free space that appends can fill the disk.
             let free_bytes = if seed % 4 == 0 { producers.random.below(4_000) as u64 } else { u64::MAX / 2 };
             for leader in [&grouped, &separate] {
                 leader.machine.disk.set_free_space(free_bytes);

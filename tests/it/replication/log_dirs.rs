@@ -173,7 +173,7 @@ fn a_partially_created_partition_is_deleted_before_it_is_created_elsewhere() {
     let log_dirs = dirs.start().unwrap();
     let leftover = dirs.path("b").join(format!("{NAME}-0"));
     std::fs::create_dir(&leftover).unwrap();
-    std::fs::write(leftover.join("partition.metadata"), [0; 40]).unwrap(); // only the file size was persisted
+    std::fs::write(leftover.join("partition.metadata"), [0; 40]).unwrap(); // a crash kept the size but not the data
     drop(dirs.open(&log_dirs, 0).unwrap());
     assert_eq!(dirs.locations(0), ["a"]);
 }
@@ -350,7 +350,7 @@ async fn retention_is_enforced_only_at_the_check_interval() {
             for step in 0..3 {
                 let leader_epoch = LeaderEpoch(3 * round + step);
                 partition.apply_role(&TargetRole::Lead(LeaderAssignment { leader_epoch, ..sole_replica() })).unwrap();
-                partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap(); // the timestamp is in 1970
+                partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap(); // the record's timestamp is in 1970
                 assert_eq!(run_retention(), Offset((3 * round).into()), "{retention:?}");
                 tokio::time::advance(INTERVAL / 3).await;
             }
@@ -380,7 +380,7 @@ fn an_idle_follower_with_producer_state_schedules_maintenance() {
     assert!(matches!(dirs.take_effects(&partition)[..], [PartitionEffect::Maintenance(_)]));
 }
 
-/// Otherwise, a later truncation would appear to remove committed records, and would stop the replica.
+/// If the checkpoint stayed high, a later truncation would appear to remove committed records and stop the replica.
 #[test]
 fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
     let dirs = TestDirs::new();
@@ -415,7 +415,7 @@ fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
 fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
     let dirs = TestDirs::new();
     let mut settings = settings();
-    settings.log.segment_bytes = 100; // one batch
+    settings.log.segment_bytes = 100; // one batch per segment
     settings.cleanup.compact =
         Some(CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 });
     let open = || {
@@ -444,7 +444,7 @@ fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
 fn each_new_segment_has_a_producer_snapshot_at_its_base_offset() {
     let dirs = TestDirs::new();
     let mut settings = settings();
-    settings.log.segment_bytes = 100; // one batch
+    settings.log.segment_bytes = 100; // one batch per segment
     let key = (TOPIC, NAME.into(), PartitionIndex(0));
     let partition = dirs.start().unwrap().open_partition(&dirs.context, key, settings).unwrap();
     partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
@@ -609,7 +609,7 @@ fn too_many_open_files_is_not_a_disk_failure() {
     produce().unwrap();
 }
 
-/// Otherwise, a full disk could never be freed: the log start offset is checkpointed before segments are deleted.
+/// The log start offset is checkpointed before segments are deleted, so freeing a full disk requires a checkpoint.
 #[test]
 fn checkpoints_are_written_on_a_full_disk() {
     if !mounts::enter_namespace("replication::log_dirs::checkpoints_are_written_on_a_full_disk") {

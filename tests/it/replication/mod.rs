@@ -67,7 +67,7 @@ fn with_fsync_recovered_records_are_committed_again_after_a_restart() {
         cluster.open(id, 0); // as after a crash, the flushed offset is unknown
     }
     cluster.elect(0, 1, 1);
-    cluster.converge(0, 1); // without any new appends
+    cluster.converge(0, 1); // the replicas must converge without any new appends
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_former_leader_truncates_its_unreplicated_records() {
     cluster.create(0);
     cluster.elect(0, 1, 0);
     cluster.broker(1).produce_committed(0, 10, 100);
-    // Broker 1 appends ten more batches after both followers have left it.
+    // Broker 1 appends ten more batches after both followers have stopped following it.
     cluster.elect_on(NodeId(2), 0, 3, 1);
     cluster.elect_on(NodeId(3), 0, 2, 1);
     for _ in 0..10 {
@@ -120,7 +120,7 @@ fn followers_detect_a_dead_leader_and_reconnect_to_its_new_address() {
         let parts = cluster.broker(follower).parts();
         wait_until("all streams from the dead leader have failed", || parts.reopened.load(Ordering::Relaxed) >= 20);
     }
-    cluster.start(NodeId(1)); // with a new port and a new registration
+    cluster.start(NodeId(1)); // restarts on a new port and registers again
     for index in 0..20 {
         cluster.open(NodeId(1), index);
         cluster.elect_on(NodeId(1), index, 1, 0);
@@ -157,7 +157,7 @@ fn parked_batches_are_appended_in_order_after_the_election() {
     wait_until("broker 2 detects the leader's failure", || cluster.broker(2).partition(0).awaits_leader());
 
     let [first, abandoned, last] = [0; 3].map(|_| cluster.broker(2).park(0, 100).unwrap());
-    drop(abandoned); // the client stopped waiting
+    drop(abandoned); // as if the client had stopped waiting for this batch
     assert_eq!(cluster.broker(2).end_offset(0), Offset(1), "nothing should be appended without a leader");
     cluster.elect(0, 2, 1);
     assert_eq!((outcome(first), outcome(last)), (Ok(Offset(1)), Ok(Offset(2))));
@@ -322,7 +322,7 @@ fn epoch_end_offsets_match_kafka() {
 #[test]
 fn deleted_records_are_removed_from_all_replicas() {
     let mut cluster = Cluster::new(3);
-    cluster.settings.log.segment_bytes = 6_000; // five batches of ten
+    cluster.settings.log.segment_bytes = 6_000; // a segment holds five batches of ten records
     cluster.settings.cleanup.delete = Some(Retention::default());
     cluster.create(0);
     cluster.elect(0, 1, 0);

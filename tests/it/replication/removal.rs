@@ -281,7 +281,7 @@ fn a_replica_of_an_unknown_topic_is_set_aside_until_its_id_has_a_tombstone() {
     node.create(OLD, NAME);
     node.create(KEPT, "kept");
 
-    // The metadata is lost, and one of the two names is used again.
+    // The cluster metadata is lost, and a new topic reuses the name of one of the two old topics.
     let mut node = Node::start(node.machine, empty);
     node.create(NEW, NAME);
     node.partitions.remove_strays(&node.image, RecoveryId::default());
@@ -304,7 +304,8 @@ fn the_checkpoint_of_a_deleted_topic_does_not_make_a_recreated_topic_look_lost()
         let mut image = node.image.clone();
         let partition = node.create(OLD, NAME);
         assert!(node.log_dirs.checkpoint([&partition].into_iter()).is_empty());
-        // The files are gone, but a full disk has prevented the next checkpoint.
+        // Simulate a partition whose files were deleted, but which a full disk kept from being removed from the
+        // checkpoint.
         node.machine.disk.new_process_handle().remove_dir(&partition.dir).unwrap();
 
         let state = PartitionState { isr: ReplicaSet::first(2), leader: Some(NodeId(2)), ..Default::default() };
@@ -377,7 +378,8 @@ fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back()
     }
 }
 
-/// A replica that was away must not outrank the replicas that committed older records in a later epoch.
+/// A leader epoch that only commits older records must be durable too. Otherwise, a replica that missed the epoch could
+/// appear more up to date than the replicas that committed those records.
 #[test]
 fn an_epoch_that_commits_older_records_survives_a_crash() {
     for leader in [NodeId(1), NodeId(2)] {

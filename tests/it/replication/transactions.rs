@@ -80,7 +80,7 @@ fn read_committed_stops_at_the_first_open_transaction_and_lists_aborted_ones() {
     cluster.create(0);
     cluster.elect(0, 1, 0);
     let leader = cluster.broker(1).partition(0);
-    cluster.broker(1).produce_committed(0, 1, 10); // offset 0
+    cluster.broker(1).produce_committed(0, 1, 10); // this record gets offset 0
     assert_eq!(append(&leader, ONE, 0), Ok(Offset(1)));
     assert_eq!(append(&leader, TWO, 0), Ok(Offset(3)));
     assert_eq!(append(&leader, ONE, 2), Ok(Offset(5)));
@@ -127,7 +127,7 @@ fn a_transaction_must_be_verified_before_its_first_append() {
     };
     assert_eq!(produce(EPOCH, 0), Err(PartitionError::UnknownTransaction));
     let late = leader.begin_verification(ONE, EPOCH, None).expect("the transaction is not verified yet");
-    end_txn(&cluster, 1, &marker(ONE, false)); // the coordinator aborts in the meantime
+    end_txn(&cluster, 1, &marker(ONE, false)); // the coordinator aborts during the verification
     leader.mark_verified(late);
     assert_eq!(produce(EPOCH, 0), Err(PartitionError::UnknownTransaction), "a late verification must be ignored");
 
@@ -170,7 +170,7 @@ fn a_late_copy_of_a_committed_batch_does_not_block_the_next_transaction() {
     let leader = cluster.broker(1).partition(0);
     append(&leader, ONE, 0).unwrap();
     end_txn(&cluster, 1, &marker(ONE, true));
-    // The late copy starts a verification, which the coordinator rejects.
+    // A delayed duplicate of the committed batch starts a verification, which the coordinator rejects.
     leader.begin_verification(ONE, EPOCH, Some(Sequence(0))).expect("no transaction is open");
     assert_eq!(append(&leader, ONE, 4), Err(PartitionError::OutOfOrderSequence { expected: 2 }));
     assert_eq!(append(&leader, ONE, 2), Ok(Offset(3)));

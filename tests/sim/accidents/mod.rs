@@ -208,7 +208,7 @@ fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId) -> Outcome {
 fn check_counters(before: &Image, after: &Image) -> Outcome {
     let broker_epochs = |image: &Image| Vec::from_iter(image.nodes().iter().map(|node| node.epoch.0));
     let leader_epochs = |image: &Image| Vec::from_iter(partitions(image).map(|it| i64::from(it.state.leader_epoch.0)));
-    // Brokers have allocated fewer than 100 producer id blocks since the recovery.
+    // Assume that brokers have allocated fewer than 100 producer id blocks (100,000 ids) since the recovery.
     let producer_ids = (before.cluster().next_producer_id.0, after.cluster().next_producer_id.0 - 100_000);
     for (name, old, new) in [
         ("broker epochs", broker_epochs(before), broker_epochs(after)),
@@ -236,7 +236,7 @@ fn all_metadata_is_lost(cluster: &mut TestCluster<'_>) -> Outcome {
 
 /// The seed node restarts empty while its peers are down, and bootstraps a second cluster with the same cluster id.
 fn only_seed_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
-    // Otherwise the seed node may be the last replica in the ISR, and its partitions would need an unclean election.
+    // Require two in-sync replicas. If the seed node were the only one, wiping it would force an unclean election.
     (cluster.seeds, cluster.min_insync_replicas) = ("n1:9093", 2);
     start_and_fill(cluster, 3)?;
     wait_for_voters(cluster)?;
@@ -279,7 +279,7 @@ fn hardware_is_slow(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// A fetch waits in the socket buffer of a frozen leader. It requests an offset that only the new leader has.
+/// A fetch for an offset that only the new leader has waits in the socket buffer of the frozen former leader.
 fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let image = cluster.image();
@@ -381,7 +381,8 @@ fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome
 
     cluster.kill_all();
     copies.iter().try_for_each(|copy| cluster.restore(copy))?;
-    // If the voters miss the rollback, their log grows past the broker's position and only the hash reveals it.
+    // Hide the rollback from the voters. Their log then grows past the broker's position, and only a hash mismatch
+    // reveals it.
     (0..VOTERS).for_each(|index| cluster.delete(index, &["log/last-run.json"]));
     let late = if cluster.rng.chance(50) { VOTERS } else { cluster.size };
     cluster.start_all(0..late)?;

@@ -79,7 +79,7 @@ async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientE
 async fn write_unclean_topic(cluster: &Cluster, client: &Client, rng: SharedRng) {
     let producer = Producer::new(client, OPTIONS);
     let mut deliveries = FuturesUnordered::new();
-    cluster.history().in_flight += 1; // counts all of these sends as one
+    cluster.history().in_flight += 1; // all sends to this topic count as one in-flight send
     while cluster.phase() <= Phase::Recovery || !deliveries.is_empty() && cluster.phase() != Phase::Done {
         tokio::select! {
             biased;
@@ -113,7 +113,8 @@ async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: Shared
                 cluster.on_send_result(id, result);
             }
             () = sleep(Duration::from_millis(rng.between(2, max_pause_ms))), if is_writing => {
-                // The phase may have changed during the sleep, and the run would not wait for a later send.
+                // Check the phase again after the sleep, because the run does not wait for sends that start after
+                // recovery.
                 if cluster.phase() <= Phase::Recovery && deliveries.len() < MAX_IN_FLIGHT_PER_WRITER {
                     let partition = PartitionIndex(rng.below(PARTITIONS as u64) as i32);
                     let id = RecordId { writer, partition, sequence };

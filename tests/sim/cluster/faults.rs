@@ -69,7 +69,7 @@ pub enum Action {
     RemoveVoter(usize),
     /// Allows the node to become a voter again.
     AddVoter(usize),
-    /// Reassigns a partition (first index) to every node but one (second index).
+    /// Reassigns a partition (first field) to all nodes except one (second field).
     RemoveReplica(usize, usize),
     /// Reassigns the partition to all nodes.
     RestoreReplicas(usize),
@@ -249,7 +249,8 @@ impl FaultInjector {
         let duration_ms = *self.rng.pick(&[self.rng.between(100, 1_000), self.rng.between(500, 8_000)]);
         self.log(sim, format_args!("{kind:?} {} ({}), for {duration_ms} ms", NAMES[host], NAMES[other]));
         let actions = self.schedule_for(kind, cluster, monitor, (host, other), duration_ms);
-        // Stale metadata is only detected after several seconds without any other fault that could explain it.
+        // After a `LostLeader` fault, delay the next fault: detecting stale metadata takes several otherwise fault-free
+        // seconds.
         let quiet = actions.iter().map(|(delay_ms, _)| *delay_ms).max().filter(|_| kind == FaultKind::LostLeader);
         for (delay_ms, action) in actions {
             match delay_ms {
@@ -484,7 +485,7 @@ impl FaultInjector {
     }
 
     fn wipe(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) {
-        // If a voter is about to be removed, only two remain, and a quorum of two tolerates no failure.
+        // Skip the wipe if a voter is about to be removed, because the remaining quorum of two tolerates no failure.
         let is_leaving =
             |host| monitor.newest().configs().value(&ConfigScope::Node(node_at(host)), QUORUM_MEMBER) == Some("never");
         let all_nodes_vote = all_nodes_vote(cluster, monitor) && !(0..NAMES.len()).any(is_leaving);
@@ -600,7 +601,7 @@ pub fn reassign(cluster: &Cluster, monitor: &Monitor, partition: usize, without:
 
 /// Returns whether every node is a voting controller with the latest metadata.
 ///
-/// This does not query the time since a peer's last contact, which would use the real clock outside a simulated host.
+/// This avoids querying when a peer was last contacted, because outside a simulated host that reads the real clock.
 pub fn all_nodes_vote(cluster: &Cluster, monitor: &Monitor) -> bool {
     let newest = monitor.newest().applied();
     cluster.hosts.iter().all(|host| {

@@ -72,7 +72,8 @@ impl GroupChecker {
     ) -> Result<(), String> {
         self.members.insert(slot, Some(generation));
         self.leases.retain(|_, (holder, _)| *holder != slot);
-        // The session may have expired while the response waited for a commit. The next heartbeat will show it.
+        // The session may have expired while the coordinator held the response for a commit. The next heartbeat would
+        // reveal that.
         let may_have_expired = until <= Instant::now();
         for index in partitions {
             let first = self.owners.entry((generation, *index)).or_insert_with(|| member.clone());

@@ -121,8 +121,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Returns whether this member should now exit without leaving the group. The last slot does so after all joins, so
-    /// that only a session timeout can free its partitions.
+    /// Returns whether this member should now exit without leaving the group. The member in the last slot does so once
+    /// no more members join, so that only a session timeout can free its partitions.
     fn exits_silently(&self) -> bool {
         self.slot == SLOTS - 1 && self.cluster.phase() == Phase::Draining
     }
@@ -284,7 +284,8 @@ impl<'a> Member<'a> {
         Ok(())
     }
 
-    /// Sends OffsetCommit. Without a response, the member drops its id, or the request could arrive after the next one.
+    /// Sends OffsetCommit. If no response arrives, the member drops its id, so that a delayed commit cannot undo a
+    /// newer one.
     async fn commit(&mut self, session: &GroupSession) -> Result<(), ClientError> {
         let position = |(index, offset): (&PartitionIndex, &Offset)| OffsetCommitRequestPartition {
             partition_index: index.0,

@@ -43,14 +43,14 @@ pub struct Monitor {
     trace: Trace,
     metadata: BTreeMap<MetadataIndex, StateHash>,
     newest: Arc<Image>,
-    /// The voter sets first observed for each log entry that changed the membership.
+    /// For each Raft log entry that changed the membership, the voter sets that were first observed for it.
     voters: Vec<VoterSets>,
     /// The latest controller id on each host, and the ids of the controllers whose votes were lost in a disk wipe.
     controllers: BTreeMap<usize, RaftId>,
     wiped_controllers: BTreeSet<RaftId>,
     leaders: BTreeMap<(PartitionIndex, LeaderEpoch), usize>,
     replicas: BTreeMap<(usize, PartitionIndex), ReplicaState>,
-    /// The metadata entries that removed a replica, until its broker has applied them.
+    /// The replica removals that the affected broker has not applied yet, as (host, partition, metadata index).
     removals: BTreeSet<(usize, PartitionIndex, MetadataIndex)>,
     /// A lower bound on the leader's log end offset at the start of each leader epoch.
     epoch_starts: BTreeMap<(PartitionIndex, LeaderEpoch), Offset>,
@@ -62,7 +62,7 @@ pub struct Monitor {
     is_compacted: bool,
     /// The hosts that may have lost data, each with its broker epoch at the time and whether its disk was wiped.
     losses: BTreeMap<usize, (Option<BrokerEpoch>, bool)>,
-    /// The last time at which each host had a data loss that the cluster could not have detected yet.
+    /// For each host, the last time at which it may have lost data without the cluster being able to know yet.
     undetected_at: BTreeMap<usize, Duration>,
     /// The highest high watermark ever observed for each partition.
     committed: BTreeMap<PartitionIndex, Offset>,
@@ -83,12 +83,12 @@ pub struct ReplicaState {
     flushed_end: Offset,
     pub high_watermark: Offset,
     pub led_epoch: Option<LeaderEpoch>,
-    /// The newest leader epoch that this node knows. A replica takes its role before the metadata is published.
+    /// The newest leader epoch that this node knows. A replica can learn it before the node publishes the new metadata.
     known_epoch: Option<LeaderEpoch>,
     /// Whether the ISR was large enough to commit, in either this node's metadata or the newest metadata.
     may_commit: bool,
-    /// Whether a reassignment is adding this replica and its log is unchanged in this process run. Such a replica may
-    /// restart its copy.
+    /// Whether this replica may restart copying the log. That is allowed if a reassignment is adding the replica and
+    /// its log has not changed since the process started.
     may_start_over: bool,
 }
 
@@ -277,11 +277,12 @@ impl Monitor {
             self.replicas.remove(&(host, index));
         }
         if topic.partition(index).is_some_and(|assigned| assigned.position(node.broker.node()).is_none()) {
-            self.replicas.remove(&(host, index)); // reassigned away; it starts empty if it returns
+            self.replicas.remove(&(host, index)); // the replica was moved away, and starts empty if it returns
             return;
         }
         let Ok(partition) = node.broker.partition(topic.id, index) else {
-            // In the step in which its disk failed, the replica may have acknowledged records that were never observed.
+            // If the disk failed in this step, the replica may have acknowledged records that the monitor never
+            // observed.
             if self
                 .replica(host, index)
                 .is_some_and(|it| it.incarnation == node.incarnation && it.seen_at + STEP >= self.now)
@@ -416,8 +417,8 @@ impl Monitor {
 
     /// Returns the number of replicas that may have had this record when it was acknowledged.
     ///
-    /// A crashed machine may have had the record, and the leader correctly counts it until its broker registers again.
-    /// It also counts shortly after that, because the response to the client may still be in flight.
+    /// A crashed machine may have had the record, so the leader is right to count it until its broker registers again.
+    /// This function counts it slightly longer, because the response to the client may still be in flight.
     pub fn copies(&self, index: PartitionIndex, offset: Offset) -> usize {
         let has_record = |host: &usize| self.replica(*host, index).is_some_and(|it| it.end > offset);
         let may_have_had =

@@ -174,7 +174,8 @@ async fn run_node(host: &NodeHost, plan: &Plan, world: &World, stop: &Notify) ->
         reason = node.failed() => Err(reason),
         () = submit_admin_ops(&broker, receiver) => unreachable!("the admin operation loop never returns"),
         () = stop.notified() => {
-            // Keep the handle during shutdown, because the node still appends and responds while it hands over.
+            // Keep the handle for the checks, because the node still appends and responds while it hands over
+            // leadership.
             node.stop().await;
             Ok(())
         }
@@ -227,8 +228,8 @@ fn config(name: &str, plan: &Plan) -> NodeConfig {
         flags.push(RawSetting::from_set_arg(setting).expect("the setting is a key=value pair"));
     }
     if !plan.is_compacted {
-        // The other compacted logs are small. Limit the cleaner, so that it needs several passes and is still running
-        // when a topic is deleted.
+        // The main topic is not compacted, and the other compacted logs are small. Limit the cleaner, so that it still
+        // needs several passes and is running when a topic is deleted.
         for setting in ["log.cleaner.dedupe.buffer.size=1024", "log.cleaner.io.max.bytes.per.second=100000"] {
             flags.push(RawSetting::from_set_arg(setting).expect("the setting is a key=value pair"));
         }

@@ -11,15 +11,15 @@ use super::node::{NAMES, NodeHandle, NodeHost};
 
 /// The time that a broker may take to find an up-to-date controller.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum lag at which a controller still counts as up to date.
+/// How far a controller's metadata may lag behind the newest metadata and still count as up to date.
 const MAX_CONTROLLER_LAG: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct PropagationChecker {
-    /// The recent values of the highest metadata index on any node, each with the time it was first seen.
+    /// The recent history of the highest metadata index in the cluster, as (time first seen, index).
     known: VecDeque<(Duration, MetadataIndex)>,
-    /// For each (broker, controller) pair of hosts, their incarnations and since when the controller has been reachable
-    /// and up to date.
+    /// For each (broker host, controller host) pair: the incarnations of both, and the time since which the controller
+    /// has been up to date and reachable from the broker.
     sources: BTreeMap<(usize, usize), (u64, u64, Duration)>,
 }
 

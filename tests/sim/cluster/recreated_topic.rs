@@ -28,9 +28,9 @@ use crate::world::rng::SharedRng;
 
 const NAME: &str = "again";
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// The number of distinct keys. This is more than fits in the cleaner's buffer, in the seeds that shrink the buffer.
+/// The number of distinct record keys. They overflow the cleaner's buffer in the seeds that shrink that buffer.
 const KEYS: u64 = 80;
-/// The tombstone retention. It exceeds any clock jump, so that a replica that was offline still sees the tombstones.
+/// How long tombstones are kept. This exceeds any clock jump, so that a replica that was offline still sees them.
 const DELETE_RETENTION_MS: &str = "31536000000";
 
 /// The expected state of the topic that is repeatedly deleted and recreated.

@@ -157,8 +157,8 @@ pub fn count_compacted(hosts: &[NodeHost]) -> usize {
     compacted
 }
 
-/// The segment contents of each partition, by path. A swap file sorts directly after the first segment that it
-/// replaces, and holds the same batches as the segments that it replaces.
+/// The contents of each partition's segment files, by path. A compaction swap file sorts directly after the first of
+/// its source segments, and holds the same batches as they do.
 type Logs = BTreeMap<PartitionIndex, BTreeMap<PathBuf, Vec<u8>>>;
 
 fn logs_on(disk: &SimDisk) -> Logs {

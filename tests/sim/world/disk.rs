@@ -51,7 +51,7 @@ struct State {
     is_overlay: bool,
     /// The operations whose next call fails.
     failing_ops: BTreeSet<DiskOp>,
-    /// The number of calls after which the current process dies.
+    /// How many more disk calls the current process may make before it is treated as killed.
     calls_left: Option<u64>,
     names: Names,
     durable_names: Names,

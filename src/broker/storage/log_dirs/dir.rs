@@ -27,7 +27,7 @@ pub(crate) struct Dir {
     pub was_clean: bool,
     /// The size of the disk, or 0 if it is unknown.
     pub disk_bytes: u64,
-    /// Set when the checkpoint files are older than `marks`.
+    /// Set when `marks` has changes that have not been written to the checkpoint files.
     is_dirty: AtomicBool,
     /// Set when the topic fingerprints must be written with the next checkpoint.
     are_topics_dirty: AtomicBool,
@@ -52,9 +52,9 @@ pub(crate) struct CheckpointEntry {
     pub recovery_point: Offset,
     pub log_start: Offset,
     pub cleaned_to: Offset,
-    /// Identifies the topic, because the checkpoints of a deleted topic remain if the disk is too full to rewrite them.
+    /// A short form of the topic id. It detects a checkpoint of a deleted topic that a full disk left behind.
     pub topic_fingerprint: Option<Offset>,
-    /// Set until a restored stray is opened, because it may have been set aside after a machine crash. Not stored.
+    /// Marks a restored stray replica until it is opened, as it may need machine crash recovery. Not stored on disk.
     pub is_restored: bool,
 }
 
@@ -99,8 +99,8 @@ impl Dir {
         let entries = read_checkpoints(&dir)?;
         let disk_bytes = world.disk.space(path).map_or(0, |space| space.total);
         let dir = Self { id: Some(id), was_clean, disk_bytes, ..Self::new(dir, entries) };
-        // The current cluster's metadata does not describe replicas from another bootstrap, even if it adopted their
-        // topic.
+        // If another bootstrap of the cluster wrote these replicas, set them aside. The current metadata does not
+        // describe them, even if it has adopted their topic.
         if other_bootstrap.is_some() {
             for replica in dir.files.partitions()? {
                 match Log::topic_id(&*world.disk, &replica.path) {
@@ -117,7 +117,7 @@ impl Dir {
         Ok(dir)
     }
 
-    /// Restores the replicas that were set aside while this log directory was in a cluster from another bootstrap.
+    /// Restores the replicas that were set aside while this log directory belonged to a different cluster bootstrap.
     fn restore_strays_of(&self, bootstrap: BootstrapId) -> Result<(), LogError> {
         let topics = self.files.stray_topics()?;
         if topics.is_empty() {
@@ -307,7 +307,7 @@ impl Dir {
         self.unwritten_run.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `write`, and repeats it with the reserved space if the disk is full.
+    /// Runs `write`. If the disk is full, releases the directory's reserved spare space and runs it again.
     fn write_with_spare(&self, write: impl Fn() -> Result<(), LogError>) -> Result<(), LogError> {
         match write() {
             Err(LogError::NoSpace { .. }) if self.files.release_spare() => {

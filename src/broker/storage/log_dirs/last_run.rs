@@ -60,7 +60,7 @@ impl LogDirs {
                 (current.metadata_index, current.metadata_hash) = (found.metadata_index, found.metadata_hash);
             }
         }
-        // A copy of a running broker's files can be torn like a disk after a power loss.
+        // The directory may have been copied from a running broker, so expect partial writes, as after a power loss.
         if is_outdated && self.last_shutdown == LastShutdown::ProcessCrash {
             self.last_shutdown = LastShutdown::MachineCrash;
         }
@@ -83,7 +83,8 @@ impl LogDirs {
             (new.metadata_index, new.metadata_hash) = (image.applied().0, image.hash().0);
         }
         if new != *current {
-            let text = serde_json::to_string(&new).expect("the record has only strings, numbers and flags");
+            let text = serde_json::to_string(&new)
+                .expect("last-run.json should serialize, as it has only strings, numbers and booleans");
             self.usable().for_each(|dir| dir.set_last_run(text.clone()));
             *current = new;
         }

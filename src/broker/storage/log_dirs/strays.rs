@@ -40,8 +40,8 @@ impl LogDirs {
                 // A directory without a readable topic id may be anything, so it is left for an operator.
                 let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &replica.path) else { continue };
                 let path = replica.path.display();
-                // After a metadata rollback, the assignment may predate the move that brought the replica here. Also, a
-                // leader from an unclean election that this replica missed may lack its records.
+                // An unassigned replica may hold the only copy of some records: the metadata may have been rolled back
+                // to before the replica moved here, or the replica missed an unclean election whose winner lacks them.
                 let may_be_only_copy = |assigned: &Partition| {
                     let PartitionState { leader_epoch, unclean_epoch, .. } = assigned.state;
                     let Ok((end, _)) = dir.files.inspect(&replica.path) else {
@@ -95,7 +95,7 @@ impl LogDirs {
         (topic, name, index): (TopicId, &str, PartitionIndex),
         leader_epoch: LeaderEpoch,
     ) -> Result<(), PartitionError> {
-        // An adopted partition with records starts above epoch 0, so new topics can skip the lookup.
+        // Skip the lookup for a new topic. A partition adopted from strays with records starts above leader epoch 0.
         if leader_epoch == LeaderEpoch(0) || !self.may_have_strays.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -129,7 +129,7 @@ impl LogDirs {
         Ok(None)
     }
 
-    /// Returns whether [`Self::review_strays`] has work to do, and clears the flag. The caller must then run it.
+    /// Returns whether [`Self::review_strays`] has work to do. This is reported only once, so the caller must run it.
     pub(crate) fn take_stray_review(&self, image: &Image) -> bool {
         let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
         self.are_strays_changed.swap(false, Ordering::Relaxed) || self.strays.borrow().as_ref().is_some_and(is_purged)

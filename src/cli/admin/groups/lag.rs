@@ -72,7 +72,7 @@ pub(super) async fn describe(cluster: &KafkaCluster, group: GroupView) -> Result
     Ok(GroupDetails::new(&group, &ends))
 }
 
-/// Fetches the end offsets of all topics that the groups are assigned or have committed to. Skips deleted topics.
+/// Fetches the end offsets of every existing topic in which the groups have assignments or committed offsets.
 async fn fetch_ends(cluster: &KafkaCluster, groups: &[GroupView]) -> Result<EndOffsets, ClientError> {
     let assigned = groups.iter().flat_map(|group| &group.members).flat_map(|member| &member.assigned);
     let partitions = groups.iter().flat_map(|group| group.committed.keys()).chain(assigned);

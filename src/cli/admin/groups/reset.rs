@@ -1,4 +1,4 @@
-//! `dohle group reset`.
+//! `dohle group reset`: previews or changes the committed offsets of a group that has no members.
 
 use std::collections::BTreeMap;
 
@@ -114,7 +114,7 @@ pub(super) struct OffsetChange {
 pub(super) struct LogRange {
     pub(super) start: i64,
     pub(super) end: i64,
-    /// The offset of the first record at or after the requested time. `None` without such a time or record.
+    /// The first offset at or after the requested timestamp. `None` if no time was requested or no record matches.
     pub(super) offset_at_time: Option<i64>,
 }
 
@@ -188,7 +188,7 @@ impl ResetScope {
 }
 
 impl TopicSelector {
-    /// Returns the selected subset of the given partitions. Fails if the topic or a listed partition does not exist.
+    /// Returns the `existing` partitions that this `--topic` argument selects. Fails if it names an unknown one.
     pub(super) fn select(&self, existing: &[TopicPartition]) -> Result<Vec<TopicPartition>, CliError> {
         let not_found = |message| CliError { exit: Exit::NotFound, message };
         let mut partitions: Vec<_> = existing.iter().filter(|p| p.topic == self.topic.as_str()).cloned().collect();

@@ -49,7 +49,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Processes the join. On error, the caller sends the response.
+    /// Processes a JoinGroup request. If this returns an error, the caller must send it to the client.
     fn try_join(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>) -> Result<(), ErrorCode> {
         let request = join.request;
         if !self.has_capacity(&request.member_id, env.settings.max_size) {
@@ -83,8 +83,8 @@ impl ClassicGroup {
         env.member_budget.admit(old_bytes, identity_bytes(join.client.id.as_bytes(), instance) + protocols)
     }
 
-    /// Returns whether member `id` fits within `max_size`. During the join phase only members that have rejoined are
-    /// counted, so a group that exceeds the current limit keeps those that rejoin first.
+    /// Returns whether the group has room for member `id`. During the join phase only members that have rejoined are
+    /// counted, so a group with more than `max_size` members keeps those that rejoin first.
     fn has_capacity(&self, id: &Text, max_size: usize) -> bool {
         match self.state {
             ClassicState::Empty { .. } => true,

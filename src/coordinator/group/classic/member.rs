@@ -109,7 +109,7 @@ impl ClassicMember {
         self.protocols = request.protocols.iter().map(detach).collect();
     }
 
-    /// Estimates the memory of this member, without its id.
+    /// Estimates the bytes of memory that this member uses, excluding its id.
     pub fn bytes(&self) -> usize {
         identity_bytes(self.client_id.as_bytes(), self.instance_id.as_ref())
             + protocol_bytes(&self.protocols)
@@ -153,7 +153,7 @@ impl ClassicMember {
         can_expire.then_some(self.session_deadline)
     }
 
-    /// Parks `request`. An already parked request is rejected, because the client must have lost its connection.
+    /// Holds `request` until the rebalance advances. Rejects any request already held, whose connection must be lost.
     pub(crate) fn park(&mut self, request: ParkedRequest, responses: &mut Vec<DelayedGroupReply>) {
         self.reject_parked(ErrorCode::RebalanceInProgress, responses);
         self.parked = Some(request);

@@ -77,7 +77,7 @@ enum ClassicState {
 /// The delay of an empty group's first rebalance, which gives more members time to join.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct InitialDelay {
-    /// The join phase ends after an interval of this length in which no new member joined.
+    /// How long the join phase waits for another new member. It ends after one such interval without any.
     interval_ms: u64,
     /// The time at which the join phase ends even if members are still joining.
     max_deadline: Millis,
@@ -235,8 +235,8 @@ impl ClassicGroup {
     }
 
     /// Returns when the retention period starts for an offset committed at `committed`, or `None` if it cannot expire.
-    /// The period starts when the group became empty (KIP-211), or at the commit for a standalone consumer or a stable
-    /// group of consumers.
+    /// In an empty group, it starts when the last member left (KIP-211). For a standalone consumer or a stable group of
+    /// consumers, it starts at the commit.
     pub fn retention_start(&self, committed: WallMillis) -> Option<WallMillis> {
         match self.state {
             _ if self.protocol_type.is_none() => Some(committed),

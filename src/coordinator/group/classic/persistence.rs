@@ -44,8 +44,8 @@ impl ClassicGroup {
         }
     }
 
-    /// Writes a record for the next generation, with no members. The batch size limit does not apply, so that the last
-    /// member can always be removed; the record contains only the group id and the protocol type.
+    /// Writes the record that starts the next generation with no members. This small record (group id and protocol
+    /// type) is exempt from the batch size limit, so that the last member can always be removed.
     pub(super) fn write_empty(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let generation = self.next_generation();
         let value = self.to_record(env.wall, Vec::new());

@@ -159,7 +159,7 @@ impl ClassicGroup {
     pub fn tick(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let now = env.now;
         if matches!(self.state, ClassicState::PreparingRebalance { deadline: ends, .. } if ends <= now) {
-            self.end_join_phase(env)?; // Do this first, because a parked member may be at its own deadline.
+            self.end_join_phase(env)?; // before sessions expire: a parked member may be due now too
         }
         let unused = self.pending.iter().filter(|(_, deadline)| **deadline <= now).map(|(id, _)| id.clone());
         let mut expired = self.ids_where(|member| member.expires_at().is_some_and(|expires| expires <= now));
@@ -179,7 +179,7 @@ impl ClassicGroup {
         for member in self.members.values_mut() {
             member.restart_session(env.now);
         }
-        let has_no_leader = self.leader.is_none() && !self.members.is_empty(); // just downgraded from a consumer group
+        let has_no_leader = self.leader.is_none() && !self.members.is_empty(); // true after a protocol downgrade
         if has_no_leader || self.members.len() > env.settings.max_size {
             self.rebalance(env);
         }

@@ -82,7 +82,7 @@ impl ConsumerGroup {
         if request.protocol_type != PROTOCOL_TYPE || !request.protocols.iter().any(is_common) {
             return Err(inconsistent(format!("Member {id}'s protocols are not supported.")));
         }
-        // Every protocol of a consumer carries the same subscription.
+        // A consumer sends the same subscription with each of its protocols, so read the first one.
         let metadata = request.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
         ConsumerSubscription::decode(metadata).map_err(|error| inconsistent(error.to_string()))
     }
@@ -125,7 +125,7 @@ impl ConsumerGroup {
             let code = ErrorCode::InconsistentGroupProtocol;
             return Err(GroupError::new(code, code.message()));
         }
-        // A member with partitions to revoke does that first, and rejoins afterwards.
+        // A member that is behind must rejoin, but only after it has finished revoking partitions.
         let is_behind = member.current.epoch < self.state.assignment.epoch;
         if is_behind && member.current.state != MemberState::UnrevokedPartitions {
             return Err(self.request_rejoin(env, &id));
@@ -149,7 +149,8 @@ impl ConsumerGroup {
         let instance_id = request.group_instance_id.as_ref();
         let id = self.check_generation(&request.member_id, instance_id, request.generation_id)?;
         self.renew_session(env, &id);
-        // The group may have only classic members, so update here too. The next heartbeat retries a failure.
+        // Classic heartbeats also update the target assignment, because the group may have only classic members. If the
+        // update fails, the next heartbeat retries it.
         let _ = self.update_assignment(env);
         if self.needs_rejoin(&id) { Err(self.request_rejoin(env, &id)) } else { Ok(()) }
     }

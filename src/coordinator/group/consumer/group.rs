@@ -30,7 +30,7 @@ pub struct ConsumerGroup {
     pub(super) has_new_pattern: bool,
     /// The time at which this broker last resolved the group's subscriptions, if ever.
     pub(super) resolved_at: Option<Millis>,
-    /// The error and time of the last assignment update, if it could not be written.
+    /// The error and time of the last attempt to write a new target assignment, if that attempt failed.
     pub(super) update_error: Option<(AppendError, Millis)>,
 }
 
@@ -205,7 +205,7 @@ impl ConsumerGroup {
     }
 }
 
-/// The target heartbeat rate of a whole group, used when no heartbeat interval is configured.
+/// The heartbeats per second that a whole group should send. Determines the interval if none is configured.
 const HEARTBEATS_PER_SECOND: u64 = 250;
 /// The shortest automatic heartbeat interval. Short intervals speed up rebalances, which wait for heartbeats.
 const MIN_HEARTBEAT_INTERVAL_MS: u64 = 200;
@@ -219,8 +219,8 @@ const MEMBER_EPOCH_VERSION: i16 = 9;
 #[derive(Clone, Copy)]
 pub(crate) enum CommitPermission<'a> {
     All,
-    /// Only the partitions that the member has owned since this older epoch. This allows a commit that was in flight
-    /// while the member epoch advanced.
+    /// Only the partitions that the member has owned since the given epoch, which is older than its current one. This
+    /// allows a commit that was in flight while the member epoch advanced.
     OwnedSince(&'a ConsumerMember, i32),
 }
 

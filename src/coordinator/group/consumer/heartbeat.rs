@@ -119,8 +119,8 @@ impl ConsumerGroup {
             assignment: with_assignment.then(|| response_assignment(current)),
             ..ConsumerGroupHeartbeatResponse::default()
         };
-        // The response contains only this member's state, so it waits only for this member's records. Stable members
-        // therefore keep working while the log cannot commit.
+        // The response contains only this member's state, so it is sent once this member's own records are committed.
+        // Stable members therefore keep getting responses even while the log cannot commit new records.
         Reply { response, after: self.sessions.written_at(id) }
     }
 }

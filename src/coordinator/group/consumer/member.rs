@@ -38,7 +38,7 @@ pub struct MemberInfo {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Subscription {
     pub names: BTreeSet<Text>,
-    /// A regular expression that selects additional topics.
+    /// A regular expression. The member also subscribes to every topic that matches it.
     pub pattern: Option<Text>,
 }
 
@@ -47,7 +47,7 @@ impl MemberInfo {
         self.rebalance_timeout_ms.max(0) as u64
     }
 
-    /// Estimates the memory of the member with this id, without its subscription, which members may share.
+    /// Estimates the bytes of memory that the member and its `id` use, excluding its subscription, which may be shared.
     pub fn bytes(&self, id: &Text) -> usize {
         let optional = [&self.instance_id, &self.rack_id, &self.assignor].into_iter().flatten();
         let strings = optional.chain([id, &self.client_id, &self.client_host]).map(|text| text.as_bytes().len());
@@ -82,7 +82,7 @@ pub struct ClassicMetadata {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct CurrentAssignment {
     pub epoch: i32,
-    /// The epoch before `epoch`, which the member still sends if it missed the response with the new one.
+    /// The member's previous epoch. The member still sends this one if it missed the response that carried `epoch`.
     pub previous_epoch: i32,
     pub state: MemberState,
     /// The assigned partitions, each with the epoch in which it was assigned. Offset commits for a partition are

@@ -63,7 +63,7 @@ impl ConsumerGroup {
     /// Stores a member's metadata and renews its session. Returns whether its subscription changed.
     pub(super) fn upsert_member(&mut self, env: &mut Env<'_>, id: &Text, info: MemberInfo) -> Result<bool, GroupError> {
         let written = self.write_member(env, id, info);
-        self.renew_session(env, id); // even if the write failed, because the member is alive
+        self.renew_session(env, id); // the member is alive even if the write failed
         Ok(written?)
     }
 
@@ -98,7 +98,7 @@ impl ConsumerGroup {
         old: Option<(&Text, &MemberInfo)>,
         new: (&Text, &MemberInfo),
     ) -> Result<(), AppendError> {
-        // A subscription is stored once, so it counts only for a member that does not share it with others.
+        // Equal subscriptions are stored once, so charge a member for its subscription only if no other shares it.
         let bytes = |(id, info): (&Text, &MemberInfo)| {
             let subscribers = self.state.index.subscriptions().get(&info.subscription).copied().unwrap_or(0);
             let is_own = old.is_some_and(|(_, old)| old.subscription == info.subscription);
@@ -176,7 +176,7 @@ impl ConsumerGroup {
         let mut changes: Vec<Change> = ids.iter().flat_map(member_tombstones).collect();
         changes.extend(self.bump_epoch(env, &removed, None));
         if removed.len() == self.state.members.len() {
-            // The group becomes empty. The timestamp of this empty assignment records when that happened.
+            // The last member is leaving. Write an empty assignment, whose timestamp records when the group emptied.
             changes.push(Change::Assignment(Some(AssignmentEpoch {
                 epoch: self.state.group.next(),
                 timestamp: env.wall,

@@ -100,8 +100,8 @@ impl ConsumerGroup {
     fn to_classic_records(&self, classic: GroupMetadataValue) -> Vec<OffsetsRecord> {
         let value = GroupMetadataValue {
             protocol_type: Text::from_static(PROTOCOL_TYPE),
-            // Reconciled members have this epoch, so they get `REBALANCE_IN_PROGRESS` instead of being fenced. The
-            // classic group has no leader, so it starts with a rebalance.
+            // Use the assignment epoch as the generation, so that reconciled members are not fenced. They get
+            // `REBALANCE_IN_PROGRESS` instead, because the classic group starts leaderless and must rebalance.
             generation: self.state.assignment.epoch,
             ..classic
         };
@@ -122,7 +122,7 @@ struct UpgradedMember {
 impl UpgradedMember {
     fn from_classic(member: &ClassicMember, image: &Image) -> Result<Self, String> {
         let malformed = "because the embedded consumer protocol is malformed";
-        // All of a consumer's protocols come with the same subscription.
+        // A consumer sends the same subscription with each of its protocols, so read the first one.
         let metadata = member.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
         let subscription = ConsumerSubscription::decode(metadata).map_err(|_| malformed)?;
         let assignment = ConsumerAssignment::decode(member.assignment.clone()).map_err(|_| malformed)?;

@@ -97,7 +97,7 @@ impl AssignmentBuilder<'_> {
         assigned: BTreeMap<TopicIdPartition, i32>,
         revoking: BTreeMap<TopicIdPartition, i32>,
     ) -> CurrentAssignment {
-        // Keep `previous_epoch` while the epoch is unchanged: the member may have missed every response since.
+        // Keep `previous_epoch` until the epoch changes again, because the member may not know the current one yet.
         let same_epoch = epoch == self.current.epoch;
         let previous_epoch = if same_epoch { self.current.previous_epoch } else { self.current.epoch };
         CurrentAssignment { epoch, previous_epoch, state, assigned, revoking }

@@ -16,8 +16,8 @@ impl ConsumerGroup {
     /// Checks the subscribed topics for changes and computes a new target assignment if one is due.
     ///
     /// # Errors
-    /// Fails if the result cannot be written. The error is then returned without recomputing for `RETRY_BACKOFF_MS` or
-    /// until another write succeeds, because the computation blocks other groups.
+    /// Fails if the result cannot be written to the log. Recomputing would block other groups, so later calls return
+    /// the same error until `RETRY_BACKOFF_MS` has passed or another write succeeds.
     pub(super) fn update_assignment(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         if let Some((error, failed_at)) = self.update_error
             && env.now.ms_since(failed_at) < RETRY_BACKOFF_MS
@@ -44,9 +44,9 @@ impl ConsumerGroup {
         write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
     }
 
-    /// Returns whether a new assignment may be computed now. Members often join in quick succession, so assignments are
-    /// one interval apart, except for the first one and in a group of one member. The elapsed time is an absolute
-    /// difference, because the wall clock may have been set back.
+    /// Returns whether a new assignment may be computed now. Members often join in quick succession, so the assignment
+    /// interval must pass between assignments, except for the first one and in a group of one member. The elapsed time
+    /// is taken as an absolute value, because the wall clock may have been set back.
     fn is_assignment_due(&self, env: &Env<'_>) -> bool {
         let last = self.state.assignment.timestamp;
         let interval_elapsed = || env.wall.abs_diff(last).as_millis() as u64 >= self.assignment_interval_ms(env);

@@ -17,7 +17,7 @@ use crate::coordinator::pattern::compile;
 use crate::metadata::Image;
 use crate::wire::{ErrorCode, Text};
 
-/// The rate limit for resolving patterns: wait 1 ms per this many topics, which uses about 1% of a CPU core.
+/// A group waits 1 ms per this many topics before it resolves its patterns again, which uses about 1% of a CPU core.
 const TOPICS_MATCHED_PER_MS: usize = 10;
 
 impl ConsumerGroup {

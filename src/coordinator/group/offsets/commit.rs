@@ -22,7 +22,7 @@ const MIN_TOPIC_ID_VERSION: i16 = 10;
 /// The first OffsetCommit version that reports a missing group as GROUP_ID_NOT_FOUND instead of ILLEGAL_GENERATION.
 const MIN_NOT_FOUND_VERSION: i16 = 9;
 
-/// The maximum number of records to preallocate before a commit has been validated.
+/// The maximum number of offset records to reserve memory for before an OffsetCommit request is validated.
 const MAX_PREALLOCATED_RECORDS: usize = 64;
 
 impl GroupCoordinatorShard {
@@ -52,7 +52,7 @@ impl GroupCoordinatorShard {
         Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.is_enabled()) }
     }
 
-    /// Checks whether the client may commit. With a negative generation, it may create an empty group by committing.
+    /// Checks whether the client may commit. A commit with a negative generation may create the group, without members.
     fn validate_commit(
         &mut self,
         now: Millis,
@@ -151,7 +151,7 @@ impl CommitContext<'_> {
         Ok(())
     }
 
-    /// Builds the record value. The record version with a custom expiry time has no field for the topic ID.
+    /// Builds the value of an offset record. A record with a custom expiry time uses a version without the topic ID.
     fn build_value(
         &self,
         env: &Env<'_>,

@@ -61,8 +61,8 @@ struct OffsetLookup<'a> {
 }
 
 impl OffsetLookup<'_> {
-    /// Returns the offsets of the requested partitions. A repeated partition is returned once, because four bytes in
-    /// the request can select kilobytes of commit metadata.
+    /// Returns the offsets of the requested partitions. A partition that is listed twice is returned once. Otherwise
+    /// each four-byte repetition in the request could add kilobytes of commit metadata to the response.
     fn fetch_requested(
         &self,
         topics: &[OffsetFetchRequestTopics],
@@ -151,7 +151,7 @@ fn with_offset(partition_index: i32, committed: &OffsetCommitValue) -> OffsetFet
     }
 }
 
-/// Builds a partition response without an offset. If there is no error, it means that no offset was committed.
+/// Builds a partition response without an offset. Without an error code, this means that no offset was committed.
 fn no_offset(partition_index: i32, error_code: ErrorCode) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
         partition_index,

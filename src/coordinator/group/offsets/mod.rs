@@ -19,7 +19,7 @@ use crate::wire::Text;
 /// The offsets of one group.
 #[derive(Default)]
 pub(crate) struct GroupOffsets {
-    /// The committed offsets. Boxed because a B-tree node has eleven slots, and most topics have fewer partitions.
+    /// The committed offsets, boxed to save memory: a B-tree node always has eleven slots, and most topics fill fewer.
     by_topic: BTreeMap<Text, BTreeMap<i32, Box<CommittedOffset>>>,
     /// The offsets that take effect if their producer's transaction commits.
     pending: BTreeMap<(Text, i32), BTreeMap<ProducerId, CommittedOffset>>,
@@ -91,7 +91,7 @@ impl TopicsInUse {
     }
 }
 
-/// Returns whether an offset belongs to an earlier topic with the same name. Old records have no topic ID to compare.
+/// Returns whether an offset was committed for an earlier topic of the same name. False if a topic ID is unknown.
 fn has_stale_topic_id(committed: &OffsetCommitValue, topic: Uuid) -> bool {
     !committed.topic_id.is_zero() && !topic.is_zero() && committed.topic_id != topic
 }

@@ -45,8 +45,8 @@ impl GroupCoordinatorShard {
         Reply { response, after: written.ok() }
     }
 
-    /// Checks whether the producer may commit offsets. Old clients send no member ID. Commits are allowed during a
-    /// rebalance, because a partition's next owner fetches stable offsets and so waits for this transaction.
+    /// Checks whether the producer may commit offsets. Old clients send no member ID. A commit during a rebalance is
+    /// safe, because the partition's next owner fetches with `require_stable` and so waits for this transaction.
     fn validate_txn_commit(
         &self,
         version: i16,
@@ -122,7 +122,7 @@ impl GroupCoordinatorShard {
                 group.offsets.end_transaction(log_offset, producer, is_commit);
             }
             if !is_commit {
-                self.deleted_at = Some(log_offset); // the group may have existed only for the aborted offsets
+                self.deleted_at = Some(log_offset); // discarding its only offsets may delete the group
                 self.remove_if_unused(&id);
             }
         }

@@ -32,7 +32,7 @@ fn classic_group_with(shard: &mut TestShard, members: Vec<(JoinParams, Vec<i32>)
     });
     let assigned: Vec<_> = assigned.collect();
     for member in &joined {
-        // only the leader assigns
+        // Only the group leader sends assignments.
         let assignments = if member.members.is_empty() { Vec::new() } else { assigned.clone() };
         shard.sync_now(&SyncGroupRequest { assignments, ..sync_request(member) });
     }

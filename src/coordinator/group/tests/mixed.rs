@@ -211,7 +211,7 @@ impl World {
         }
         let index = self.rng.below(self.consumers.len());
         match event {
-            3 => drop(self.consumers.remove(index)), // crashed
+            3 => drop(self.consumers.remove(index)), // the consumer crashes without leaving the group
             4 | 5 => self.consumers.remove(index).leave(&mut self.shard),
             6 => self.fail_over(),
             7 => {

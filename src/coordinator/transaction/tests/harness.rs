@@ -209,7 +209,7 @@ impl TestShard {
         self.send(|transactions, env, request_id| transactions.end_txn(env, version, &request, request_id))
     }
 
-    /// Takes a request's result once its records are committed. For AddPartitionsToTxn, any partition error fails it.
+    /// Takes a request's result once its records are committed. An AddPartitionsToTxn fails if any partition failed.
     pub fn result(&mut self, request_id: RequestId) -> Option<TxnResult> {
         let after = self.replies.get(&request_id)?.after;
         if !self.is_committed(after) {

@@ -222,7 +222,7 @@ impl World {
                     assert_eq!(own, &self.committed[from..end], "a follower committed the wrong records");
                 }
                 FollowerEffect::Ack(ack) => {
-                    let reorder = self.random_below(8) == 0; // real threads send acks after unlocking
+                    let reorder = self.random_below(8) == 0; // real threads can reorder acks
                     if let Some(stream) = self.streams.get_mut(&ack.stream) {
                         let last = stream.to_leader.len().saturating_sub(usize::from(reorder));
                         let is_ack = matches!(stream.to_leader.get(last), Some(ToLeader::Ack(_)));
@@ -303,7 +303,7 @@ impl World {
         let flushes = metadata.durability == Durability::Fsync;
         let is_flushed = |id: &NodeId| flushes && metadata.flushed.contains(id);
         let lost = self.brokers.iter().any(|broker| broker.lost_tail && !is_flushed(&broker.id));
-        // With a min ISR of 1, other replicas that leave the ISR in the meantime do not stay electable either.
+        // With a min ISR of 1, replicas that leave the ISR do not stay electable, so another copy may not be usable.
         if !is_flushed(&NodeId(id as i32)) && (lost || !has_other_copy || metadata.min_isr == 1) {
             return;
         }

@@ -128,7 +128,7 @@ impl Client {
         self.pending.clear();
         self.reconnect(self.broker);
         if self.is_in_transaction {
-            self.decide(TxnOutcome::Abort); // uses the new epoch, and keeps an outcome that was already decided
+            self.decide(TxnOutcome::Abort); // abort under the new epoch, unless the outcome is already decided
         }
     }
 

@@ -31,7 +31,7 @@ pub(super) struct MockStream {
     pub(super) to_follower: VecDeque<ToFollower>,
     /// The leader epoch in which the stream was opened, and the next offset that the leader sends.
     pub(super) sending: Option<(LeaderEpoch, Offset)>,
-    /// The stream delivers once in this many turns on average, so a slow stream can outlive its broker's registration.
+    /// The average number of turns per delivery. A slow stream may still deliver after its broker registered again.
     pub(super) slowness: usize,
 }
 

@@ -52,7 +52,7 @@ impl AddAssign for RunStats {
 
 pub(super) struct World {
     rng: Rng,
-    /// The seed plus the number of draws so far. It varies the clock step without using a draw.
+    /// The seed plus the number of random numbers drawn so far. Varies the clock step without drawing another one.
     jitter: u64,
     /// The enabled fault kinds, each repeated according to its weight.
     pub(super) faults: Vec<usize>,

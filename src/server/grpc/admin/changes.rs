@@ -30,7 +30,7 @@ fn controller_event(old: &Image, new: &Image) -> Option<Kind> {
 
 fn node_event(old: &Image, new: &Image, id: NodeId) -> Option<Kind> {
     let (before, after) = (old.nodes().get(id), new.nodes().get(id));
-    let latest = after.or(before)?; // skip a node that has only an allocated id
+    let latest = after.or(before)?; // skip an id that was allocated but has not registered
     if before
         .zip(after)
         .is_some_and(|(before, after)| Node { disk_bytes: after.disk_bytes, ..before.clone() } == *after)

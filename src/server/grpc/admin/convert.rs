@@ -155,7 +155,8 @@ pub(super) fn quorum(image: &Image, state: &QuorumState) -> proto::QuorumStatus 
     voters.sort_by(|one, other| (one.node_id, &one.directory_id).cmp(&(other.node_id, &other.directory_id)));
     let available = voters.iter().filter(|voter| voter.problem.is_none()).count();
     let majority = voters.len() / 2 + 1;
-    // After a disk replacement, a voter's old disk remains a learner for a few seconds. Hide it, as it needs no action.
+    // After a voter's disk is replaced, its old identity remains a learner for a few seconds. Hide that learner,
+    // because the operator need not act on it.
     let is_healthy_voter = |node_id| voters.iter().any(|voter| voter.node_id == node_id && voter.problem.is_none());
     let learners = state.learners.iter().map(|it| learner(image, it));
     let learners = learners.filter(|it| it.problem.is_none() || !is_healthy_voter(it.node_id)).collect();
@@ -212,7 +213,7 @@ fn learner(image: &Image, state: &MemberState) -> proto::Voter {
 fn voter_problem(node: Option<&Node>, directory: DirectoryId, is_in_contact: bool) -> Option<&'static str> {
     let is_fenced = node.is_some_and(Node::is_fenced);
     let has_other_disk = node.is_some_and(|node| !node.registration.directories.contains(&directory));
-    // A node can restart with a new disk before the contact with its old incarnation times out.
+    // Recent contact does not prove that the voter is healthy: its node may have just restarted with a new disk.
     if is_in_contact && (is_fenced || !has_other_disk) {
         None
     } else if has_other_disk {

@@ -144,8 +144,7 @@ fn has_caught_up(broker: &Broker, image: &Image) -> bool {
 /// Counts of the metadata changes that this node has observed since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ChangeCounts {
-    /// The number of replicas that left the ISR of a partition led by this node. `isr_expands` counts those that
-    /// joined.
+    /// How often a replica left the ISR of a partition led by this node. `isr_expands` counts how often one joined.
     pub isr_shrinks: u64,
     pub isr_expands: u64,
     /// The number of unclean leader elections while this node was the active controller.
@@ -165,7 +164,7 @@ impl ChangeCounts {
     }
 
     fn record_partition(&mut self, node_id: NodeId, is_active: bool, before: &Partition, after: &Partition) {
-        // ISR sets refer to positions in the replica list, which a reassignment can change.
+        // An ISR is a set of positions in the replica list. Map the old ISR to the new list, in case it was reassigned.
         let (old_isr, new_isr) = (before.with_replicas(&after.replicas).state.isr, after.state.isr);
         if after.state.leader == Some(node_id) {
             self.isr_shrinks += old_isr.without(new_isr).len() as u64;

@@ -66,9 +66,9 @@ pub struct NodeServices {
     pub node: NodeId,
     /// The node's current metadata. On a controller-only node, this is the controller's applied image.
     pub images: watch::Receiver<Arc<Image>>,
-    /// Absent on a controller-only node.
+    /// This node's broker, or `None` on a controller-only node.
     pub broker: Option<Broker>,
-    /// Unset on a broker-only node.
+    /// This node's controller, which is never set on a broker-only node.
     pub controller: SetOnce<Controller>,
     /// The Kafka port's metrics, if the node has that port.
     pub kafka: Option<PortMetrics>,

@@ -86,7 +86,7 @@ impl Metadata for AdminServices {
 
     async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         let (state, image) = (self.state()?, self.image()?);
-        // A starting broker replays the log, so its image may be far behind until it contains the registration.
+        // A starting broker's image may be far behind until it has replayed the log up to its own registration.
         let epoch = state.services.broker.as_ref().map(|broker| broker.epoch().map_or(i64::MAX, |epoch| epoch.0));
         if image.cluster().id.is_none() || epoch.is_some_and(|epoch| image.applied().0.cast_signed() < epoch) {
             return Err(Status::unavailable("this node has not loaded the metadata yet"));

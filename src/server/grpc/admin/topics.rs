@@ -111,7 +111,7 @@ pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {
     let Reply::DeletedTopics(topics) = reply else { return Err(unexpected_reply()) };
     let [topic] = <[_; 1]>::try_from(topics).map_err(|_| unexpected_reply())?;
     topic.outcome.map_err(|rejection| match rejection.code {
-        // On deletion, this code means that the topic cannot be deleted, not that its name is invalid.
+        // Here `InvalidTopic` means that the topic cannot be deleted, not that its name is invalid.
         RejectionCode::InvalidTopic => Status::failed_precondition(rejection.to_string()),
         RejectionCode::UnknownTopicOrPartition => {
             Status::not_found(format!("topic {} does not exist", topic.name.as_deref().unwrap_or_default()))

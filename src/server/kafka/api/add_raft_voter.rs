@@ -31,7 +31,7 @@ async fn add(context: &RequestContext, request: &AddRaftVoterRequest) -> Result<
         return Err(ApiError::new(ErrorCode::DuplicateVoter, ErrorCode::DuplicateVoter.message()));
     }
     let view = context.view();
-    // A node without a registration is not a broker, so it is assumed to have the controller role.
+    // Every broker is registered, so assume that an unregistered node has the controller role.
     let has_role = view.nodes().get(voter.node).is_none_or(|node| node.registration.roles.controller);
     if !has_role || !voter.is_registered(context) {
         let reason =

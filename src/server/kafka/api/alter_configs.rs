@@ -38,7 +38,8 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// The permission for topics. Groups need the same operation on the group, and brokers need it on the cluster.
+/// The permission needed to alter a topic's settings. For group or broker settings, the same operation is checked on
+/// the group or the cluster.
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::AlterConfigs);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: AlterConfigsRequest) -> AlterConfigsResponse {
@@ -133,7 +134,7 @@ async fn apply_changes(
     let mut submitted = submit(context, parsed, validate_only).await.into_iter();
     let outcome = |change: &Alteration| match change.resource_type {
         BROKER_LOGGER => check_unique(change).and_then(|()| loggers::alter(context, change, validate_only)),
-        _ => submitted.next().expect("each submitted change has an outcome"),
+        _ => submitted.next().expect("each submitted change should have an outcome"),
     };
     changes.iter().map(outcome).collect()
 }

@@ -60,7 +60,7 @@ where
     response.await
 }
 
-/// Removes the assigned topics that the client may not describe. A pattern matches the same topics for all members.
+/// Removes the assigned topics that the client may not describe. Regex subscriptions ignore a member's permissions.
 fn hide_denied_topics(
     context: &RequestContext,
     mut response: ConsumerGroupHeartbeatResponse,

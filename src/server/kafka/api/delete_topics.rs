@@ -23,7 +23,7 @@ pub(crate) const NEEDS: Permission = Permission::topic(Operation::Delete);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, mut request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let by_name = |name| DeleteTopicState { name: Some(name), ..Default::default() };
-    request.topics.extend(std::mem::take(&mut request.topic_names).into_iter().map(by_name)); // v1-5 only
+    request.topics.extend(std::mem::take(&mut request.topic_names).into_iter().map(by_name)); // v1-5 list names only
     let key = |topic: &DeleteTopicState| (topic.name.clone(), topic.topic_id);
     let duplicates = find_duplicates(request.topics.iter().map(key));
     let validate = |topic: &DeleteTopicState| match duplicates.contains(&key(topic)) {

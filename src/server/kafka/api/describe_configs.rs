@@ -38,7 +38,8 @@ const LISTENER_PREFIX: &str = "listener.name.";
 /// The key of the node id, which has a value even if the operator did not set one.
 const NODE_ID: &str = "node.id";
 
-/// The permission for topics. Groups need the same operation on the group, and brokers need it on the cluster.
+/// The permission needed to describe a topic's settings. For group or broker settings, the same operation is checked on
+/// the group or the cluster.
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::DescribeConfigs);
 
 pub(crate) fn handle(context: &RequestContext, mut request: DescribeConfigsRequest) -> DescribeConfigsResponse {
@@ -68,7 +69,7 @@ impl ConfigDescriber<'_> {
         let result = DescribeConfigsResult {
             resource_type: resource.resource_type,
             resource_name: resource.resource_name.clone(),
-            error_message: Some(Text::default()), // as in Kafka: empty, not null
+            error_message: Some(Text::default()), // Kafka sends an empty message on success, not null
             ..Default::default()
         };
         let keys: Option<BTreeSet<&str>> =
@@ -202,7 +203,7 @@ impl ConfigDescriber<'_> {
     }
 
     fn to_result(&self, ConfigEntry { name, key, sources }: &ConfigEntry) -> DescribeConfigsResourceResult {
-        let effective = sources.first().expect("every described key has at least a default value");
+        let effective = sources.first().expect("every described key should have at least a default value");
         let synonyms = if self.request.include_synonyms { &sources[..] } else { &[] };
         let is_topic_key = table::topic_key(key.name).is_some_and(|topic| std::ptr::eq(topic, *key));
         DescribeConfigsResourceResult {

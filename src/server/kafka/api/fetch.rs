@@ -4,9 +4,9 @@
 //! FindCoordinator request arrives on the same connection. The first batch is returned in full even if it exceeds every
 //! limit, so that the consumer can make progress (KIP-74). Topics are identified by name up to v12 and by id in v13+.
 //!
-//! Fetch sessions (v7+, KIP-227) are used by Java and Go clients, but not by librdkafka. Epoch -1 means no session and
-//! epoch 0 creates one; both close the session whose id they carry. Later requests carry the next epoch, and both they
-//! and their responses contain only changes.
+//! Fetch sessions (v7+, KIP-227) are used by Java and Go clients, but not by librdkafka. Session epoch -1 means no
+//! session and epoch 0 creates one. Either epoch first closes any session that the request names. Later requests carry
+//! the next epoch, and they and their responses list only the partitions that changed.
 //!
 //! Errors:
 //! - FETCH_SESSION_ID_NOT_FOUND; INVALID_FETCH_SESSION_EPOCH, also for two concurrent requests in one session.
@@ -83,7 +83,7 @@ struct PendingFetch {
     coordinator_lookups: u64,
 }
 
-/// The lifetime of a request's fetch session.
+/// Whether a request's fetch session is temporary, new or taken from the cache.
 enum SessionMode {
     /// The session is discarded after this request.
     Transient,
@@ -118,7 +118,7 @@ impl PendingFetch {
         })
     }
 
-    /// Reads the partitions once. Only cached sessions watch for changes, as a first request reads everything.
+    /// Reads the partitions once. Only cached sessions watch for changes; other sessions reread every partition.
     fn read(&mut self, context: &RequestContext) -> FetchPass {
         let watches = matches!(self.mode, SessionMode::Cached(_));
         self.session.read_due(context, &self.params, watches)
@@ -150,7 +150,7 @@ impl PendingFetch {
                 biased;
                 () = self.session.changed() => {}
                 () = wait_for_lookup(context, self.coordinator_lookups) => self.deadline = Instant::now(),
-                () = sleep_until(until) => {} // the error delay or the request's deadline has expired
+                () = sleep_until(until) => {} // the delay for not-leader errors, or the request's deadline, has expired
             }
         }
     }
@@ -208,8 +208,8 @@ impl PendingFetch {
 
 /// Completes when the client has sent more than `count` FindCoordinator requests on this connection.
 ///
-/// librdkafka sends FindCoordinator on a connection that it also fetches on, and its group is paused until the response
-/// arrives. No waker is needed, because the connection polls this future after each request that it reads.
+/// librdkafka sends FindCoordinator behind a waiting fetch, and its group is paused until the response arrives, so the
+/// fetch must end early. No waker is needed: the connection polls this future after each request that it reads.
 async fn wait_for_lookup(context: &RequestContext, count: u64) {
     poll_fn(|_| if context.client.coordinator_lookups.get() > count { Poll::Ready(()) } else { Poll::Pending }).await;
 }
@@ -257,7 +257,7 @@ fn topic_entry<'a>(
         let (topic, topic_id) = (key.topic.clone(), key.topic_id);
         responses.push(FetchableTopicResponse { topic, topic_id, ..Default::default() });
     }
-    responses.last_mut().expect("an entry exists or was just pushed")
+    responses.last_mut().expect("the response should have a topic entry, because a missing one was just pushed")
 }
 
 /// Completes the partition reads that need disk I/O, on a worker thread.
@@ -282,7 +282,7 @@ fn success_entry(index: PartitionIndex, fetched: FetchResult, isolation: Isolati
     let records = match fetched.records {
         ReadLocation::Memory(slice) => join_parts(slice),
         ReadLocation::File(range, _) => Records::Stored(range),
-        ReadLocation::Cold(_) => unreachable!("cold reads are completed before the response is built"),
+        ReadLocation::Cold(_) => unreachable!("disk reads should be completed before the response is built"),
     };
     fetched.traffic.add(TrafficKind::BytesOut, records.len() as u64);
     let aborted = fetched.aborted.iter().map(|transaction| AbortedTransaction {

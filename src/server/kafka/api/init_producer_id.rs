@@ -53,7 +53,7 @@ async fn init_transactional(
     request: InitProducerIdRequest,
 ) -> Result<InitProducerIdResponse, ErrorCode> {
     let authorized = context.authorize_one_with(TXN_WRITE, Resource::TransactionalId(id)).map_err(|it| it.code)?;
-    // Ignore failures: the coordinator reports an error if it needs a new producer id, and known ids need none.
+    // A failure to get producer ids can be ignored: the coordinator reports an error only if it needs a new one.
     drop(context.broker(&authorized).ensure_producer_ids().await);
     let version = context.version();
     let pending = context.call_txn_coordinator(id, move |transactions, env, reply_to| {

@@ -1,9 +1,9 @@
 //! ListOffsets (2), versions 1-11. Returns the offset for a timestamp or for a special position in the log.
 //!
-//! A timestamp finds the first record at or after that time, on a worker because it reads the log. No match yields
-//! offset -1 and no error. Negative timestamps are the special positions: -1 is the readable end for the isolation
-//! level, -2 the log start, -3 the record with the largest timestamp (v7+), and -4 the local log start (v8+, equal to
-//! -2). -5 (v9+) and -6 (v11+) refer to tiered storage and never match.
+//! For a timestamp, a worker searches the log for the first record at or after that time. No match yields offset -1 and
+//! no error. Negative timestamps are the special positions: -1 is the readable end for the isolation level, -2 the log
+//! start, -3 the record with the largest timestamp (v7+), and -4 the local log start (v8+, equal to -2). -5 (v9+) and
+//! -6 (v11+) refer to tiered storage and never match.
 //!
 //! Some clients reset their position if it is beyond the reported end. The broker therefore first checks whether it has
 //! been replaced as leader (`broker/controller_client/metadata_feed.rs`), and an isolated leader reports only the log
@@ -149,5 +149,5 @@ async fn search(
 ) -> Result<Option<TimestampMatch>, PartitionError> {
     let (search, end) = partition.search_timestamp(time, isolation)?;
     let found = context.listener_context().cold_reads.call(move || search.run()).await?;
-    Ok(found.filter(|found| found.offset < end)) // later offsets are not yet visible at this isolation level
+    Ok(found.filter(|found| found.offset < end)) // offsets from `end` on are not visible at this isolation level
 }

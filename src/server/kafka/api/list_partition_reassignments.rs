@@ -41,7 +41,7 @@ pub(crate) fn handle(
     ListPartitionReassignmentsResponse { error_message: Some("".into()), topics, ..Default::default() }
 }
 
-/// Returns the topic's entry with those `partitions` that are being reassigned, or `None` if there are none.
+/// Builds a topic's response entry from the `partitions` that are being reassigned. Returns `None` if none are.
 fn list_ongoing<'a>(
     topic: &Topic,
     partitions: impl Iterator<Item = (PartitionIndex, &'a Partition)>,

@@ -125,7 +125,7 @@ fn to_broker(endpoint: Endpoint) -> MetadataResponseBroker {
     MetadataResponseBroker { node_id: node.0, host, port, rack, ..Default::default() }
 }
 
-/// Creates missing internal topics with their own settings, as ordinary defaults could lose coordinator state.
+/// Creates missing internal topics with their own settings, because the cluster defaults could lose coordinator state.
 async fn create_internal(context: &RequestContext, topics: &[MetadataResponseTopic]) {
     let missing = topics.iter().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition);
     for topic in missing {
@@ -156,7 +156,7 @@ async fn create_unknown(context: &RequestContext, topics: &mut [MetadataResponse
     let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT_MS).await {
         Ok(Reply::CreatedTopics(created)) => created,
         Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
-        Err(_) => return, // the client retries
+        Err(_) => return, // the client will retry its Metadata request
     };
     let created: BTreeMap<&str, &CreatedTopic> = created.iter().map(|topic| (&*topic.name, topic)).collect();
     for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition) {

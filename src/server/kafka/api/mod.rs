@@ -6,7 +6,7 @@
 //!    (`server/kafka/auth.rs`).
 //! 3. Add it to the table in `dispatch.rs`, in API key order. Only the APIs in that table are served and advertised.
 //! 4. Test it in `tests/it/kafka_api/`. There, `golden.rs` compares responses with Kafka's in `tests/frames/`, and
-//!    `mod.rs` fails until a recorded or hand-written request is denied. Test Kafka's tools in
+//!    `mod.rs` needs a recorded or hand-written request to test that access can be denied. Test Kafka's tools in
 //!    `tests/it/clients/tools.rs`.
 //!
 //! If the API changes metadata, follow `update_features.rs`. Its `Command` (`controller/mod.rs`) is validated in
@@ -67,7 +67,7 @@ pub mod unregister_broker;
 pub mod update_features;
 pub mod write_txn_markers;
 
-// These APIs share a file with the older API that they resemble.
+// Each of these APIs is implemented in the file of a similar, older API.
 pub mod consumer_group_describe {
     pub(crate) use super::describe_groups::{NEEDS, handle_consumer as handle};
 }

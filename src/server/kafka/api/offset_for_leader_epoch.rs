@@ -1,9 +1,9 @@
 //! OffsetForLeaderEpoch (23), versions 2-4. Returns an epoch's end offset, for truncation detection (KIP-320).
 //!
-//! The result is the log's largest epoch that does not exceed the requested one, with its end offset. For an epoch
-//! older than all in the log it is the start of the first known epoch, because Java consumers treat -1 as a truncation.
-//! Epoch and offset are -1 only if the requested epoch has had no leader yet, and only after the controller has
-//! confirmed this broker's leadership (`broker/controller_client/metadata_feed.rs`).
+//! The result is the log's largest epoch that does not exceed the requested one, with its end offset. If the requested
+//! epoch precedes every epoch in the log, the offset is the start of the log's first epoch, because Java consumers
+//! treat -1 as a truncation. Epoch and offset are -1 only if the requested epoch has had no leader yet and the
+//! controller has confirmed this broker's leadership (`broker/controller_client/metadata_feed.rs`).
 //!
 //! Errors: FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
 

@@ -58,8 +58,8 @@ pub(crate) struct ProduceGroup {
 }
 
 impl ProduceGroup {
-    /// Validates the requests, leaving large compressed batches and unknown transactions to `prepare`. Returns `None`
-    /// if there are no requests.
+    /// Validates the requests, except for large compressed batches and unverified transactions, which `prepare` checks
+    /// later. Returns `None` if there are no requests.
     pub fn validate(requests: Vec<(RequestContext, ProduceRequest)>) -> Option<Self> {
         let (context, _) = requests.first()?;
         let (view, now) = (context.view(), context.listener_context().world().clock.now());
@@ -75,7 +75,7 @@ impl ProduceGroup {
         self.appends.has_compressed() || !self.unverified.is_empty()
     }
 
-    /// Validates large compressed batches on workers and verifies unknown transactions with their coordinators.
+    /// Validates large compressed batches on workers, and verifies new transactions with their coordinators.
     pub async fn prepare(mut self) -> Self {
         let Some(request) = self.requests.first() else { return self };
         let listener = request.context.listener_context();
@@ -102,7 +102,7 @@ struct PendingProduce {
     acks: i16,
     timeout_ms: i32,
     response: ProduceResponse,
-    /// The response slot of each append, in append order.
+    /// The position in the response for each append's result, in append order.
     appends: Vec<ResponseSlot>,
     /// The response slots of the partitions that were rejected before the append, with their errors.
     rejected: Vec<(ResponseSlot, ProduceError)>,
@@ -117,7 +117,7 @@ struct ResponseSlot {
 }
 
 impl PendingProduce {
-    /// Validates a request and adds its batches to `appends`, and also to `unverified` if their transaction is unknown.
+    /// Validates a request and adds its batches to `appends`, and to `unverified` if their transaction needs verifying.
     fn new(
         context: RequestContext,
         request: ProduceRequest,

@@ -29,8 +29,8 @@ pub(crate) enum ConfigSource {
 /// A configuration value together with the source that sets it.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct SourcedValue {
-    /// The key's name in that source, since a topic can inherit its value from a server key with another name. `None`
-    /// for a default that does not come from a server key.
+    /// The key's name in the source that sets it, since a topic can inherit its value from a server key with another
+    /// name. `None` for a default that does not come from a server key.
     pub name: Option<Cow<'static, str>>,
     pub value: Value,
     pub source: ConfigSource,
@@ -68,7 +68,7 @@ impl ConfigLookup<'_> {
             });
         let name = match key.synonyms.first().and_then(|synonym| table::server_key(synonym.name)) {
             Some(server) => Some(server).filter(|server| server.default() != Value::Unset).map(|server| server.name),
-            None => (key.scope == Scope::Group).then_some(key.name), // Kafka names the default only for groups
+            None => (key.scope == Scope::Group).then_some(key.name), // Kafka reports this name for group keys only
         };
         let name = name.map(Cow::Borrowed);
         let default = SourcedValue { name, ..default_entry(key) };
@@ -102,7 +102,7 @@ impl ConfigLookup<'_> {
         own.into_iter().chain(common)
     }
 
-    /// Returns the dynamic entry named `from` in `scope`, parsed as a value of `key`.
+    /// Returns the dynamic setting in `scope` whose name is `from`, parsed as a value of `key`.
     fn dynamic(
         &self,
         scope: &ConfigScope,
@@ -114,7 +114,7 @@ impl ConfigLookup<'_> {
         Some(SourcedValue { name: Some(from.to_owned().into()), value, source })
     }
 
-    /// Returns whether the default applies regardless of this node's static configuration
+    /// Returns whether this node's static value for `name` is ignored in favour of the default
     /// (`config/cluster_settings.rs`).
     fn ignores_static(&self, name: &str) -> bool {
         CLUSTER_SETTING_KEYS.contains(&name) && self.configs.value(&ConfigScope::Cluster, name).is_none()

@@ -212,12 +212,24 @@ mod tests {
         assert_eq!(error(id, 1, true), Some(ErrorCode::FetchSessionTopicIdError));
 
         let (first, lease) = sessions.check_out(id, 1, false, now).unwrap();
-        assert_eq!(error(id, 2, false), Some(ErrorCode::InvalidFetchSessionEpoch), "the session is checked out");
+        assert_eq!(
+            error(id, 2, false),
+            Some(ErrorCode::InvalidFetchSessionEpoch),
+            "a checked-out session should reject other requests"
+        );
         lease.check_in(first, now);
-        assert_eq!(error(id, 1, false), Some(ErrorCode::InvalidFetchSessionEpoch), "epoch 1 was already used");
+        assert_eq!(
+            error(id, 1, false),
+            Some(ErrorCode::InvalidFetchSessionEpoch),
+            "an epoch should be usable only once"
+        );
         let (_, lease) = sessions.check_out(id, 2, false, now).unwrap();
         drop(lease);
-        assert_eq!(error(id, 3, false), Some(ErrorCode::FetchSessionIdNotFound), "the lease was dropped");
+        assert_eq!(
+            error(id, 3, false),
+            Some(ErrorCode::FetchSessionIdNotFound),
+            "dropping the lease should close the session"
+        );
     }
 
     #[test]
@@ -237,16 +249,24 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let small = sessions.insert(session(1), at(0), &mut random_id);
         let middle = sessions.insert(session(5), at(0), &mut random_id);
-        assert_eq!(sessions.insert(session(9), at(60), &mut random_id), 0, "no session is older than two minutes");
+        assert_eq!(
+            sessions.insert(session(9), at(60), &mut random_id),
+            0,
+            "sessions younger than two minutes should not be evicted"
+        );
 
         for (id, epoch) in [(small, 1), (middle, 1)] {
             let (session, lease) = sessions.check_out(id, epoch, false, at(100)).unwrap();
             lease.check_in(session, at(100));
         }
-        assert_eq!(sessions.insert(session(1), at(130), &mut random_id), 0, "a session of equal size evicts nothing");
+        assert_eq!(
+            sessions.insert(session(1), at(130), &mut random_id),
+            0,
+            "a new session should not evict one of equal size"
+        );
         assert_ne!(sessions.insert(session(9), at(130), &mut random_id), 0);
         assert_eq!(sessions.check_out(small, 2, false, at(130)).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_ne!(sessions.insert(session(1), at(230), &mut random_id), 0, "the stale middle session is evicted");
+        assert_ne!(sessions.insert(session(1), at(230), &mut random_id), 0, "a stale session should be evicted");
         assert_eq!(sessions.check_out(middle, 2, false, at(230)).err(), Some(ErrorCode::FetchSessionIdNotFound));
     }
 
@@ -257,7 +277,11 @@ mod tests {
         let idle = sessions.insert(session(3), start, &mut random_id);
         let later = start + Duration::from_secs(100);
         let growing = sessions.insert(session(5), later, &mut random_id);
-        assert_eq!(sessions.insert(session(3), later, &mut random_id), 0, "11 partitions exceed the limit");
+        assert_eq!(
+            sessions.insert(session(3), later, &mut random_id),
+            0,
+            "a session that exceeds the partition limit should not be cached"
+        );
         assert_ne!(sessions.insert(session(2), later, &mut random_id), 0);
 
         let grow = |epoch, partitions, now| {
@@ -268,11 +292,11 @@ mod tests {
             lease.check_in(out, now)
         };
         let last = start + Duration::from_secs(130);
-        assert_eq!(grow(1, 8, last), growing, "the stale session is evicted");
+        assert_eq!(grow(1, 8, last), growing, "a growing session should evict a stale one");
         assert_eq!(sessions.check_out(idle, 1, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_eq!(grow(2, 9, last), 0, "no other session is stale");
+        assert_eq!(grow(2, 9, last), 0, "a session should close if it outgrows the limit and none can be evicted");
         assert_eq!(sessions.check_out(growing, 3, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_ne!(sessions.insert(session(8), last, &mut random_id), 0, "the closed session freed its partitions");
+        assert_ne!(sessions.insert(session(8), last, &mut random_id), 0, "closing a session should free capacity");
     }
 
     #[test]

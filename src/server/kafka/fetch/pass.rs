@@ -1,4 +1,4 @@
-//! Makes one pass over the due partitions of a fetch session, and collects the results to send to the consumer.
+//! Reads each partition of a fetch session that is due for a read, and collects the results for the consumer.
 
 use std::sync::Arc;
 
@@ -19,36 +19,36 @@ pub(crate) struct FetchParams {
     pub hold_errors_until: Instant,
 }
 
-/// The result of one pass over the due partitions of a session.
+/// The result of reading each partition of a session that was due for a read.
 #[derive(Default)]
 pub(crate) struct FetchPass {
-    /// The outcome for each partition tag, in response order. Unchanged partitions are omitted.
+    /// Each partition's index in the session and its read result, in response order. Omits unchanged partitions.
     pub outcomes: Vec<(u32, Result<FetchResult, PartitionError>)>,
     pub bytes: usize,
     /// Whether there is an error or a diverging epoch, which must be returned without waiting for more data.
     pub is_urgent: bool,
     /// Whether any outcome is OFFSET_OUT_OF_RANGE.
     pub has_out_of_range: bool,
-    /// Whether some records must first be located on disk, so that their size is not known yet.
+    /// Whether some records have yet to be located on disk, in which case their size is unknown.
     pub has_cold: bool,
-    /// Whether a worker has to complete some of the outcomes.
+    /// Whether some of the reads need disk I/O on a worker thread before they can be sent.
     pub is_incomplete: bool,
     /// Whether some errors are being delayed, see [`FetchParams::hold_errors_until`].
     pub has_held_errors: bool,
 }
 
 impl FetchSession {
-    /// Reads each due partition once. If `watch` is set, later changes to these partitions wake `changed`.
+    /// Reads each partition that is due for a read. If `watch` is set, later changes to them wake `changed`.
     pub(crate) fn read_due(&mut self, context: &RequestContext, params: &FetchParams, watch: bool) -> FetchPass {
         for tag in self.changes.take() {
-            self.mark_due(tag); // a reused tag only causes an unnecessary read
+            self.mark_due(tag); // if another partition has reused the tag, this only costs an extra read
         }
         let view = context.view();
         let mut pass = FetchPass::default();
         let mut due = std::mem::take(&mut self.due);
         due.retain(|tag| {
             let Some(entry) = self.entries[*tag as usize].as_mut() else {
-                self.free_tags.push(*tag); // the tag was not reusable while `due` contained it
+                self.free_tags.push(*tag); // a removed partition's tag can be reused once it has left `due`
                 return false;
             };
             if watch && entry.watch.is_none() {
@@ -68,7 +68,8 @@ impl FetchSession {
                 pass.record(&outcome, from.max_bytes);
             }
             if watch && let Some(fetched) = entry.unchanged(&outcome, params.isolation) {
-                entry.is_due = entry.request.offset < fetched.readable_end(params.isolation); // the records did not fit
+                // stays due if its records did not fit in the response
+                entry.is_due = entry.request.offset < fetched.readable_end(params.isolation);
                 return entry.is_due;
             }
             pass.outcomes.push((*tag, outcome));
@@ -113,7 +114,7 @@ impl FetchPass {
                 self.bytes += fetched.records.size();
                 if matches!(fetched.records, ReadLocation::Cold(_)) {
                     self.has_cold = true;
-                    self.bytes += max_bytes.max(1); // an upper bound, and never 0: there are records
+                    self.bytes += max_bytes.max(1); // count the maximum size, and at least 1 because records exist
                 }
             }
         }

@@ -13,7 +13,7 @@ use crate::server::kafka::request::fields;
 use crate::wire::Text;
 use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
 
-/// Requests with at most this many partitions are not deduplicated, which would cost more than the extra reads.
+/// The partition count up to which a request keeps its duplicates, because reading them is cheaper than removing them.
 const DEDUP_THRESHOLD: usize = 64;
 
 /// A partition as the consumer identifies it, by topic name or topic id.
@@ -27,13 +27,13 @@ pub struct PartitionKey {
 /// The partitions that one consumer fetches.
 #[derive(Default)]
 pub struct FetchSession {
-    /// The partitions, indexed by tag. Removed partitions leave a `None`.
+    /// The session's partitions. A partition's index here is called its tag. Removed partitions leave a `None`.
     pub(super) entries: Vec<Option<SessionPartition>>,
     pub(super) free_tags: Vec<u32>,
     pub(super) count: usize,
-    /// The tag of each partition. Only filled for sessions that are cached.
+    /// The index of each partition in `entries`. Only filled for sessions that are cached.
     pub(super) tags: HashMap<PartitionKey, u32>,
-    /// The tags of the partitions to read, in order. Partitions that returned records move to the end.
+    /// The indexes in `entries` of the partitions to read, in order. Partitions that returned records move to the end.
     pub(super) due: Vec<u32>,
     pub(super) changes: Arc<WatchQueue>,
     /// Whether topics are identified by id instead of by name.
@@ -78,7 +78,7 @@ impl FetchSession {
         session
     }
 
-    /// Keeps only the last entry of each partition. A waiting fetch would read every entry again after each append.
+    /// Keeps only the last entry of each partition, or a waiting fetch would reread every duplicate after each append.
     fn remove_duplicates(&mut self) {
         let mut tags = HashMap::with_capacity(self.entries.len());
         let entries = self.entries.iter().flatten().zip(0..);
@@ -92,11 +92,11 @@ impl FetchSession {
         for tag in 0..self.entries.len() {
             let Some(entry) = &mut self.entries[tag] else { continue };
             if entry.key.topic != name {
-                name = entry.key.topic.detached(); // a slice would keep the whole request in memory
+                name = entry.key.topic.detached(); // copy the name, or it would keep the whole request in memory
             }
             entry.key.topic = name.clone();
             if let Some(before) = self.tags.insert(entry.key.clone(), tag as u32) {
-                self.remove(before); // of two duplicates, the later one wins
+                self.remove(before); // if a partition is listed twice, keep the later entry
             }
         }
     }
@@ -104,7 +104,7 @@ impl FetchSession {
     /// Adds, updates and removes partitions as an incremental fetch request specifies.
     pub(crate) fn update(&mut self, topics: &[FetchTopic], forgotten: &[ForgottenTopic]) {
         for topic in topics {
-            let mut name = None; // copied once, because a slice would keep the whole request in memory
+            let mut name = None; // the topic name is copied once, so that it does not keep the request in memory
             for partition in &topic.partitions {
                 let key = key(&topic.topic, topic.topic_id, partition.partition);
                 match self.tags.get(&key) {
@@ -141,7 +141,7 @@ impl FetchSession {
     }
 
     pub fn key(&self, tag: u32) -> &PartitionKey {
-        &self.entry(tag).expect("the tag belongs to a partition in the session").key
+        &self.entry(tag).expect("the tag should belong to a partition in the session").key
     }
 
     /// Waits until a watched partition changes. Spurious wakeups are possible.
@@ -149,7 +149,8 @@ impl FetchSession {
         self.changes.wait().await;
     }
 
-    /// Records the readable end and log start offsets sent to the consumer. `None` means an error, which is sent again.
+    /// Records the readable end and log start offset sent to the consumer. Pass `None` after sending an error, so that
+    /// the partition is reported again.
     pub(crate) fn sent(&mut self, tag: u32, sent: Option<(Offset, Offset)>, has_records: bool) {
         if let Some(entry) = self.entries[tag as usize].as_mut() {
             entry.last_sent = sent;

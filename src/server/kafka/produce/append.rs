@@ -116,7 +116,7 @@ pub(crate) enum AppendOutcome {
 pub(crate) enum PendingAppend {
     /// The records were appended and are waiting to be committed.
     Commit(AppendResult, oneshot::Receiver<Result<(), PartitionError>>),
-    /// The records are parked until this replica becomes the leader, and must then be appended and committed.
+    /// The records are held until this replica becomes the leader, and must then be appended and committed.
     Leadership(ParkedAppend),
 }
 
@@ -145,10 +145,10 @@ pub(crate) fn append_all(
 ) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> + use<> {
     let mut outcomes: Vec<_> = appends.iter().map(|_| None).collect();
     let mut appends: Vec<_> = appends.into_iter().enumerate().collect();
-    appends.sort_by_key(|(_, append)| (append.partition.topic, append.partition.index)); // a stable sort
+    appends.sort_by_key(|(_, append)| (append.partition.topic, append.partition.index)); // stable, to keep batch order
     let mut appends = appends.into_iter().peekable();
     while let Some((index, Append { partition, header, batch, acks })) = appends.next() {
-        // With acks=0 there is no response to delay, so the batch is never parked.
+        // A batch is parked (held until this replica leads) only if it has a response to delay, so not with acks=0.
         let parks = acks != Acks::None && partition.awaits_leader();
         // The sequence number of a parked batch is checked later, when the batch is appended.
         let mut check_gap = |batch: &Batch| if parks { Ok(()) } else { gaps.check(&partition, batch) };
@@ -175,10 +175,10 @@ pub(crate) fn append_all(
             outcomes[index] = Some(track_gap(outcome.map_err(ProduceError::from), &partition, &header, gaps));
         }
     }
-    outcomes.into_iter().map(|outcome| outcome.expect("every append has an outcome"))
+    outcomes.into_iter().map(|outcome| outcome.expect("every append should have an outcome"))
 }
 
-/// Records a sequence gap if the batch failed with a retriable error or was parked. Returns `outcome` unchanged.
+/// Records a sequence gap if the batch got a retriable error or is waiting for a leader. Returns `outcome` unchanged.
 fn track_gap(
     outcome: Result<AppendOutcome, ProduceError>,
     partition: &Partition,

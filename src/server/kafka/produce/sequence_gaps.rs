@@ -25,7 +25,7 @@ use crate::record::{Batch, BatchHeader};
 use crate::replica::producers::Sequence;
 use crate::server::kafka::auth::TopicRef;
 
-/// The sequence gaps of the producers on one connection.
+/// The gaps that rejected or delayed batches have left in the sequence numbers of one connection's producers.
 #[derive(Default)]
 pub struct SequenceGaps {
     gaps: BTreeMap<(ProducerId, ProducerEpoch, PartitionIndex, TopicKey), Gap>,
@@ -33,7 +33,7 @@ pub struct SequenceGaps {
     swept_at: Option<Instant>,
 }
 
-/// A topic as the request identified it, since this broker may not have known the topic at that time.
+/// A topic's id or name as given in the request. It is not resolved, because the broker may not know the topic yet.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum TopicKey {
     Id(Uuid),
@@ -43,7 +43,8 @@ enum TopicKey {
 #[derive(Clone, Copy)]
 struct Gap {
     first: Sequence,
-    /// The expiry time. By then the batch was abandoned or appended elsewhere, and its producer's state may be gone.
+    /// When the gap expires. By then its batch was abandoned or appended elsewhere, and the producer's state may be
+    /// gone.
     expiry: Instant,
 }
 
@@ -71,7 +72,7 @@ impl SequenceGaps {
         }
     }
 
-    /// Rejects a batch that follows a gap, unless the gap has been filled in some other way.
+    /// Rejects a batch that follows a gap in its producer's sequence numbers, unless the gap has since been filled.
     pub fn check(&mut self, partition: &Partition, batch: &Batch) -> Result<(), PartitionError> {
         if self.gaps.is_empty() {
             return Ok(());

@@ -20,7 +20,8 @@ impl ApiError {
         Self { code, message: message.into() }
     }
 
-    /// Creates an error with Kafka's message for `code`, followed by `reason`, which must start with a common noun.
+    /// Creates an error with Kafka's message for `code`, followed by `reason`. The first letter of `reason` is
+    /// capitalised, so it must not start with a case-sensitive name.
     pub fn with_reason(code: ErrorCode, reason: impl fmt::Display) -> Self {
         Self::new(code, code.explained(reason))
     }
@@ -35,12 +36,12 @@ pub(crate) fn merge_results<T, D>(
     let mut results = results.map(Vec::into_iter);
     items.into_iter().map(move |item| match (item, &mut results) {
         (Err(error), _) => Err(error),
-        (Ok(_), Ok(results)) => Ok(results.next().expect("the controller returns one result per item")),
+        (Ok(_), Ok(results)) => Ok(results.next().expect("the controller should return one result per item")),
         (Ok(_), Err(error)) => Err(error.clone()),
     })
 }
 
-/// Rejects topic names that are too long to exist, for commands that carry a copy of the name for every partition.
+/// Rejects topic names above the length limit. Needed for commands that copy the name once for every partition.
 pub(crate) fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Result<(), ApiError> {
     let is_too_long = names.any(|name| name.as_bytes().len() > MAX_NAME_LEN);
     let error =

@@ -25,7 +25,7 @@ pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
     pub sequence_gaps: RefCell<SequenceGaps>,
-    /// The number of FindCoordinator requests so far. Each one ends the wait of the Fetch requests before it.
+    /// The number of FindCoordinator requests so far. Each one makes earlier, waiting Fetch requests respond at once.
     pub coordinator_lookups: Cell<u64>,
     /// The local address that the client has connected to.
     local_addr: SocketAddr,
@@ -83,7 +83,7 @@ impl RequestContext {
         MetadataView::new(self.listener_context().raw_broker().image(), Rc::clone(&self.client.access), self.permission)
     }
 
-    /// Like `view`, but if a broker may have just failed, first waits briefly until its status is known.
+    /// Like `view`, but if a broker may have just failed, first waits briefly to learn whether it is alive.
     pub(crate) async fn settled_view(&self) -> MetadataView {
         let image = self.listener_context().raw_broker().stable_image().await;
         MetadataView::new(image, Rc::clone(&self.client.access), self.permission)
@@ -202,7 +202,7 @@ impl RequestContext {
     }
 }
 
-/// Returns a broker's endpoint: `local_addr` if given, which is known to work, or else its registered address.
+/// Returns a broker's endpoint. Prefers `local_addr`, which the client has already reached, to the registered address.
 fn endpoint(node: &Node, listener: &str, local_addr: Option<SocketAddr>) -> Option<Endpoint> {
     let registered = node.listener(listener)?;
     let (host, port) = match local_addr {

@@ -46,7 +46,7 @@ pub(crate) fn topic_error_code(name: &str, error: &PartitionError) -> ErrorCode 
 
 /// Checks the client's leader epoch against the partition's.
 pub(crate) fn check_epoch(partition: &Partition, client_epoch: Option<LeaderEpoch>) -> Result<(), PartitionError> {
-    // not the leader: the partition reports that
+    // If this broker is not the leader, the partition operation itself returns the error.
     let Some(current) = partition.epoch_if_leader() else { return Ok(()) };
     match client_epoch {
         Some(epoch) if epoch < current => Err(PartitionError::FencedLeaderEpoch { current }),
@@ -103,7 +103,7 @@ impl<'a> LeaderHints<'a> {
         Some((leader, epoch))
     }
 
-    /// Returns the endpoints of all hinted leaders.
+    /// Returns the endpoints of all leaders that this response redirects the client to.
     pub fn into_endpoints(self) -> Vec<Endpoint> {
         self.endpoints
     }

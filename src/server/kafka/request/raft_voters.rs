@@ -22,8 +22,8 @@ pub(crate) struct RaftVoter {
 }
 
 impl RaftVoter {
-    /// Returns whether this node is currently a voter. Accepts the id of a log directory, which Kafka's tool sends, or
-    /// of the metadata directory, which DescribeQuorum reports.
+    /// Returns whether this node is currently a voter. `self.directory` may identify a log directory (as sent by
+    /// Kafka's tool) or the metadata directory (as reported by DescribeQuorum).
     pub async fn is_voter(self, context: &RequestContext) -> Result<bool, ApiError> {
         let timeout = KAFKA_QUORUM_TIMEOUT;
         let state = context.listener_context().raw_broker().describe_quorum(timeout).await?;

@@ -40,16 +40,16 @@ use crate::base::network::Connection;
 #[cfg(test)]
 pub mod tests;
 
-/// The size of an ordinary read. The buffer is on the stack, so that an idle connection holds none. It fits five
-/// requests of 16 KiB, as many as Kafka's clients pipeline, so that they are read and appended together.
+/// The size of an ordinary socket read. The buffer is on the stack, so an idle connection needs no read buffer. It fits
+/// the five 16 KiB requests that Kafka's clients pipeline, so that they are read and appended together.
 const CHUNK_BYTES: usize = 128 * 1024;
 /// Reads larger than this go directly into the buffer of the incomplete request.
 const MIN_DIRECT_READ_BYTES: usize = 64 * 1024;
 
 /// The handler of one connection's requests.
 pub(crate) trait RequestHandler {
-    /// Starts handling a request. Effects that must happen in arrival order may be postponed until `flush`. After
-    /// `flush`, the response has been pushed behind those of all earlier requests, unless `is_busy` is true.
+    /// Starts handling a request. Effects that must happen in arrival order may be postponed until `flush`. The
+    /// response must be queued, in request order, by the time `flush` returns, unless `is_busy` is true.
     fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason>;
 
     /// Executes the requests that `handle` postponed for batching; called when there are no more requests for now. If
@@ -78,9 +78,9 @@ pub(crate) trait RequestHandler {
 /// Limits that apply to every connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionConfig {
-    /// `socket.request.max.bytes`
+    /// The maximum size of a request (`socket.request.max.bytes`).
     pub max_request_bytes: usize,
-    /// `connections.max.idle.ms`, or `None` for no limit.
+    /// How long a connection may stay idle (`connections.max.idle.ms`), or `None` for no limit.
     pub max_idle: Option<Duration>,
 }
 
@@ -146,7 +146,7 @@ impl<A: RequestHandler> ClientConnection<A> {
                 Ok(Poll::Ready(())) => continue,
                 Ok(Poll::Pending) => {}
                 Err(reason) => {
-                    self.write_buffer.poll_write(&mut self.stream, cx)?; // the client may still be reading
+                    self.write_buffer.poll_write(&mut self.stream, cx)?; // the client may still read responses
                     return Poll::Ready(Err(reason));
                 }
             }
@@ -173,7 +173,7 @@ impl<A: RequestHandler> ClientConnection<A> {
             self.handler.poll_idle(cx)?;
         }
         ready!(self.timeouts.poll(cx, state))?;
-        unreachable!("the timeout either stays pending or returns an error")
+        unreachable!("polling the timeouts should either stay pending or return an error")
     }
 
     /// Passes complete requests to the handler until an in-flight limit is reached.
@@ -186,7 +186,7 @@ impl<A: RequestHandler> ClientConnection<A> {
             let api = frame.first_chunk().map_or(-1, |number| i16::from_be_bytes(*number));
             self.responses.add_request(api, frame.len(), *now.get_or_insert_with(Instant::now));
             self.handler.handle(frame, &mut self.responses)?;
-            self.update_response_bytes(); // `can_handle` depends on it
+            self.update_response_bytes(); // the next `can_handle` call needs the new total
         }
         self.handler.flush(&mut self.responses, cx)?;
         self.update_response_bytes();

@@ -138,7 +138,7 @@ impl ListenerQuota {
         let mut has_warned = false;
         loop {
             let mut changed = pin!(self.quotas.0.changed.notified());
-            changed.as_mut().enable(); // registers now, so that no later change is missed
+            changed.as_mut().enable(); // register before checking the limits, so that no notification is missed
             if let Some(outcome) = self.try_acquire(ip.to_canonical()) {
                 return outcome;
             }
@@ -210,7 +210,7 @@ impl QuotaState {
 
     fn unregister(&mut self, id: u64, listener: &str, ip: IpAddr) {
         self.connections.remove(&id);
-        self.listeners.get_mut(listener).expect("a listener outlives its connections").open -= 1;
+        self.listeners.get_mut(listener).expect("a listener should outlive its connections").open -= 1;
         if let Some(count) = self.per_address.get_mut(&ip) {
             *count -= 1;
             if *count == 0 {

@@ -3,8 +3,8 @@
 //! Each connection has a small allowance of its own, so ordinary requests never use the budget. Anything beyond it is
 //! reserved *before* the buffer grows, based on the bytes received and never on the size that a frame declares.
 //!
-//! Unsent responses are counted too. While they exceed their budget, a connection with an unsent response handles no
-//! further requests, and fetches return as little as possible, so a client that does not read costs one batch. Other
+//! Unsent responses have a budget too. While it is exceeded, a connection with an unsent response handles no further
+//! requests, and fetches return as little as possible, so a client that stops reading holds only one batch. Other
 //! responses cannot shrink, so a connection with a large one is closed when the total is far above the budget.
 
 use std::future::Future;
@@ -48,7 +48,7 @@ impl MemoryBudget {
 pub(crate) struct MemoryReservation {
     memory: MemoryBudget,
     reserved: Option<OwnedSemaphorePermit>,
-    /// A pending acquisition, which waits for other connections to release memory.
+    /// A pending request for more of the budget, which waits for other connections to release memory.
     acquiring: Option<AcquireFuture>,
     response_bytes: usize,
 }
@@ -143,7 +143,7 @@ mod tests {
         small.set_response_bytes(1);
         assert_eq!(memory.response_bytes_left(), 0);
         assert!(!large.can_respond() && !small.can_respond());
-        assert!(memory.reservation().can_respond(), "a first response is always allowed");
+        assert!(memory.reservation().can_respond(), "a connection without unsent responses should be able to respond");
         drop(large);
         assert!(small.can_respond());
         small.set_response_bytes(0);

@@ -52,8 +52,8 @@ impl ReadBuffer {
         self.frame_bytes + self.frames.len() * size_of::<Bytes>() + self.partial.capacity()
     }
 
-    /// Returns how many bytes to read directly into the incomplete frame's buffer: the missing bytes, capped at a
-    /// multiple of those received. Returns `None` unless that exceeds `threshold`.
+    /// Returns how many bytes to read directly into the incomplete frame's buffer, or `None` unless that exceeds
+    /// `threshold`. This is the number of missing bytes, capped at a multiple of the bytes already received.
     pub fn direct_read_size(&mut self, threshold: usize) -> Option<usize> {
         let size = self.missing().min(self.partial.len() * (GROWTH_FACTOR - 1));
         (size > threshold).then_some(size)

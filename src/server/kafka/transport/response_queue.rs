@@ -3,8 +3,8 @@
 //! ```text
 //!   request read ─► unhandled ─► queued (Deferred, Ready) ─► write buffer
 //! ```
-//! A response never overtakes the response to an earlier request. A request counts towards the connection's limits
-//! until its response leaves the queue, and so does a response that is ready.
+//! A response never overtakes the response to an earlier request. Requests and ready responses count towards the
+//! connection's limits until the response leaves the queue.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -35,13 +35,13 @@ impl ApiResponse {
 pub struct ResponseQueue {
     /// The responses pushed so far, ready or not, in request order.
     queued: VecDeque<(ApiResponse, InFlightRequest)>,
-    /// The later requests, for which no response has been pushed yet.
+    /// The requests that arrived after those in `queued`, and have no response yet.
     unhandled: VecDeque<InFlightRequest>,
     /// The API key and arrival time of each request completed since the last `drain_completed`.
     completed: Vec<(i16, Instant)>,
     /// The total size of the requests in `queued` and `unhandled`.
     request_bytes: usize,
-    /// The total size of the ready responses, which only wait for earlier ones.
+    /// The total size of the responses that are ready but queued behind earlier ones.
     ready_bytes: usize,
     ready_memory: usize,
 }
@@ -67,7 +67,7 @@ impl ResponseQueue {
 
     /// Queues the response to the oldest request that has none yet.
     pub fn push(&mut self, response: ApiResponse) {
-        let request = self.unhandled.pop_front().expect("every response has a registered request");
+        let request = self.unhandled.pop_front().expect("a request should be registered before its response is pushed");
         let (ready_bytes, ready_memory) = response.ready_bytes();
         self.ready_bytes += ready_bytes;
         self.ready_memory += ready_memory;

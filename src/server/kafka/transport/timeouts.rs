@@ -41,7 +41,7 @@ pub struct LastUse {
 pub(crate) struct ConnectionTimeouts {
     max_idle: Option<Duration>,
     last_use: LastUse,
-    /// The current uninterrupted wait for a frame or for memory, and its start time.
+    /// The kind and start time of the current wait for a frame or for memory.
     wait: Option<(WaitKind, Instant)>,
     timer: Pin<Box<Sleep>>,
 }
@@ -78,7 +78,7 @@ impl ConnectionTimeouts {
         self.last_use.touch();
     }
 
-    /// Restarts the wait after a complete request, so that its time does not count against the next one.
+    /// Resets the wait timer after a complete request, so that the next request gets a full timeout.
     pub fn on_request(&mut self) {
         self.wait = None;
     }

@@ -24,7 +24,7 @@ use crate::wire::{Frame, Records};
 /// The maximum number of segments written by one system call.
 const MAX_SEGMENTS_PER_WRITE: usize = 64;
 
-/// The maximum number of file bytes that are checked for being cached, and then sent, in one step.
+/// The maximum size of a file chunk. Each chunk is looked up in the page cache and then sent.
 const MAX_CHUNK_BYTES: usize = 256 * 1024;
 
 /// The number of buffered responses or bytes that triggers a write even if more requests are available. Every write
@@ -35,7 +35,7 @@ const MAX_BATCHED_BYTES: usize = 64 * 1024;
 /// The queue of response segments to write to one connection.
 pub(crate) struct WriteBuffer {
     segments: VecDeque<Records>,
-    /// The total size of all segments. `memory` counts only those in memory.
+    /// The total size of all segments, whether in memory or in files.
     pub bytes: usize,
     pub memory: usize,
     /// The number of responses pushed since the last write.
@@ -44,8 +44,8 @@ pub(crate) struct WriteBuffer {
     loader: Arc<dyn Worker>,
     /// Set while a worker loads the next chunk of a file into the page cache.
     loading: Option<LocalBoxFuture<'static, io::Result<()>>>,
-    /// The unsent bytes of the loaded chunk. They are not checked again, because some file systems cannot report
-    /// whether data is cached.
+    /// How many bytes of the chunk that a worker loaded into the page cache are still unsent. They are sent without
+    /// another cache lookup, because some file systems cannot report whether data is cached.
     loaded: usize,
 }
 
@@ -128,7 +128,7 @@ impl WriteBuffer {
 
     fn advance(&mut self, mut written: usize) {
         self.bytes -= written;
-        self.loaded = self.loaded.saturating_sub(written); // the loaded chunk is at the front
+        self.loaded = self.loaded.saturating_sub(written); // bytes of the loaded chunk are always written first
         while let Some(first) = self.segments.front_mut() {
             let length = first.len();
             let consumed = written.min(length);

@@ -6,8 +6,8 @@
 //!
 //! Each step must be committed before the next one. A marker that precedes its Prepare record can contradict the
 //! decision of the next coordinator. A marker that is not committed when the transaction completes is lost if its
-//! leader fails, and no coordinator writes it again. Clients see either only after a crash within a few milliseconds,
-//! so the order is checked directly: after every simulation step, newly committed records are read from the replicas.
+//! leader fails, and no coordinator writes it again. Clients would notice these bugs only if a crash hit a window of a
+//! few milliseconds, so this module checks the order directly, by reading the newly committed records after every step.
 //!
 //! Transactions are identified by producer id and epoch. Under transaction version 1 consecutive transactions share
 //! these, so the check is exact only for the first of them.
@@ -36,7 +36,7 @@ const MAX_READ_BYTES: usize = 1 << 20;
 
 type TopicPartition = (Text, PartitionIndex);
 
-/// The outcome of one transaction, as both its Prepare record and its markers state it.
+/// The decision to commit or abort a transaction, which its Prepare record and its markers must agree on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Decision {
     producer: ProducerId,
@@ -106,7 +106,8 @@ impl CommitOrder {
         Some(format!("the transaction of {id} was decided but never completed: {decision:?}"))
     }
 
-    /// Checks the markers of a prepared transaction when the next record for its id, which completes it, is committed.
+    /// Checks that a prepared transaction's markers are all committed. Call this when the record that completes it
+    /// commits.
     fn check_completion(&mut self, id: &Text) -> Option<String> {
         let Prepared { decision, partitions } = self.prepared.remove(id)?;
         let (topic, index) = partitions.into_iter().find(|partition| {
@@ -116,7 +117,7 @@ impl CommitOrder {
         Some(format!("the transaction of {id} completed before {topic}-{index} committed its marker: {decision:?}"))
     }
 
-    /// Records the decision in a record of the transaction log, if it is a Prepare record.
+    /// Stores the commit or abort decision of a Prepare record. Ignores other records of the transaction log.
     fn record_decision(&mut self, image: &Image, log: &TopicPartition, id: Text, value: &TransactionLogValue) {
         if ![PREPARE_COMMIT, PREPARE_ABORT].contains(&value.transaction_status) {
             return;

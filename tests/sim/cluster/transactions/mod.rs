@@ -105,7 +105,8 @@ async fn begin_and_abandon(client: &Client, id: Text, rng: &SharedRng) -> Result
     let versions = *rng.pick(&[VERSION_1, VERSION_2]);
     let mut producer = TxnProducer::init(client, id, versions, ABANDONED_TIMEOUT_MS).await?;
     for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {
-        // Reuse the key of the partition's first result. Compaction must not drop that result for an aborted record.
+        // Reuse the key of the partition's first result, to check that compaction never lets an aborted record replace
+        // it.
         producer.produce(output, &[(format!("{output}:0").into(), "stray".into())]).await?;
     }
     Ok(())

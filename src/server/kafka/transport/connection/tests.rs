@@ -230,7 +230,7 @@ fn connect(
 async fn pipelined_responses_share_one_write_even_after_client_shutdown() {
     const REQUESTS: u8 = 5;
     let (mut client, server) = duplex(1 << 20);
-    // The requests add up to more than one read.
+    // Together the requests exceed `CHUNK_BYTES`, so the server needs several reads.
     let request =
         |number| [&(1 + CHUNK_BYTES as i32 / 2).to_be_bytes()[..], &vec![number; 1 + CHUNK_BYTES / 2]].concat();
     for number in 0..REQUESTS {
@@ -350,7 +350,7 @@ async fn large_request_above_the_minimum_rate_does_not_time_out() {
         for _ in 0..100 {
             advance(Duration::from_secs(2)).await;
             if client.write_all(&[7; 5_000]).await.is_err() {
-                return; // the server side reports the reason
+                return; // the server closed the connection, and its future returns the reason
             }
         }
         assert_eq!(read_number(&mut client).await, 7);
@@ -425,7 +425,7 @@ async fn reading_stops_at_the_in_flight_limit() {
             Arc::new(InlineWorker),
         )
     };
-    tokio::task::yield_now().await; // the writes have used up tokio's cooperative budget
+    tokio::task::yield_now().await; // reset tokio's cooperative budget, which the writes used up
     poll_fn(|cx| {
         assert!(connection.poll(cx).is_pending());
         Poll::Ready(())

@@ -32,11 +32,12 @@ struct Quota {
 
 impl ConnectionLimits {
     pub(crate) fn from_config(values: &ConfigLookup<'_>, listeners: &[String]) -> Self {
-        let server_value =
-            |name| effective_value(values.for_server(table::server_key(name).expect("the key is in the config table")));
+        let server_value = |name| {
+            effective_value(values.for_server(table::server_key(name).expect("the limit should be a known server key")))
+        };
         let listener_quota = |listener: &String| {
             let listener_value = |name| {
-                let key = table::server_key(name).expect("the key is in the config table");
+                let key = table::server_key(name).expect("the limit should be a known server key");
                 effective_value(values.for_listener(key, &format!("listener.name.{}.{name}", listener.to_lowercase())))
             };
             (listener.clone(), Quota::read(listener_value))
