@@ -181,8 +181,7 @@ impl EffectRunner {
         &self.flushers[hash % self.flushers.len()]
     }
 
-    /// Flushes idle logs one at a time. There may be many, and they must not delay flushes that clients are waiting
-    /// for.
+    /// Flushes idle logs one at a time. There may be many, and they must not delay flushes that clients wait for.
     fn flush_sequentially(&mut self, idle: &[Arc<Partition>]) {
         let with_flusher = |partition: &Arc<Partition>| (Arc::clone(self.flusher(partition)), Arc::clone(partition));
         let idle: Vec<_> = idle.iter().map(with_flusher).collect();

@@ -238,8 +238,7 @@ impl Broker {
         }
     }
 
-    /// Fetches a block of producer ids if none are left, so that the transaction coordinator can take one without
-    /// waiting.
+    /// Fetches a block of producer ids if none are left, so that the transaction coordinator need not wait for one.
     pub(crate) async fn ensure_producer_ids(&self) -> Result<(), SubmitError> {
         self.0.producer_ids.refill(Box::pin(self.allocate_producer_ids())).await
     }
@@ -345,19 +344,15 @@ impl Broker {
         };
         openers[0].call(prepare).await;
         let part = changed.len().div_ceil(openers.len()).max(1);
-        let new_leaders = join_all(openers.iter().zip(changed.chunks(part)).map(|(opener, part)| {
+        let acquired = join_all(openers.iter().zip(changed.chunks(part)).map(|(opener, part)| {
             let (broker, image, part) = (self.clone(), Arc::clone(&new), part.to_vec());
             opener.call(move || broker.0.partitions.apply_metadata(&image, &part))
         }))
         .await
         .into_iter()
         .sum::<usize>();
-        if new_leaders > 0 {
-            info!(
-                event = "broker.leadership_acquired",
-                partitions = new_leaders,
-                "became the leader of more partitions"
-            );
+        if acquired > 0 {
+            info!(event = "broker.leadership_acquired", partitions = acquired, "became the leader of more partitions");
         }
         let (broker, image) = (self.clone(), Arc::clone(&new));
         let finish = move || {
@@ -487,8 +482,7 @@ impl Broker {
         self.world().executor.failure().report(reason.to_owned());
     }
 
-    /// Records that a log directory failed, so that the next start distrusts what this process wrote. Blocks on disk
-    /// I/O.
+    /// Records a failed log directory, so that the next start distrusts what this process wrote. Blocks on disk I/O.
     pub(super) fn mark_untrusted(&self) {
         if let Some(Err(error)) = self.epoch().map(|epoch| (self.0.join_info.mark_untrusted)(epoch)) {
             error!(

@@ -37,8 +37,7 @@ pub struct BrokerIdentity {
     pub data_dir: PathBuf,
     pub log_dirs: Vec<PathBuf>,
     pub last_run: LastShutdown,
-    /// The broker epoch that the log directories should show for the previous run, and whether that run stopped
-    /// cleanly.
+    /// The broker epoch that the log directories should show for the previous run, and whether it stopped cleanly.
     pub expected_last_run: Option<(BrokerEpoch, bool)>,
     /// The peer addresses of the controllers that are known at startup.
     pub controllers: Vec<String>,
@@ -66,8 +65,7 @@ impl RunningBroker {
         let mut log_dirs = log_dirs.with_saved_ids(&identity.data_dir);
         let mut join_info = identity.join_info.with_directories(log_dirs.ids());
         if log_dirs.load_last_run(identity.cluster, identity.expected_last_run) {
-            // A log directory is outdated. Omit the epoch, so that the controller assumes that replicas may lack
-            // records.
+            // A log directory is outdated. Omit the epoch, so the controller assumes replicas may lack records.
             join_info.previous_epoch = None;
         }
         if log_dirs.may_be_torn() {

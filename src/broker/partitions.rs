@@ -263,8 +263,7 @@ impl Partitions {
 
     fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> OpenResult {
         let Some(assigned) = topic.partition(index) else { return Ok(None) };
-        // Restore a stray copy, unless a reassignment is adding this replica: it would be truncated to match the
-        // leader.
+        // Restore a stray copy, unless a reassignment adds this replica: it would be truncated to match the leader.
         if assigned.awaits_recovery() || assigned.original_replicas().any(|node| node == self.context.me) {
             self.log_dirs.restore_stray((topic.id, &topic.name, index), assigned.state.leader_epoch)?;
         }
@@ -331,8 +330,7 @@ impl Partitions {
         let (key, topic) = ((partition.topic, partition.index), Arc::clone(&partition.name));
         let offline = OfflineReplica { topic, index: key.1, reason: cause.into(), cause: OfflineCause::FailedInUse };
         {
-            // Update both maps under the table lock, or a concurrent caller would find neither entry and reopen the
-            // log.
+            // Update both maps under the table lock, or another caller could find neither entry and reopen the log.
             let mut table = self.table();
             if table.extract_if(key..=key, |_, current| Arc::ptr_eq(current, partition)).next().is_none() {
                 return;
@@ -508,10 +506,8 @@ mod tests {
             let registration = Box::new(Registration::example(number));
             let directory = DirectoryId(Uuid([number; 16]));
             image.apply(MetadataIndex(1), &MetadataRecord::NodeIdAllocated { node, directory });
-            image.apply(
-                MetadataIndex(1),
-                &MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration },
-            );
+            let registered = MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration };
+            image.apply(MetadataIndex(1), &registered);
             image.apply(MetadataIndex(1), &MetadataRecord::NodeUnfenced { node, epoch });
         }
         let (isr, offline, leader) = (ReplicaSet(0b101), ReplicaSet(0b010), Some(NodeId(1)));

@@ -45,13 +45,9 @@ impl CurrentBroker {
 impl KafkaCluster {
     /// Creates a handle. `bootstrap` lists the `host:port` addresses of one or more brokers.
     pub fn new(runtime: ClientRuntime, bootstrap: Vec<String>, client_id: &str) -> Self {
-        Self(Arc::new(ClusterInner {
-            runtime,
-            bootstrap,
-            client_id: Text::from(client_id),
-            cache: Mutex::default(),
-            current: Mutex::default(),
-        }))
+        let client_id = Text::from(client_id);
+        let inner = ClusterInner { runtime, bootstrap, client_id, cache: Mutex::default(), current: Mutex::default() };
+        Self(Arc::new(inner))
     }
 
     pub(super) fn runtime(&self) -> &ClientRuntime {
@@ -81,11 +77,8 @@ impl KafkaCluster {
     /// Refreshes the cached metadata of the brokers and of `topics`.
     pub async fn refresh(&self, topics: &[Text]) -> Result<(), ClientError> {
         let to_topic = |name: &Text| MetadataRequestTopic { name: Some(name.clone()), ..Default::default() };
-        let request = MetadataRequest {
-            topics: Some(topics.iter().map(to_topic).collect()),
-            allow_auto_topic_creation: false,
-            ..Default::default()
-        };
+        let requested = Some(topics.iter().map(to_topic).collect());
+        let request = MetadataRequest { topics: requested, allow_auto_topic_creation: false, ..Default::default() };
         let response = self.call(&request, QUERY_TIMEOUT).await?;
         if response.error_code.is_error() {
             return Err(ClientError::rejected("Metadata", response.error_code, None));

@@ -181,10 +181,8 @@ impl BrokerConnection {
     }
 
     fn closed_error(&self) -> ClientError {
-        ClientError::Disconnected {
-            address: self.0.address.clone(),
-            cause: "the connection is already closed".to_owned(),
-        }
+        let cause = "the connection is already closed".to_owned();
+        ClientError::Disconnected { address: self.0.address.clone(), cause }
     }
 }
 

@@ -207,13 +207,8 @@ impl Fetcher {
             };
             topics.last_mut().expect("`topics` should end with this partition's topic").partitions.push(part);
         }
-        FetchRequest {
-            max_wait_ms: MAX_FETCH_WAIT.as_millis() as i32,
-            min_bytes: 1,
-            max_bytes: MAX_CONSUMER_FETCH_BYTES,
-            topics,
-            ..Default::default()
-        }
+        let max_wait_ms = MAX_FETCH_WAIT.as_millis() as i32;
+        FetchRequest { max_wait_ms, min_bytes: 1, max_bytes: MAX_CONSUMER_FETCH_BYTES, topics, ..Default::default() }
     }
 
     async fn on_response(
@@ -303,12 +298,8 @@ fn decode_records(
     from: Offset,
     part: &PartitionData,
 ) -> Result<FetchedRecords, ClientError> {
-    let mut fetched = FetchedRecords {
-        partition: partition.clone(),
-        records: Vec::new(),
-        next: from,
-        high_watermark: Offset(part.high_watermark),
-    };
+    let high_watermark = Offset(part.high_watermark);
+    let mut fetched = FetchedRecords { partition: partition.clone(), records: Vec::new(), next: from, high_watermark };
     let mut bytes = part.records.as_ref().map(Records::bytes).cloned().unwrap_or_default();
     while let Some(batch) = next_batch(&mut bytes).map_err(|error| ClientError::Record(fetched.next, error))? {
         let is_new = |record: &Record| record.offset >= from;

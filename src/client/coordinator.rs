@@ -185,10 +185,8 @@ impl Coordinator {
     pub async fn delete(&self, group: &Text) -> Result<(), ClientError> {
         let request = DeleteGroupsRequest { groups_names: vec![group.clone()], ..Default::default() };
         let response = self.0.call(&request, REQUEST_TIMEOUT).await?;
-        response
-            .results
-            .first()
-            .map_or(Err(ClientError::NoResponse), |result| exists(group, result.error_code).map(drop))
+        let result = response.results.first().ok_or(ClientError::NoResponse)?;
+        exists(group, result.error_code).map(drop)
     }
 
     fn malformed(&self, error: &impl ToString) -> ClientError {

@@ -164,12 +164,8 @@ mod tests {
     const ORDERS: Text = Text::from_static("orders");
 
     fn response(id: u8, leader: i32, epoch: i32) -> MetadataResponse {
-        let broker = |node_id| MetadataResponseBroker {
-            node_id,
-            host: Text::from_static("::1"),
-            port: 9092,
-            ..Default::default()
-        };
+        const HOST: Text = Text::from_static("::1");
+        let broker = |node_id| MetadataResponseBroker { node_id, host: HOST, port: 9092, ..Default::default() };
         let partition = MetadataResponsePartition { leader_id: leader, leader_epoch: epoch, ..Default::default() };
         let topic = MetadataResponseTopic {
             name: Some(ORDERS),

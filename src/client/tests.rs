@@ -83,11 +83,8 @@ async fn retries_preserve_batch_order() {
     assert_eq!(offsets(deliveries).await, [1, 2, 3]);
     assert_eq!(brokers.log(), ["hello", "a", "b", "c"]);
     let sequences: Vec<i32> = brokers.produce_requests()[1..].iter().map(|request| request.2).collect();
-    assert_eq!(
-        sequences,
-        [1, 2, 3, 1, 2, 3],
-        "b and c should be resent, because they were out of order while a was missing"
-    );
+    let expected = [1, 2, 3, 1, 2, 3];
+    assert_eq!(sequences, expected, "b and c should be resent, because they were out of order while a was missing");
 }
 
 #[tokio::test(start_paused = true)]

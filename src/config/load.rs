@@ -261,10 +261,8 @@ impl Setting {
 impl Default for ResolvedConfig {
     /// Creates a configuration in which every key has its default.
     fn default() -> Self {
-        Self {
-            settings: table::server().map(|key| (key.name.to_owned(), Setting::from_default(key))).collect(),
-            zookeeper: None,
-        }
+        let settings = table::server().map(|key| (key.name.to_owned(), Setting::from_default(key))).collect();
+        Self { settings, zookeeper: None }
     }
 }
 

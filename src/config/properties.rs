@@ -130,10 +130,8 @@ mod tests {
 
     #[test]
     fn skips_comments_and_blank_lines() {
-        assert_eq!(
-            read("# one\n\n   ! three\n \t \na=b # part of the value\n"),
-            "5: \"a\" = \"b # part of the value\"\n"
-        );
+        let text = "# one\n\n   ! three\n \t \na=b # part of the value\n";
+        assert_eq!(read(text), "5: \"a\" = \"b # part of the value\"\n");
         assert_eq!(read("# a comment does not go on\\\na=1\n"), "2: \"a\" = \"1\"\n");
         assert_eq!(read(""), "");
         assert_eq!(read("\u{feff}a=1"), "1: \"a\" = \"1\"\n");

@@ -87,14 +87,8 @@ pub fn list(scope: Option<Scope>, format: Format) -> Report {
             let header = ["NAME", "TYPE", "SCOPE", "DYNAMIC", "DEFAULT"].map(str::to_owned).to_vec();
             let rows = keys.into_iter().map(|key| {
                 let row = summarize_key(key);
-                let dynamic = if row.dynamic { "yes" } else { "no" };
-                vec![
-                    row.name.to_owned(),
-                    row.r#type,
-                    row.scope.to_string(),
-                    dynamic.to_owned(),
-                    dash_if_empty(row.default),
-                ]
+                let dynamic = if row.dynamic { "yes" } else { "no" }.to_owned();
+                vec![row.name.to_owned(), row.r#type, row.scope.to_string(), dynamic, dash_if_empty(row.default)]
             });
             format_columns(&std::iter::once(header).chain(rows).collect::<Vec<_>>())
         }

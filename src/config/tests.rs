@@ -106,11 +106,8 @@ fn keys_have_the_scope_of_their_table() {
     assert!(table::topic().iter().all(|key| key.scope == Scope::Topic));
     assert!(table::group().iter().all(|key| key.scope == Scope::Group));
     assert!(table::server().all(|key| !matches!(key.scope, Scope::Topic | Scope::Group)));
-    assert!(
-        table::all()
-            .filter(|key| key.kind == ValueType::Password)
-            .all(|key| matches!(key.default_value, DefaultValue::Unset))
-    );
+    let mut passwords = table::all().filter(|key| key.kind == ValueType::Password);
+    assert!(passwords.all(|key| matches!(key.default_value, DefaultValue::Unset)));
 }
 
 #[test]
@@ -301,16 +298,12 @@ fn precedence_is_flag_variable_file_default() {
         ("DOHLE_SEEDS", "a,b"),
         ("DOHLE_DOHLE_DURABILITY", "fsync"),
     ]);
-    let flags = [
-        RawSetting::flag("--node-id", "9"),
-        RawSetting::from_set_arg("num.partitions=5").expect("the argument is key=value"),
-    ];
+    let assignment = RawSetting::from_set_arg("num.partitions=5").expect("the argument is key=value");
+    let flags = [RawSetting::flag("--node-id", "9"), assignment];
     let (settings, problems) = load(Some(file), variables, &flags);
 
-    assert_eq!(
-        lines(&problems),
-        "DOHLE_NUM_PARTITIONS: warning: num.partitions overrides the value set at KAFKA_NUM_PARTITIONS\n"
-    );
+    let warning = "DOHLE_NUM_PARTITIONS: warning: num.partitions overrides the value set at KAFKA_NUM_PARTITIONS\n";
+    assert_eq!(lines(&problems), warning);
     let partitions = settings.setting("num.partitions").expect("the key is declared");
     let history: Vec<String> = partitions.overridden.iter().map(|(value, at)| format!("{value} at {at}")).collect();
     assert_eq!(format!("{} at {}", partitions.value, partitions.origin), "5 at --set num.partitions");
@@ -629,23 +622,16 @@ fn explain_shows_description_value_and_origin() {
          whole number, at least -1 (long)\n  scope       topic: can be changed at runtime\n  falls back  \
          log.retention.ms, log.retention.minutes, log.retention.hours\n"
     );
-    assert!(
-        describe("node.id").contains("aliases   --node-id, DOHLE_NODE_ID, KAFKA_NODE_ID, broker.id\n"),
-        "{}",
-        describe("node.id")
-    );
+    let aliases = "aliases   --node-id, DOHLE_NODE_ID, KAFKA_NODE_ID, broker.id\n";
+    assert!(describe("node.id").contains(aliases), "{}", describe("node.id"));
     let unsupported = "\n  unsupported  authorization is not supported yet, so every client has full access\n";
     assert!(describe("authorizer.class.name").contains(unsupported), "{}", describe("authorizer.class.name"));
     let no_effect = "value        [hidden], set by server.properties:3\n  unsupported  TLS, SASL and authorization";
     assert!(describe("sasl.jaas.config").contains(no_effect), "{}", describe("sasl.jaas.config"));
-    assert!(
-        describe("min.insync.replicas").contains("\n\nmin.insync.replicas\n"),
-        "expected a server entry and a topic entry"
-    );
-    assert_eq!(
-        describe("zookeeper.connect"),
-        "zookeeper.connect is ignored: nodes discover each other through dohle.seeds\n"
-    );
+    let second_entry = "\n\nmin.insync.replicas\n";
+    assert!(describe("min.insync.replicas").contains(second_entry), "expected a server entry and a topic entry");
+    let ignored = "zookeeper.connect is ignored: nodes discover each other through dohle.seeds\n";
+    assert_eq!(describe("zookeeper.connect"), ignored);
 
     let unknown = explain("retention.m", &settings, Format::Text);
     assert!(unknown.has_errors, "{}", unknown.output);

@@ -239,11 +239,8 @@ pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejectio
             let convert = |it: proto::PartitionOutcome| {
                 let proto::TopicPartition { topic, partition } =
                     it.partition.ok_or(MalformedRecord::Missing("partition"))?;
-                Ok(PartitionOutcome {
-                    topic,
-                    partition: PartitionIndex(partition),
-                    outcome: decode_outcome(it.rejection)?,
-                })
+                let outcome = decode_outcome(it.rejection)?;
+                Ok(PartitionOutcome { topic, partition: PartitionIndex(partition), outcome })
             };
             Reply::PartitionOutcomes(it.partitions.into_iter().map(convert).collect::<Result<_, _>>()?)
         }
@@ -290,11 +287,8 @@ fn encode_take_offline(it: &TakeOffline) -> proto::TakeOffline {
         topic_id: id(replicas[0].0.0),
         partitions: replicas.iter().map(|(_, index)| index.0).collect(),
     };
-    proto::TakeOffline {
-        node_id: it.node.0,
-        broker_epoch: it.epoch.0,
-        topics: it.replicas.chunk_by(|one, next| one.0 == next.0).map(topic).collect(),
-    }
+    let topics = it.replicas.chunk_by(|one, next| one.0 == next.0).map(topic).collect();
+    proto::TakeOffline { node_id: it.node.0, broker_epoch: it.epoch.0, topics }
 }
 
 fn decode_take_offline(it: proto::TakeOffline) -> Result<TakeOffline, MalformedRecord> {
@@ -388,11 +382,8 @@ fn decode_topic_ref(it: proto::TopicName) -> Result<TopicNameOrId, MalformedReco
 }
 
 fn encode_deleted_topic(it: &DeletedTopic) -> proto::DeletedTopic {
-    proto::DeletedTopic {
-        name: it.name.clone(),
-        topic_id: it.id.map(|topic| id(topic.0)),
-        rejection: encode_outcome(&it.outcome),
-    }
+    let topic_id = it.id.map(|topic| id(topic.0));
+    proto::DeletedTopic { name: it.name.clone(), topic_id, rejection: encode_outcome(&it.outcome) }
 }
 
 fn decode_deleted_topic(it: proto::DeletedTopic) -> Result<DeletedTopic, MalformedRecord> {
@@ -402,12 +393,8 @@ fn decode_deleted_topic(it: proto::DeletedTopic) -> Result<DeletedTopic, Malform
 
 fn encode_new_partitions(it: &NewPartitions) -> proto::NewPartitions {
     let list = |replicas: &Vec<NodeId>| proto::ReplicaList { replicas: node_ids(replicas) };
-    let assignments = it.assignments.as_ref();
-    proto::NewPartitions {
-        name: it.name.clone(),
-        count: it.count,
-        assignments: assignments.map(|lists| proto::NewAssignments { partitions: lists.iter().map(list).collect() }),
-    }
+    let encode = |lists: &Vec<Vec<NodeId>>| proto::NewAssignments { partitions: lists.iter().map(list).collect() };
+    proto::NewPartitions { name: it.name.clone(), count: it.count, assignments: it.assignments.as_ref().map(encode) }
 }
 
 fn decode_new_partitions(it: proto::NewPartitions) -> NewPartitions {
@@ -503,10 +490,8 @@ fn encode_elect_leaders(it: &ElectLeaders) -> proto::ElectLeaders {
     };
     let encode = |(topic, partition): &(String, PartitionIndex)| topic_partition(topic, *partition);
     let partitions = it.partitions.as_ref();
-    proto::ElectLeaders {
-        kind: kind.into(),
-        partitions: partitions.map(|all| proto::ElectionPartitions { partitions: all.iter().map(encode).collect() }),
-    }
+    let partitions = partitions.map(|all| proto::ElectionPartitions { partitions: all.iter().map(encode).collect() });
+    proto::ElectLeaders { kind: kind.into(), partitions }
 }
 
 fn decode_elect_leaders(it: proto::ElectLeaders) -> Result<ElectLeaders, MalformedRecord> {
@@ -526,10 +511,8 @@ fn encode_reassignments(it: &AlterReassignments) -> proto::AlterReassignments {
         partition: Some(topic_partition(&it.topic, it.partition)),
         replicas: it.replicas.as_ref().map(|replicas| proto::ReplicaList { replicas: node_ids(replicas) }),
     };
-    proto::AlterReassignments {
-        partitions: it.partitions.iter().map(reassignment).collect(),
-        keeps_replication_factor: it.keeps_replication_factor,
-    }
+    let partitions = it.partitions.iter().map(reassignment).collect();
+    proto::AlterReassignments { partitions, keeps_replication_factor: it.keeps_replication_factor }
 }
 
 fn decode_reassignments(it: proto::AlterReassignments) -> Result<AlterReassignments, MalformedRecord> {
@@ -538,10 +521,8 @@ fn decode_reassignments(it: proto::AlterReassignments) -> Result<AlterReassignme
         let replicas = it.replicas.map(|list| nodes(list.replicas));
         Ok(Reassignment { topic, partition: PartitionIndex(partition), replicas })
     };
-    Ok(AlterReassignments {
-        partitions: it.partitions.into_iter().map(reassignment).collect::<Result<_, _>>()?,
-        keeps_replication_factor: it.keeps_replication_factor,
-    })
+    let partitions = it.partitions.into_iter().map(reassignment).collect::<Result<_, _>>()?;
+    Ok(AlterReassignments { partitions, keeps_replication_factor: it.keeps_replication_factor })
 }
 
 fn topic_partition(topic: &str, partition: PartitionIndex) -> proto::TopicPartition {
@@ -559,11 +540,8 @@ fn encode_config_alteration(it: &ConfigAlteration) -> proto::ConfigAlteration {
         };
         proto::ConfigOperation { key: key.clone(), operation: Some(operation) }
     };
-    proto::ConfigAlteration {
-        target: Some(encode_config_target(&it.target)),
-        operations: it.operations.iter().map(operation).collect(),
-        replace_all: it.replace_all,
-    }
+    let operations = it.operations.iter().map(operation).collect();
+    proto::ConfigAlteration { target: Some(encode_config_target(&it.target)), operations, replace_all: it.replace_all }
 }
 
 fn decode_config_alteration(it: proto::ConfigAlteration) -> Result<ConfigAlteration, MalformedRecord> {
@@ -577,11 +555,9 @@ fn decode_config_alteration(it: proto::ConfigAlteration) -> Result<ConfigAlterat
         };
         Ok((it.key, operation))
     };
-    Ok(ConfigAlteration {
-        target: decode_config_target(it.target)?,
-        operations: it.operations.into_iter().map(operation).collect::<Result<_, _>>()?,
-        replace_all: it.replace_all,
-    })
+    let target = decode_config_target(it.target)?;
+    let operations = it.operations.into_iter().map(operation).collect::<Result<_, _>>()?;
+    Ok(ConfigAlteration { target, operations, replace_all: it.replace_all })
 }
 
 fn encode_config_target(it: &ConfigTarget) -> proto::ConfigTarget {

@@ -1,7 +1,6 @@
 //! Handles configuration changes and applies their effects to partitions.
 //!
-//! The changes to one resource are atomic. A key that affects leader election takes effect in the same batch of
-//! metadata records.
+//! Changes to one resource are atomic. A key that affects leader election takes effect in the same metadata batch.
 
 use super::draft::{Changes, Draft};
 use super::elections::update_topic;
@@ -174,8 +173,7 @@ fn split_list(list: &str) -> Vec<String> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
-/// Validates one key. As in Kafka, a bad value is INVALID_CONFIG for topics and groups, and INVALID_REQUEST for
-/// brokers.
+/// Validates one key. As in Kafka, a bad value is INVALID_CONFIG for topics and groups, INVALID_REQUEST for brokers.
 fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&str>) -> Result<(), Rejection> {
     let means_fsync = key == "log.flush.interval.messages" && value.map(str::trim) == Some("1");
     if (ELECTION_KEYS.contains(&key) || means_fsync) && value.is_some() && matches!(scope, ConfigScope::Node(_)) {

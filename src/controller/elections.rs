@@ -242,10 +242,9 @@ impl<'a> Elector<'a> {
     ) -> Option<usize> {
         let last_leader = new.last_known_leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
         let has_log = |node| self.reported_end(node, index, partition).is_some_and(|end| end != LogEnd::MISSING);
+        let is_removed = |node| self.image.nodes().get(node).is_none();
         let is_ready = awaited_brokers(self.image).next().is_none()
-            && partition
-                .members(partition.all().without(usable.active))
-                .all(|node| self.image.nodes().get(node).is_none());
+            && partition.members(partition.all().without(usable.active)).all(is_removed);
         // The last leader may have crashed, so trust its log only if all replicas are active and can be compared.
         let trusted = if usable.active == partition.all() { new.elr.with(last_leader) } else { new.elr };
         let may_elect =

@@ -74,15 +74,13 @@ fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), Strin
     Ok(())
 }
 
-/// Returns the highest feature level that each node supports. Assumes the current level for nodes that have not
-/// reported one.
+/// Returns each node's highest supported feature level, or the current level if it has not reported one.
 pub(crate) fn supported_levels(image: &Image, controllers: &[ControllerLevel]) -> BTreeMap<NodeId, FeatureLevel> {
     let current = image.cluster().feature_level.max(FeatureLevel::FIRST);
     let mut levels: BTreeMap<_, _> =
         image.nodes().iter().map(|node| (node.id, node.registration.max_feature_level)).collect();
     for (node, reported) in controllers {
-        // After a rollback, a node reports its lower level as a controller before it registers again, so take the
-        // minimum.
+        // After a rollback, a node reports its lower level as a controller before re-registering, so take the minimum.
         let lowest = levels.get(node).copied().into_iter().chain(*reported).min();
         levels.insert(*node, lowest.unwrap_or(current));
     }

@@ -39,8 +39,7 @@ pub struct AlterPartition {
     pub partition_epoch: PartitionEpoch,
     pub isr: Vec<IsrMember>,
     pub recovery: LeaderRecovery,
-    /// Whether the proposed ISR has flushed all committed records, and will flush each new record before it is
-    /// committed.
+    /// Whether the proposed ISR has flushed all committed records and will flush each new one before it is committed.
     pub flushed: bool,
 }
 

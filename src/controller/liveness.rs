@@ -45,8 +45,7 @@ const MIN_CONFIRMATIONS: u32 = 2;
 pub struct FailureDetectorConfig {
     /// How long a node may be silent before it is probed.
     pub suspect_after: Duration,
-    /// How long a node's session stream may stay broken before it is fenced, if another node also lost its stream to
-    /// it.
+    /// How long a node's session stream may stay broken before fencing, if another node also lost its stream to it.
     pub broken_stream: Duration,
     /// How long a node may be silent before it is fenced, if two other nodes cannot reach it either.
     pub corroborated_silence: Duration,

@@ -68,8 +68,7 @@ impl Assignment {
         Ok(Self { partitions: partitions.filter_map(build).collect() })
     }
 
-    /// Validates a manual assignment. Each partition needs `factor` replicas (by default, as many as the first one
-    /// has).
+    /// Validates a manual assignment. Each partition needs `factor` replicas (by default, as many as the first).
     pub fn manual(image: &Image, replicas: &[&[NodeId]], factor: Option<usize>) -> Result<Self, Rejection> {
         let factor = factor.or_else(|| replicas.first().map(|first| first.len())).unwrap_or(0);
         let mut partitions = Vec::with_capacity(replicas.len());

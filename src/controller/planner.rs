@@ -318,10 +318,8 @@ impl<'a> Planner<'a> {
 
     fn move_replica(&mut self, key: PartitionKey, from: NodeId, to: NodeId) {
         let target = self.targets.get_mut(&key).expect("the partition to move should be in the planner's targets");
-        let slot = target
-            .iter()
-            .position(|node| *node == from)
-            .expect("the source broker should hold a replica of the partition to move");
+        let slot = target.iter().position(|node| *node == from);
+        let slot = slot.expect("the source broker should hold a replica of the partition to move");
         target[slot] = to;
         adjust(&mut self.loads, from, -1);
         adjust(&mut self.loads, to, 1);
@@ -350,11 +348,8 @@ impl<'a> Planner<'a> {
             let is_changed = topic.partition(partition)?.after_reassignment().replicas[..] != target[..];
             // Skip replica lists that still include a removed node, because the controller would reject them.
             let is_valid = target.iter().all(|node| self.image.nodes().get(*node).is_some());
-            (is_changed && is_valid).then(|| Reassignment {
-                topic: topic.name.to_string(),
-                partition,
-                replicas: Some(target),
-            })
+            let replicas = Some(target);
+            (is_changed && is_valid).then(|| Reassignment { topic: topic.name.to_string(), partition, replicas })
         };
         // List the moves that copy data first, because the best preferred leaders elsewhere depend on their outcome.
         let (copied, others): (Vec<_>, Vec<_>) =

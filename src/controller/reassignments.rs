@@ -76,13 +76,8 @@ fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_fact
     let before = partition.clone();
     let merged = merge_replicas(&before, &original, &target)?;
     check_safety(&before, &merged, draft.image().configs().min_insync_replicas(topic))?;
-    let after = resolve(
-        &Elector::new(draft, topic),
-        change.partition,
-        &before,
-        &merged,
-        ChangePlan::new(&merged, Election::Keep),
-    );
+    let plan = ChangePlan::new(&merged, Election::Keep);
+    let after = resolve(&Elector::new(draft, topic), change.partition, &before, &merged, plan);
     let mut changes = Changes::default();
     changes.replace(topic, change.partition, &before, after);
     draft.record_changes(changes);

@@ -134,8 +134,7 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
             isr: ReplicaSet::at(0),
             leader: Some(leader),
             leader_epoch: best.epoch.next(),
-            // Mark the new epoch as unclean, because the other replicas may have diverged from the leader at any
-            // offset.
+            // The new epoch is unclean, because other replicas may have diverged from the leader at any offset.
             unclean_epoch: Some(best.epoch.next()).filter(|epoch| epoch.0 > 0),
             ..PartitionState::default()
         };

@@ -193,16 +193,14 @@ fn delete_one(draft: &mut Draft<'_>, target: &TopicNameOrId) -> DeletedTopic {
 
 fn unknown_topic(target: &TopicNameOrId) -> DeletedTopic {
     match target {
-        TopicNameOrId::Name(name) => DeletedTopic {
-            name: Some(name.clone()),
-            id: None,
-            outcome: Err(RejectionCode::UnknownTopicOrPartition.with_detail(format!("there is no topic {name}"))),
-        },
-        TopicNameOrId::Id(id) => DeletedTopic {
-            name: None,
-            id: Some(*id),
-            outcome: Err(RejectionCode::UnknownTopicId.with_detail(format!("there is no topic with id {id}"))),
-        },
+        TopicNameOrId::Name(name) => {
+            let rejection = RejectionCode::UnknownTopicOrPartition.with_detail(format!("there is no topic {name}"));
+            DeletedTopic { name: Some(name.clone()), id: None, outcome: Err(rejection) }
+        }
+        TopicNameOrId::Id(id) => {
+            let rejection = RejectionCode::UnknownTopicId.with_detail(format!("there is no topic with id {id}"));
+            DeletedTopic { name: None, id: Some(*id), outcome: Err(rejection) }
+        }
     }
 }
 

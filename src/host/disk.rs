@@ -38,11 +38,8 @@ impl Disk for SystemDisk {
             OpenMode::Create => options.write(true).create(true).truncate(false),
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
-        Ok(Arc::new(OpenFile {
-            file: options.open(path)?,
-            fallback: OnceLock::new(),
-            fallback_logged: Arc::clone(&self.fallback_logged),
-        }))
+        let file = options.open(path)?;
+        Ok(Arc::new(OpenFile { file, fallback: OnceLock::new(), fallback_logged: Arc::clone(&self.fallback_logged) }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {

@@ -222,12 +222,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let name = format!("dohle-test-{}", std::process::id());
+        let abstract_address = SocketAddr::from_abstract_name(&name).unwrap();
         let sockets = [
             (path.as_os_str().to_owned(), UnixDatagram::bind(&path).unwrap()),
-            (
-                format!("@{name}").into(),
-                UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap(),
-            ),
+            (format!("@{name}").into(), UnixDatagram::bind_addr(&abstract_address).unwrap()),
         ];
         for (socket, receiver) in sockets {
             send_notification(&socket, "READY=1").unwrap();

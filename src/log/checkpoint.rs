@@ -94,10 +94,8 @@ mod tests {
         let offsets =
             PartitionOffsets([(key("orders", 1), Offset(96)), (key("orders", 0), Offset(120))].into_iter().collect());
         assert_eq!(offsets.encode(), "0\n2\norders 0 120\norders 1 96\n");
-        assert_eq!(
-            PartitionOffsets::parse(Path::new("f"), offsets.encode().as_bytes()).expect("parse failed"),
-            offsets
-        );
+        let parsed = PartitionOffsets::parse(Path::new("f"), offsets.encode().as_bytes()).expect("parse failed");
+        assert_eq!(parsed, offsets);
     }
 
     #[test]

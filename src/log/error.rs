@@ -40,6 +40,10 @@ impl LogError {
         }
     }
 
+    pub(super) fn corrupt(path: &Path, position: u64, reason: &impl ToString) -> Self {
+        Self::Corrupt { path: path.into(), position, reason: reason.to_string() }
+    }
+
     /// Returns whether the same call on the same log may succeed later.
     pub fn is_retriable(&self) -> bool {
         matches!(self, Self::NoSpace { .. } | Self::TooManyFiles { .. })

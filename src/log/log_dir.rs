@@ -101,8 +101,8 @@ impl LogDir {
 
     /// Renames a partition's directory so that it can be deleted later. `tag` makes the new name unique.
     ///
-    /// The rename is not synced, because a topic may have thousands of partitions. Call [`Self::sync`] before deleting
-    /// the files.
+    /// The rename is not synced, as a topic may have thousands of partitions. Call [`Self::sync`] before deleting
+    /// files.
     pub fn discard(&self, topic: &str, partition: PartitionIndex, tag: Uuid) -> Result<PathBuf, LogError> {
         let suffix = format!("-{partition}.{:032x}{DELETE_SUFFIX}", u128::from_be_bytes(tag.0));
         // Shorten a long topic name so that the suffix fits within the file name limit.
@@ -249,12 +249,8 @@ mod tests {
     fn meta_properties_round_trip() {
         let dir = dir();
         assert_eq!(dir.read_meta().expect("read failed"), None);
-        let meta = DirMeta {
-            cluster: "lab".into(),
-            node: NodeId(3),
-            directory: DirectoryId(Uuid([5; 16])),
-            bootstrap: BootstrapId(Uuid([6; 16])),
-        };
+        let (directory, bootstrap) = (DirectoryId(Uuid([5; 16])), BootstrapId(Uuid([6; 16])));
+        let meta = DirMeta { cluster: "lab".into(), node: NodeId(3), directory, bootstrap };
         dir.write_meta(&meta).expect("write failed");
         assert_eq!(dir.read_meta().expect("read failed"), Some(meta));
 

@@ -277,10 +277,8 @@ impl<'a> Recovery<'a> {
             return Err(BatchDefect::Corrupt("the batch has invalid offsets".into()));
         }
         if let Some(last) = self.epochs.last().filter(|last| header.leader_epoch < *last) {
-            return Err(BatchDefect::Corrupt(format!(
-                "leader epoch {} follows the newer epoch {last}",
-                header.leader_epoch
-            )));
+            let reason = format!("leader epoch {} follows the newer epoch {last}", header.leader_epoch);
+            return Err(BatchDefect::Corrupt(reason));
         }
         // Gaps inside a segment are valid, because compaction on the leader creates them.
         let end = *self.end.get_or_insert(header.base_offset);
@@ -337,11 +335,7 @@ impl<'a> Recovery<'a> {
         let mut scan = BatchScanner::new(segment.open(self.dir)?, 0, size);
         while let Some(header) = scan.header().map_err(LogError::io(&path))? {
             let position = scan.position();
-            let header = header.map_err(|defect| LogError::Corrupt {
-                path: path.clone(),
-                position,
-                reason: defect.to_string(),
-            })?;
+            let header = header.map_err(|defect| LogError::corrupt(&path, position, &defect))?;
             segment.track_batch(&header, &self.options);
             scan.skip(&header);
         }

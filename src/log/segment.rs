@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::index::{Index, IndexEntry, OffsetEntry, TimeEntry};
 use super::reader::{ReadRequest, SegmentView};
 use super::segment::dir::{FileKind, SegmentDir};
-use super::segment::scan::{BatchDefect, BatchScanner};
+use super::segment::scan::BatchScanner;
 use super::{LogError, LogOptions};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File, OpenMode};
@@ -257,12 +257,7 @@ impl Segment {
         let mut scan = BatchScanner::new(file, self.rewind_to_entry(), size);
         let mut last = None;
         while let Some(header) = scan.header().map_err(LogError::io(&path))? {
-            let corrupt = |defect: BatchDefect| LogError::Corrupt {
-                path: path.clone(),
-                position: self.size,
-                reason: defect.to_string(),
-            };
-            let header = header.map_err(corrupt)?;
+            let header = header.map_err(|defect| LogError::corrupt(&path, self.size, &defect))?;
             self.track_batch(&header, options);
             last = Some(header);
             scan.skip(&header);
@@ -270,8 +265,7 @@ impl Segment {
         Ok(last)
     }
 
-    /// Truncates the file after the last batch that recovery passed to `track_batch`. Returns the number of bytes
-    /// removed.
+    /// Truncates the file after the last batch that recovery passed to `track_batch`. Returns the bytes removed.
     pub(super) fn truncate_rest(&mut self, dir: &SegmentDir) -> Result<u64, LogError> {
         let file = self.open(dir)?;
         let truncate = || {
@@ -318,11 +312,7 @@ impl Segment {
         let read = self.open(dir)?.read_at(&mut head, 0);
         let path = dir.file_path(self.base, FileKind::Log);
         let read = read.map_err(LogError::io(&path))?;
-        let header = BatchHeader::parse(&head[..read]).map_err(|error| LogError::Corrupt {
-            path,
-            position: 0,
-            reason: error.to_string(),
-        })?;
+        let header = BatchHeader::parse(&head[..read]).map_err(|error| LogError::corrupt(&path, 0, &error))?;
         self.first_timestamp = Some(header.max_timestamp);
         Ok(header.max_timestamp)
     }
@@ -341,14 +331,8 @@ impl Segment {
         let ceiling = self.offsets.floor(dir, |entry| {
             entry.last_offset < request.until && reach.is_some_and(|reach| u64::from(entry.position) <= reach)
         })?;
-        Ok(SegmentView {
-            path: dir.file_path(self.base, FileKind::Log),
-            file: self.open(dir)?,
-            size: self.size,
-            next,
-            floor,
-            ceiling,
-        })
+        let path = dir.file_path(self.base, FileKind::Log);
+        Ok(SegmentView { path, file: self.open(dir)?, size: self.size, next, floor, ceiling })
     }
 
     pub(super) fn times(&mut self) -> &mut Index<TimeEntry> {

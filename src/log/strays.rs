@@ -4,8 +4,7 @@
 //! the checkpointed offsets, the cached log end, and the cluster bootstrap that the replica belongs to.
 //!
 //! Records that must be truncated after a metadata recovery are first copied to `<log dir>/truncated/<random
-//! id>/<topic>-<partition>/`. A stray is also moved to `truncated/` if a later replica of the same partition is set
-//! aside.
+//! id>/<topic>-<partition>/`. A stray also moves there if a later replica of the same partition is set aside.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
@@ -155,10 +154,8 @@ impl LogDir {
         let (saved, segments) = read().map_err(LogError::io(log))?;
         let [log_start, recovery_point] = saved.unwrap_or_default().map(Offset);
         let base = |segment: Option<&(Offset, PathBuf)>| segment.map_or(Offset(0), |(base, _)| *base);
-        Ok(StrayOffsets {
-            log_start: log_start.max(base(segments.first())),
-            recovery_point: if recovery_point > Offset(0) { recovery_point } else { base(segments.last()) },
-        })
+        let recovery_point = if recovery_point > Offset(0) { recovery_point } else { base(segments.last()) };
+        Ok(StrayOffsets { log_start: log_start.max(base(segments.first())), recovery_point })
     }
 
     /// Returns the origin of a stray replica, if it was set aside because its log directory joined another cluster.
@@ -271,8 +268,6 @@ fn read_epochs(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(LeaderEpoch, Offs
         let (epoch, start) = line.split_once(' ')?;
         Some((LeaderEpoch(epoch.parse().ok()?), Offset(start.parse().ok()?)))
     };
-    Ok(String::from_utf8_lossy(&disk.read(&log.join(EPOCHS_FILE))?.unwrap_or_default())
-        .lines()
-        .filter_map(parse)
-        .collect())
+    let bytes = disk.read(&log.join(EPOCHS_FILE))?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect())
 }

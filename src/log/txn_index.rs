@@ -133,8 +133,7 @@ impl Segment {
         self.aborted.as_mut().map_or(Ok(()), |index| index.truncate(dir, end))
     }
 
-    /// After a machine crash, drops the entries from offset `from` on, which may not be durable. The replay restores
-    /// them.
+    /// After a machine crash, drops the entries from `from` on, which may not be durable. The replay restores them.
     pub(super) fn recover_aborted(&mut self, dir: &SegmentDir, from: Offset) -> Result<(), LogError> {
         let Some(index) = &mut self.aborted else { return Ok(()) };
         let mut previous = Offset(-1);
@@ -184,12 +183,8 @@ mod tests {
 
     #[test]
     fn entry_encoding_matches_kafka() {
-        let aborted = AbortedTransaction {
-            producer: ProducerId(1),
-            first: Offset(2),
-            last: Offset(0x0103),
-            last_stable: Offset(0x0104),
-        };
+        let [first, last, last_stable] = [2, 0x0103, 0x0104].map(Offset);
+        let aborted = AbortedTransaction { producer: ProducerId(1), first, last, last_stable };
         let mut bytes = Vec::new();
         aborted.encode(Offset(2), &mut bytes);
         let numbers =

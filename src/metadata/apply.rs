@@ -50,19 +50,14 @@ impl Image {
 
     /// Like `try_apply`, but adds the log index and the record to the error.
     pub(super) fn apply_at(&mut self, at: MetadataIndex, record: &MetadataRecord) -> Result<(), MetadataError> {
-        self.try_apply(record).map_err(|reason| MetadataError::InvalidRecord {
-            at,
-            reason,
-            record: format!("{record:?}"),
-        })
+        let invalid = |reason| MetadataError::InvalidRecord { at, reason, record: format!("{record:?}") };
+        self.try_apply(record).map_err(invalid)
     }
 
     /// Validates and applies one record. On error, the partly updated image must be discarded.
     pub(super) fn try_apply(&mut self, record: &MetadataRecord) -> Result<(), Violation> {
-        require(
-            record.required_level() <= Some(self.cluster.feature_level),
-            "the record requires a higher feature level",
-        )?;
+        let is_supported = record.required_level() <= Some(self.cluster.feature_level);
+        require(is_supported, "the record requires a higher feature level")?;
         match record {
             MetadataRecord::ClusterCreated { cluster } => {
                 require(self.cluster.id.is_none(), "the cluster already exists")?;
@@ -82,10 +77,8 @@ impl Image {
             }
             MetadataRecord::ControllerActivated { node, epoch, activation } => {
                 let before = self.cluster.controller;
-                require(
-                    before.is_none_or(|it| it.epoch < *epoch && it.activation < *activation),
-                    "a newer controller is already active",
-                )?;
+                let is_newest = before.is_none_or(|it| it.epoch < *epoch && it.activation < *activation);
+                require(is_newest, "a newer controller is already active")?;
                 let now = ActiveController { node: *node, epoch: *epoch, activation: *activation };
                 self.change_cluster(|it| it.controller = Some(now));
                 Ok(())

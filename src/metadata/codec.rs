@@ -142,11 +142,8 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
             Kind::FeatureSet(proto::FeatureSet { feature: (*feature).to_owned(), level: (*level).into() })
         }
         MetadataRecord::ControllerActivated { node, epoch, activation } => {
-            Kind::ControllerActivated(proto::ControllerActivated {
-                node_id: node.0,
-                controller_epoch: epoch.0,
-                activation_count: activation.0,
-            })
+            let (node_id, controller_epoch, activation_count) = (node.0, epoch.0, activation.0);
+            Kind::ControllerActivated(proto::ControllerActivated { node_id, controller_epoch, activation_count })
         }
         MetadataRecord::NodeIdAllocated { node, directory } => {
             Kind::NodeIdAllocated(proto::NodeIdAllocated { node_id: node.0, directory_id: id(directory.0) })
@@ -203,11 +200,8 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
             Kind::ConfigUnset(proto::ConfigUnset { scope: Some(encode_scope(scope)), key: key.clone() })
         }
         MetadataRecord::ProducerIdsAllocated { node, epoch, next } => {
-            Kind::ProducerIdsAllocated(proto::ProducerIdsAllocated {
-                node_id: node.0,
-                broker_epoch: epoch.0,
-                next_producer_id: next.0,
-            })
+            let (node_id, broker_epoch, next_producer_id) = (node.0, epoch.0, next.0);
+            Kind::ProducerIdsAllocated(proto::ProducerIdsAllocated { node_id, broker_epoch, next_producer_id })
         }
     };
     proto::MetadataRecord { metadata_record: Some(kind) }
@@ -362,12 +356,8 @@ fn encode_listener(it: &BrokerEndpoint) -> proto::Listener {
         Protocol::SaslPlaintext => proto::SecurityProtocol::SaslPlaintext,
         Protocol::SaslSsl => proto::SecurityProtocol::SaslSsl,
     };
-    proto::Listener {
-        name: it.name.clone(),
-        host: it.host.clone(),
-        port: u32::from(it.port),
-        protocol: protocol.into(),
-    }
+    let (name, host) = (it.name.clone(), it.host.clone());
+    proto::Listener { name, host, port: u32::from(it.port), protocol: protocol.into() }
 }
 
 fn decode_listener(it: proto::Listener) -> Result<BrokerEndpoint, MalformedRecord> {
@@ -455,12 +445,8 @@ pub(crate) fn decode_log_ends(topics: &[proto::TopicLogs]) -> Result<LogEnds, Ma
 }
 
 fn encode_log(index: PartitionIndex, leader_epoch: LeaderEpoch, end: LogEnd) -> proto::PartitionLog {
-    proto::PartitionLog {
-        partition: index.0,
-        leader_epoch: leader_epoch.0,
-        last_epoch: end.epoch.0,
-        end_offset: end.offset.0,
-    }
+    let (last_epoch, end_offset) = (end.epoch.0, end.offset.0);
+    proto::PartitionLog { partition: index.0, leader_epoch: leader_epoch.0, last_epoch, end_offset }
 }
 
 fn decode_log(log: &proto::PartitionLog) -> (PartitionIndex, LogEnd) {

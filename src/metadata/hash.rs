@@ -32,8 +32,7 @@ impl fmt::Debug for StateHash {
     }
 }
 
-/// The type of a hashed entry, so that equal bytes of different types hash differently. The numbers are part of the log
-/// format.
+/// An entry's type, so that equal bytes of different types hash differently. The numbers are part of the log format.
 #[derive(Clone, Copy)]
 pub(super) enum DigestKind {
     Cluster = 1,

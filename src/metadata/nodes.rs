@@ -37,8 +37,7 @@ pub struct Node {
     /// Whether the node is being drained. A draining node gets no new partitions, and leads only if no other replica
     /// can. The flag survives re-registration.
     pub draining: bool,
-    /// The log directories reported as full since the node registered. If there are any, it leads only as a last
-    /// resort.
+    /// The log directories reported full since the node registered. If any exist, it leads only as a last resort.
     pub full_log_dirs: Vec<String>,
     /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,

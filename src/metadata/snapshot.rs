@@ -14,15 +14,11 @@ const PARTITIONS_PER_RECORD: usize = 4096;
 
 /// Returns the records that rebuild `image` when applied to an empty image.
 pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
+    let removed = image.nodes().removed();
     cluster_records(image)
         .chain(image.nodes().ids().map(|(node, directory)| MetadataRecord::NodeIdAllocated { node, directory }))
         .chain(image.nodes().iter().flat_map(node_records))
-        .chain(
-            image
-                .nodes()
-                .removed()
-                .flat_map(|it| node_records(it).chain([MetadataRecord::NodeRemoved { node: it.id }])),
-        )
+        .chain(removed.flat_map(|it| node_records(it).chain([MetadataRecord::NodeRemoved { node: it.id }])))
         .chain(image.topics().iter().flat_map(topic_records))
         .chain(tombstone_record(image))
         .chain(image.configs().scopes().flat_map(|scope| config_records(image, scope)))
@@ -95,10 +91,6 @@ fn tombstone_record(image: &Image) -> Option<MetadataRecord> {
 }
 
 fn config_records(image: &Image, scope: ConfigScope) -> impl Iterator<Item = MetadataRecord> + '_ {
-    let set = image.configs().entries(&scope);
-    set.map(move |(key, value)| MetadataRecord::ConfigSet {
-        scope: scope.clone(),
-        key: key.to_owned(),
-        value: value.to_owned(),
-    })
+    let entries = image.configs().entries(&scope).map(|(key, value)| (key.to_owned(), value.to_owned()));
+    entries.map(move |(key, value)| MetadataRecord::ConfigSet { scope: scope.clone(), key, value })
 }

@@ -23,21 +23,22 @@ fn registration(number: u8) -> Box<Registration> {
 }
 
 fn partition(replicas: &[i32], leader: i32) -> Partition {
-    Partition {
-        replicas: replicas.iter().map(|node| NodeId(*node)).collect(),
-        state: PartitionState {
-            isr: ReplicaSet::first(replicas.len()),
-            leader: Some(NodeId(leader)),
-            ..PartitionState::default()
-        },
-    }
+    let (isr, leader) = (ReplicaSet::first(replicas.len()), Some(NodeId(leader)));
+    let state = PartitionState { isr, leader, ..PartitionState::default() };
+    Partition { replicas: replicas.iter().map(|node| NodeId(*node)).collect(), state }
 }
 
 fn one_change(partition: i32, state: PartitionState) -> MetadataRecord {
-    MetadataRecord::PartitionsChanged {
-        topic: ORDERS,
-        changes: vec![PartitionChange { partition: PartitionIndex(partition), state }],
-    }
+    let changes = vec![PartitionChange { partition: PartitionIndex(partition), state }];
+    MetadataRecord::PartitionsChanged { topic: ORDERS, changes }
+}
+
+fn config_set(scope: ConfigScope, key: &str, value: &str) -> MetadataRecord {
+    MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() }
+}
+
+fn partitions_created(topic: TopicId, first: i32, partitions: Vec<Partition>) -> MetadataRecord {
+    MetadataRecord::PartitionsCreated { topic, first: PartitionIndex(first), partitions }
 }
 
 /// Returns a short sequence of valid records of many types.
@@ -63,12 +64,8 @@ fn cluster_history() -> Vec<MetadataRecord> {
         let (node, epoch) = node(number);
         let directory = DirectoryId(Uuid([number as u8; 16]));
         records.push(MetadataRecord::NodeIdAllocated { node, directory });
-        records.push(MetadataRecord::NodeRegistered {
-            node,
-            epoch,
-            at: WallMillis(number.into()),
-            registration: registration(number as u8),
-        });
+        let (at, registration) = (WallMillis(number.into()), registration(number as u8));
+        records.push(MetadataRecord::NodeRegistered { node, epoch, at, registration });
         records.push(MetadataRecord::NodeUnfenced { node, epoch });
     }
     let ((leaving, leaving_epoch), (removed, removed_epoch)) = (node(3), node(4));
@@ -79,17 +76,9 @@ fn cluster_history() -> Vec<MetadataRecord> {
         MetadataRecord::NodeDiskSize { node: leaving, bytes: 1 << 40 },
         MetadataRecord::TopicTombstones { topics: vec![TopicId(Uuid([0xee; 16]))] },
         MetadataRecord::NodeFull { node: leaving, epoch: leaving_epoch, log_dirs: vec!["/a".into(), "/b".into()] },
-        MetadataRecord::ConfigSet {
-            scope: ConfigScope::Node(NodeId(1)),
-            key: "log.cleaner.threads".into(),
-            value: "2".into(),
-        },
+        config_set(ConfigScope::Node(NodeId(1)), "log.cleaner.threads", "2"),
         MetadataRecord::ConfigUnset { scope: ConfigScope::Node(NodeId(1)), key: "log.cleaner.threads".into() },
-        MetadataRecord::ConfigSet {
-            scope: ConfigScope::Group("g".into()),
-            key: "share.renew.acknowledge.enable".into(),
-            value: "false".into(),
-        },
+        config_set(ConfigScope::Group("g".into()), "share.renew.acknowledge.enable", "false"),
         MetadataRecord::ProducerIdsAllocated { node: leaving, epoch: leaving_epoch, next: ProducerId(1000) },
         MetadataRecord::NodeShuttingDown { node: leaving, epoch: leaving_epoch },
     ]);
@@ -123,27 +112,15 @@ fn topic_history() -> Vec<MetadataRecord> {
     let three = |count| (0..count).map(|index| partition(&[1, 2, 3], index % 3 + 1)).collect();
     vec![
         MetadataRecord::TopicCreated { topic: ORDERS, name: "orders.eu".into() },
-        MetadataRecord::PartitionsCreated { topic: ORDERS, first: PartitionIndex(0), partitions: three(130) },
-        MetadataRecord::PartitionsCreated {
-            topic: ORDERS,
-            first: PartitionIndex(130),
-            partitions: vec![partition(&[1], 1)],
-        },
+        partitions_created(ORDERS, 0, three(130)),
+        partitions_created(ORDERS, 130, vec![partition(&[1], 1)]),
         one_change(0, shrunk),
         one_change(0, leaderless),
         MetadataRecord::PartitionsReassigned { topic: ORDERS, partitions: vec![(PartitionIndex(130), moving)] },
         MetadataRecord::TopicCreated { topic: TRACES, name: "traces".into() },
-        MetadataRecord::ConfigSet {
-            scope: ConfigScope::Topic(TRACES),
-            key: "retention.ms".into(),
-            value: "1000".into(),
-        },
+        config_set(ConfigScope::Topic(TRACES), "retention.ms", "1000"),
         MetadataRecord::TopicDeleted { topic: TRACES },
-        MetadataRecord::ConfigSet {
-            scope: ConfigScope::Topic(ORDERS),
-            key: "durability".into(),
-            value: "fsync".into(),
-        },
+        config_set(ConfigScope::Topic(ORDERS), "durability", "fsync"),
     ]
 }
 
@@ -197,10 +174,8 @@ fn corrupt_snapshot_is_rejected() {
     let error = MetadataError::DamagedSnapshot { at, expected: image.hash(), found };
     assert_eq!(rebuild(Vec::new()), Err(error));
     let twice = rebuild([&records[..1], &records].concat());
-    assert!(
-        matches!(twice, Err(MetadataError::InvalidRecord { reason: "the cluster already exists", .. })),
-        "{twice:?}"
-    );
+    let is_rejected = matches!(twice, Err(MetadataError::InvalidRecord { reason: "the cluster already exists", .. }));
+    assert!(is_rejected, "{twice:?}");
 }
 
 #[test]
@@ -214,12 +189,8 @@ fn hash_does_not_depend_on_history() {
     };
     for record in [
         MetadataRecord::TopicCreated { topic: TRACES, name: "traces".into() },
-        MetadataRecord::PartitionsCreated {
-            topic: TRACES,
-            first: PartitionIndex(0),
-            partitions: vec![partition(&[1, 2], 1)],
-        },
-        MetadataRecord::ConfigSet { scope: ConfigScope::Topic(TRACES), key: "retention.ms".into(), value: "1".into() },
+        partitions_created(TRACES, 0, vec![partition(&[1, 2], 1)]),
+        config_set(ConfigScope::Topic(TRACES), "retention.ms", "1"),
         MetadataRecord::NodeDraining { node: NodeId(1), draining: true },
         full(&["/a"]),
         full(&["/a", "/b"]),
@@ -361,11 +332,7 @@ fn delta_contains_only_the_changes() {
         MetadataRecord::NodeDraining { node: NodeId(1), draining: true },
         MetadataRecord::ConfigUnset { scope: ConfigScope::Topic(ORDERS), key: "durability".into() },
         MetadataRecord::TopicCreated { topic: TRACES, name: "traces".into() },
-        MetadataRecord::PartitionsCreated {
-            topic: TRACES,
-            first: PartitionIndex(0),
-            partitions: vec![partition(&[1], 1)],
-        },
+        partitions_created(TRACES, 0, vec![partition(&[1], 1)]),
     ];
     let delta = new.apply_batch(MetadataIndex(8), &batch(&old, records)).expect("the batch should apply");
     assert_eq!(delta, Delta::between(&old, &new));

@@ -80,8 +80,7 @@ impl Peer {
         let mut current = self.current();
         match (&result, current.as_mut()) {
             (Ok(_), Some(current)) => current.last_response = Instant::now(),
-            // Keep the connection to a slow peer. Reconnecting would add latency, so every later call would time out
-            // too.
+            // Keep the connection to a slow peer. Reconnecting adds latency, so every later call would also time out.
             (Err(PeerError::Timeout { .. }), Some(current)) if current.responded_recently() => {}
             (Ok(_), None) => {}
             (Err(_), _) => *current = None,

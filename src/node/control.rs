@@ -358,13 +358,11 @@ impl Startup<'_> {
         let count = |key| {
             usize::try_from(settings.number(key)).expect("the setting should have been validated to be at least 1")
         };
+        let configs = cluster_settings(settings);
+        let create_cluster = CreateCluster { cluster: roster.cluster, initial_voters, configs };
         ControllerConfig {
             node: identity.node,
-            create_cluster: CreateCluster {
-                cluster: roster.cluster,
-                initial_voters,
-                configs: cluster_settings(settings),
-            },
+            create_cluster,
             defaults: Defaults {
                 partitions: count(key!("num.partitions")),
                 replication_factor: count(key!("default.replication.factor")),

@@ -270,12 +270,8 @@ fn advertised_listener(listener: &ListenerConfig, port: u16, hostname: Option<&s
              advertised.listeners or --advertise"
         );
     }
-    AdvertisedListener {
-        name: listener.name.clone(),
-        host: host.to_owned(),
-        port: if configured_port == 0 { port } else { configured_port },
-        protocol: listener.protocol,
-    }
+    let port = if configured_port == 0 { port } else { configured_port };
+    AdvertisedListener { name: listener.name.clone(), host: host.to_owned(), port, protocol: listener.protocol }
 }
 
 /// Returns whether the listener binds a wildcard address and has no advertised address configured.

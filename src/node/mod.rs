@@ -92,15 +92,11 @@ impl RunningNode {
         let world = &address::with_loopback(world, &peer_address, peer_bound);
         let startup = Startup { world, config, health: &health, peer_address: &peer_address };
         let plane = startup.control_services(known.as_ref())?;
-        let services = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
+        let control = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
         let (leading, broker) = (SetOnce::default(), SetOnce::default());
         let reactors = if config.roles.broker { data::create_reactors(world) } else { Vec::new() };
-        let services = PeerServices {
-            control: services,
-            leader: leading.clone(),
-            broker: broker.clone(),
-            reactors: reactors.clone(),
-        };
+        let services =
+            PeerServices { control, leader: leading.clone(), broker: broker.clone(), reactors: reactors.clone() };
         let peer = PeerPort::open(world, peer.listener, services);
 
         let missed_recovery = recovery::watch(world.clone(), health.clone(), plane.clone());

@@ -96,13 +96,8 @@ fn write_session(
     clean: bool,
 ) -> io::Result<()> {
     let boot_id = boot.map_or_else(String::new, |boot| boot.0.to_string());
-    let file = SessionFile {
-        broker_epoch: epoch.0,
-        incarnation_id: incarnation.to_string(),
-        boot_id,
-        clean,
-        in_log_dirs: true,
-    };
+    let incarnation_id = incarnation.to_string();
+    let file = SessionFile { broker_epoch: epoch.0, incarnation_id, boot_id, clean, in_log_dirs: true };
     let text = toml::to_string(&file).map_err(io::Error::other)?;
     disk.replace(&data_dir.join(FILE), text.as_bytes())
 }

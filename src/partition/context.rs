@@ -70,8 +70,7 @@ impl BrokerContext {
         self.reactors.get(cursor % self.reactors.len().max(1))?.upgrade()
     }
 
-    /// Returns the monotonic time. The clock starts at `START_TIME` so that times before process start are
-    /// representable.
+    /// Returns the monotonic time. It starts at `START_TIME` so that times before process start are representable.
     pub fn now(&self) -> Millis {
         START_TIME.plus(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
     }

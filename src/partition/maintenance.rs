@@ -1,7 +1,6 @@
 //! Flushes and compacts a partition's log, enforces retention, expires producers and handles DeleteRecords.
 //!
-//! Only the leader advances the log start offset. Followers receive it with the high watermark and delete the same
-//! records.
+//! Only the leader advances the log start. Followers get it with the high watermark and delete the same records.
 //!
 //! Maintenance runs on a worker and has many triggers, but it enforces retention only at multiples of
 //! `log.retention.check.interval.ms` after broker start, like Kafka's periodic task. A partition skips a retention
@@ -364,8 +363,7 @@ impl PartitionInner {
         }
     }
 
-    /// Returns whether every append must be flushed: with `durability=fsync`, or while a reassignment adds this
-    /// replica.
+    /// Returns whether each append needs a flush: with `durability=fsync`, or while a reassignment adds this replica.
     fn must_flush(&self) -> bool {
         self.settings.policy.durability == Durability::Fsync
             || matches!(&self.role, Role::Following(follower) if follower.core.must_flush())

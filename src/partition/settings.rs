@@ -163,8 +163,7 @@ impl TopicConfigLookup<'_> {
         self.list(key!("cleanup.policy")).iter().any(|wanted| wanted == policy)
     }
 
-    /// Returns `segment.ms`, capped by `max.compaction.lag.ms` if compacted, since the active segment is never
-    /// compacted.
+    /// Returns `segment.ms`, capped by `max.compaction.lag.ms` if compacted, since compaction skips the active segment.
     fn segment_ms(&self) -> i64 {
         let own = self.number(key!("segment.ms"));
         if self.has_policy("compact") { own.min(self.number(key!("max.compaction.lag.ms"))) } else { own }
@@ -236,10 +235,9 @@ impl TopicConfigLookup<'_> {
         if self.text(key!("message.timestamp.type")).eq_ignore_ascii_case("LogAppendTime") {
             return TimestampType::Append;
         }
-        TimestampType::Create {
-            before_max_ms: self.number(key!("message.timestamp.before.max.ms")),
-            after_max_ms: self.number(key!("message.timestamp.after.max.ms")),
-        }
+        let before_max_ms = self.number(key!("message.timestamp.before.max.ms"));
+        let after_max_ms = self.number(key!("message.timestamp.after.max.ms"));
+        TimestampType::Create { before_max_ms, after_max_ms }
     }
 }
 
@@ -261,11 +259,8 @@ mod tests {
             image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "films".to_owned() });
             let (scope, key) = (scope.clone(), key.clone());
             image.apply(MetadataIndex(1), &MetadataRecord::ConfigSet { scope, key, value: configured.to_owned() });
-            assert_eq!(
-                TopicSettings::resolve(topic, &image, NodeId(1), &node).max_message_bytes,
-                expected,
-                "{configured}"
-            );
+            let settings = TopicSettings::resolve(topic, &image, NodeId(1), &node);
+            assert_eq!(settings.max_message_bytes, expected, "{configured}");
         }
     }
 }

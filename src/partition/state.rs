@@ -190,16 +190,8 @@ impl Partition {
             leader_hint: None,
         };
         let traffic = Arc::default();
-        Arc::new(Self {
-            topic,
-            name,
-            index,
-            dir,
-            traffic,
-            context,
-            state: Mutex::new(state),
-            role_lock: Mutex::default(),
-        })
+        let (state, role_lock) = (Mutex::new(state), Mutex::default());
+        Arc::new(Self { topic, name, index, dir, traffic, context, state, role_lock })
     }
 
     /// Locks the partition's state.

@@ -115,12 +115,8 @@ impl FeedSubscriber {
         let is_stale = !self.quorum.is_fresh();
         let controllers = self.quorum.voters();
         let changed = if is_stale || controllers == self.controllers { &[] } else { controllers.as_slice() };
-        let progress = proto::Progress {
-            committed: image.applied().0,
-            active,
-            is_stale,
-            controllers: changed.iter().map(Member::to_message).collect(),
-        };
+        let changed = changed.iter().map(Member::to_message).collect();
+        let progress = proto::Progress { committed: image.applied().0, active, is_stale, controllers: changed };
         if !is_stale {
             self.controllers = controllers;
         }

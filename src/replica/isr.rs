@@ -181,8 +181,7 @@ impl RemoteReplica {
     }
 
     /// Returns whether commits wait for this follower: it is in the ISR, proposed for it, or live and in sync (R7).
-    /// Without the last case, a sole ISR member would commit at once, and under load no follower could catch up and
-    /// join.
+    /// Without the last case, a sole ISR member would commit at once, so no follower could join under load.
     pub(super) fn holds_high_watermark(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.in_isr || self.proposed || (self.is_live() && self.in_sync(log_end, now, policy))
     }

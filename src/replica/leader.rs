@@ -497,14 +497,9 @@ impl Leader {
         let flushed = self.is_flushed(stays);
         self.attempt += 1;
         self.proposal_state = ProposalState::InFlight;
-        effects.push(LeaderEffect::ProposeIsr(IsrProposal {
-            attempt: self.attempt,
-            leader_epoch: self.leader_epoch,
-            partition_epoch: self.partition_epoch,
-            isr,
-            lagging,
-            flushed,
-        }));
+        let (attempt, leader_epoch, partition_epoch) = (self.attempt, self.leader_epoch, self.partition_epoch);
+        let proposal = IsrProposal { attempt, leader_epoch, partition_epoch, isr, lagging, flushed };
+        effects.push(LeaderEffect::ProposeIsr(proposal));
     }
 
     /// Advances the partition epoch, which resolves every proposal made at an earlier one.

@@ -156,12 +156,9 @@ pub(super) fn decode_acks(
     if [acks.end_offset.len(), acks.flushed_offset.len(), acks.log_start.len()] != [rows; 3] {
         return Err(MalformedFrame("the acknowledgement arrays differ in length"));
     }
-    let ends = acks.end_offset.iter().zip(&acks.flushed_offset).zip(&acks.log_start);
-    let ends = ends.map(|((end, flushed_end), log_start)| LogOffsets {
-        log_start: Offset(*log_start),
-        end: Offset(*end),
-        flushed_end: Offset(*flushed_end),
-    });
+    let starts = acks.log_start.iter().copied().map(Offset);
+    let ends = acks.end_offset.iter().copied().map(Offset).zip(acks.flushed_offset.iter().copied().map(Offset));
+    let ends = ends.zip(starts).map(|((end, flushed_end), log_start)| LogOffsets { log_start, end, flushed_end });
     Ok(acks.handle.iter().copied().zip(ends))
 }
 
@@ -185,10 +182,7 @@ pub(super) fn decode_watermarks(
         return Err(MalformedFrame("the watermark arrays differ in length"));
     }
     let columns = marks.high_watermark.iter().zip(&marks.log_start);
-    let columns = columns.map(|(high_watermark, log_start)| Watermarks {
-        high_watermark: Offset(*high_watermark),
-        log_start: Offset(*log_start),
-    });
+    let columns = columns.map(|(high, start)| Watermarks { high_watermark: Offset(*high), log_start: Offset(*start) });
     Ok(marks.handle.iter().copied().zip(columns))
 }
 

@@ -92,12 +92,9 @@ impl ReplicationLeader {
             return Err(Status::invalid_argument("the first frame must be a Hello"));
         };
         let (follower, hello_ack) = self.validate_hello(&hello)?;
-        let connection = Arc::new(FollowerConnection {
-            follower,
-            credit: AtomicI64::new(hello.credit.into()),
-            streams: Mutex::default(),
-            changed: Notify::new(),
-        });
+        let credit = AtomicI64::new(hello.credit.into());
+        let connection =
+            Arc::new(FollowerConnection { follower, credit, streams: Mutex::default(), changed: Notify::new() });
         self.register(&connection);
         let (requests, request_rx) = mpsc::channel(MAX_PENDING_STREAM_OPENS);
         let receiving = Box::pin(receive(Arc::clone(&connection), frames, requests));
@@ -139,11 +136,8 @@ impl ReplicationLeader {
             return fatal(format!("stale registration of broker {node}; its current broker epoch is {}", known.epoch));
         }
         let me = self.context.me;
-        let hello_ack = proto::HelloAck {
-            node_id: me.0,
-            broker_epoch: image.nodes().get(me).map_or(-1, |me| me.epoch.0),
-            protocol_version: frames::PROTOCOL_VERSION,
-        };
+        let broker_epoch = image.nodes().get(me).map_or(-1, |me| me.epoch.0);
+        let hello_ack = proto::HelloAck { node_id: me.0, broker_epoch, protocol_version: frames::PROTOCOL_VERSION };
         Ok((FollowerId { id: node, broker_epoch: epoch }, hello_ack))
     }
 

@@ -104,10 +104,8 @@ mod tests {
 
     #[test]
     fn assignment_round_trips() {
-        let assignment = ConsumerAssignment {
-            partitions: vec![("crows".into(), vec![0, 2]), ("jays".into(), vec![1])],
-            user_data: Bytes::new(),
-        };
+        let partitions = vec![("crows".into(), vec![0, 2]), ("jays".into(), vec![1])];
+        let assignment = ConsumerAssignment { partitions, user_data: Bytes::new() };
         assert_eq!(ConsumerAssignment::decode(assignment.encode(3)).as_ref(), Ok(&assignment));
         assert_eq!(ConsumerAssignment::decode(Bytes::new()), Ok(ConsumerAssignment::default()));
     }

@@ -94,8 +94,7 @@ pub enum FrameError {
 }
 
 impl FrameError {
-    /// Classifies an invalid length prefix. The first bytes of TLS and HTTP end up here, as they exceed any length
-    /// limit.
+    /// Classifies an invalid length prefix. The first bytes of TLS and HTTP end up here, as they exceed any limit.
     fn from_prefix(prefix: [u8; LENGTH_BYTES], max_bytes: usize) -> Self {
         const TLS_HANDSHAKE: [u8; 2] = [22, 3];
         let length = i32::from_be_bytes(prefix);

@@ -155,10 +155,8 @@ mod tests {
         assert_eq!(decode(&[0, 52, 0, 1, 0, 0, 0, 7]), "unknown API key 52 (version 1)");
         assert_eq!(decode(&[0, 0, 0, 2, 0, 0, 0, 7]), "unsupported Produce version 2 (supported: 3-13)");
         assert_eq!(decode(&[0, 0, 0]), "request header v1: api_version: needs 2 bytes, 1 left (at byte 2)");
-        assert_eq!(
-            decode(&[0, 0, 0, 3, 0, 0, 0, 7]),
-            "request header v1: client_id: needs 2 bytes, 0 left (at byte 8)"
-        );
+        let error = decode(&[0, 0, 0, 3, 0, 0, 0, 7]);
+        assert_eq!(error, "request header v1: client_id: needs 2 bytes, 0 left (at byte 8)");
     }
 
     #[test]

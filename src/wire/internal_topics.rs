@@ -153,19 +153,16 @@ mod tests {
     fn classic_groups_are_read_in_every_version() {
         let (intro, member) = ("0008636f6e73756d657200000002000572616e6765000161", "00000001000161");
         let bytes = "0000000101000000020203";
+        let flexible = concat!(
+            "000409636f6e73756d6572000000020672616e676502610000000000000007020261000263026800000014",
+            "0000000a02010302030000"
+        );
         for (version, text) in [
             (0, format!("0000{intro}{member}0001630001680000000a{bytes}")),
             (1, format!("0001{intro}{member}000163000168000000140000000a{bytes}")),
             (2, format!("0002{intro}0000000000000007{member}000163000168000000140000000a{bytes}")),
             (3, format!("0003{intro}0000000000000007{member}ffff000163000168000000140000000a{bytes}")),
-            (
-                4,
-                concat!(
-                    "000409636f6e73756d6572000000020672616e676502610000000000000007020261000263026800000014",
-                    "0000000a02010302030000"
-                )
-                .to_owned(),
-            ),
+            (4, flexible.to_owned()),
         ] {
             let member = MemberMetadata {
                 member_id: "a".into(),
@@ -206,10 +203,8 @@ mod tests {
             }
             for end in 0..value.as_ref().map_or(0, Bytes::len) {
                 let truncated = value.as_ref().map(|value| value.slice(..end));
-                assert!(
-                    OffsetsRecord::decode(key.clone(), truncated).is_err(),
-                    "a value cut to {end} bytes should fail"
-                );
+                let decoded = OffsetsRecord::decode(key.clone(), truncated);
+                assert!(decoded.is_err(), "a value cut to {end} bytes should fail");
             }
         }
         let error = OffsetCommitValue::decode(hex("0005")).unwrap_err();

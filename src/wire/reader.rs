@@ -512,13 +512,8 @@ mod tests {
     #[test]
     fn records_are_slices_of_the_frame() {
         let (mut w, api) = (Writer::new(), ApiKey::Produce);
-        let header = RequestHeader {
-            api,
-            version: 9,
-            correlation_id: 1,
-            client_id: None,
-            tagged_fields: TaggedFields::default(),
-        };
+        let tagged_fields = TaggedFields::default();
+        let header = RequestHeader { api, version: 9, correlation_id: 1, client_id: None, tagged_fields };
         let mut request = ProduceRequest::default();
         request.topic_data.push(Default::default());
         request.topic_data[0].partition_data.push(Default::default());

@@ -51,8 +51,7 @@ pub(crate) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, IsrP
     }
 }
 
-/// Logs one warning per lagging follower, naming only its first partition, because it may leave thousands of ISRs at
-/// once.
+/// Logs one warning per lagging follower, naming only its first partition: it may leave thousands of ISRs at once.
 fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrProposal)>) {
     let mut by_follower = BTreeMap::new();
     for (partition, proposal) in accepted {

@@ -84,8 +84,7 @@ impl ControllerLink {
         }
     }
 
-    /// Resolves topic names to ids and deletes by id, because a retry could otherwise delete a new topic of the same
-    /// name.
+    /// Resolves topic names to ids and deletes by id, or a retry could delete a new topic of the same name.
     async fn delete_topics(
         &self,
         request: &DeleteTopics,
@@ -122,10 +121,9 @@ impl ControllerLink {
                 // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
                 // them.
                 Ok(Ok((Reply::AlteredPartitions(all), _))) if is_retry && all.iter().any(|it| it.outcome.is_err()) => {
-                    return Err(SubmitError::Unknown(
-                        "the controller rejected a retried ISR change, but an earlier attempt may still take effect"
-                            .to_owned(),
-                    ));
+                    let reason =
+                        "the controller rejected a retried ISR change, but an earlier attempt may still take effect";
+                    return Err(SubmitError::Unknown(reason.to_owned()));
                 }
                 Ok(done) => return done,
                 Err(reason) => retries.back_off(reason).await,
@@ -417,11 +415,8 @@ mod tests {
     /// Registers node `number` with the directory id derived from `disk`.
     fn register(image: &mut Image, number: u8, disk: u8, address: &str) {
         let (node, directory) = (NodeId(number.into()), DirectoryId(Uuid([disk; 16])));
-        let registration = Registration {
-            directories: vec![directory],
-            peer_address: address.to_owned(),
-            ..Registration::example(number)
-        };
+        let (directories, peer_address) = (vec![directory], address.to_owned());
+        let registration = Registration { directories, peer_address, ..Registration::example(number) };
         if image.nodes().get(node).is_none() {
             image.apply(MetadataIndex(1), &MetadataRecord::NodeIdAllocated { node, directory });
         }
@@ -434,19 +429,13 @@ mod tests {
         let mut image = Image::default();
         let mut state = LinkState { addresses: vec!["seed:9093".to_owned()], ..LinkState::default() };
         state.update_addresses(&image);
-        assert_eq!(
-            state.addresses,
-            ["seed:9093"],
-            "the seed address should be kept until a controller reports the membership"
-        );
+        let why = "the seed address should be kept until a controller reports the membership";
+        assert_eq!(state.addresses, ["seed:9093"], "{why}");
         state.controllers = vec![member(1, "a:9093"), member(2, "b:9093"), member(3, "c:9093")];
         register(&mut image, 1, 1, "d:9093");
         register(&mut image, 2, 9, "b:9093");
         state.update_addresses(&image);
-        assert_eq!(
-            state.addresses,
-            ["d:9093", "c:9093"],
-            "node 1 should have its new address, and node 2 should be dropped because it lost its disk"
-        );
+        let why = "node 1 should have its new address, and node 2 should be dropped because it lost its disk";
+        assert_eq!(state.addresses, ["d:9093", "c:9093"], "{why}");
     }
 }

@@ -89,8 +89,7 @@ struct MetadataSubscriber {
     image: Image,
     /// The records received so far of a snapshot on the current feed.
     snapshot_records: Vec<MetadataRecord>,
-    /// The controllers tried since the last up-to-date feed, oldest first. None is retried before all others were
-    /// tried.
+    /// The controllers tried since the last up-to-date feed, oldest first. None is retried before all the others.
     tried: Vec<String>,
     /// Whether applying the next metadata change may wait for partition directories to be created. It is set only when
     /// the feed has nothing more to read, so that many such waits cannot add up and delay a failover.

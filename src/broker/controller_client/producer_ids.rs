@@ -19,11 +19,8 @@ pub struct ProducerIds {
 
 impl Default for ProducerIds {
     fn default() -> Self {
-        Self {
-            block: Mutex::new(ProducerIdBlock { first: ProducerId(0), len: 0 }),
-            refill_lock: Default::default(),
-            refill_needed: Notify::new(),
-        }
+        let block = Mutex::new(ProducerIdBlock { first: ProducerId(0), len: 0 });
+        Self { block, refill_lock: Default::default(), refill_needed: Notify::new() }
     }
 }
 

@@ -275,9 +275,8 @@ async fn request_unfence(
     if *was_unfenced {
         // Bound the wait, because the broker may not have a session with the active controller's address yet.
         let renewed = timeout(HEARTBEAT_TIMEOUT, broker.0.context.lease.wait_for_renewal());
-        renewed
-            .await
-            .map_err(|_| SubmitError::NotReady("no heartbeat response from the active controller".to_owned()))?;
+        let reason = "no heartbeat response from the active controller";
+        renewed.await.map_err(|_| SubmitError::NotReady(reason.to_owned()))?;
     } else {
         sync_cluster_settings(broker, image).await?;
     }
@@ -302,12 +301,8 @@ async fn maintain_session(broker: Broker, address: String, epoch: BrokerEpoch, p
 /// Runs one session with a controller, until the broker stops or the session fails.
 async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_address: &str) -> Result<(), String> {
     let (sender, messages) = mpsc::channel(MAX_QUEUED_SESSION_MESSAGES);
-    let hello = proto::Hello {
-        cluster_id: broker.0.link.cluster().encode(),
-        node_id: broker.node().0,
-        broker_epoch: epoch.0,
-        peer_address: peer_address.to_owned(),
-    };
+    let (cluster_id, node_id) = (broker.0.link.cluster().encode(), broker.node().0);
+    let hello = proto::Hello { cluster_id, node_id, broker_epoch: epoch.0, peer_address: peer_address.to_owned() };
     send(&sender, Message::Hello(hello)).await?;
     let outgoing = stream::unfold(messages, |mut messages| async move {
         messages.recv().await.map(|message: proto::SessionRequest| (message, messages))

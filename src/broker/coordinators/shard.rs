@@ -100,11 +100,8 @@ impl<C: ShardStateMachine> Shard<C> {
     /// Panics and stops the node if the lock is poisoned, because the state machine may be inconsistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, ShardState<C>> {
         self.state.lock().unwrap_or_else(|_| {
-            let partition = &self.partition;
-            let reason = format!(
-                "a panic left the coordinator of {}-{} in an inconsistent state",
-                partition.name, partition.index
-            );
+            let (name, index) = (&self.partition.name, self.partition.index);
+            let reason = format!("a panic left the coordinator of {name}-{index} in an inconsistent state");
             self.context.world.executor.failure().report(reason.clone());
             panic!("{reason}")
         })

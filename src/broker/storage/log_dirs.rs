@@ -169,8 +169,7 @@ impl LogDirs {
         self.dir_of(partition).failure_reason()
     }
 
-    /// Records that the broker has tried to open all replicas that it had at startup. Any replica not found later is
-    /// new.
+    /// Records that the broker has tried to open every replica it had at startup. Any replica not found later is new.
     pub fn mark_loaded(&self) {
         self.is_loaded.store(true, Ordering::Release);
     }
@@ -232,12 +231,9 @@ impl LogDirs {
         let (log, high_watermark) = match exists {
             true => {
                 let entry = dir.entry(&name, index).unwrap_or_default();
-                let after = if entry.is_restored { LastShutdown::MachineCrash } else { self.last_shutdown };
-                let known = RecoveryParams {
-                    shutdown: after,
-                    recovery_point: entry.recovery_point,
-                    log_start: entry.log_start,
-                };
+                let shutdown = if entry.is_restored { LastShutdown::MachineCrash } else { self.last_shutdown };
+                let CheckpointEntry { recovery_point, log_start, .. } = entry;
+                let known = RecoveryParams { shutdown, recovery_point, log_start };
                 let mut opened = Log::open(Arc::clone(disk), &path, settings.log, known, &mut found, now)?;
                 opened.log.set_cleaned_to(entry.cleaned_to);
                 if settings.cleanup.compact.is_some() {
@@ -436,11 +432,7 @@ impl LogDirs {
         let report = |dir: &Dir| LogDirReport {
             path: dir.files.path().to_path_buf(),
             space: self.world.disk.space(dir.files.path()).ok().filter(|_| dir.failure_reason().is_none()),
-            partitions: partitions
-                .iter()
-                .filter(|partition| std::ptr::eq(self.dir_of(partition), dir))
-                .cloned()
-                .collect(),
+            partitions: partitions.iter().filter(|held| std::ptr::eq(self.dir_of(held), dir)).cloned().collect(),
         };
         self.dirs.iter().map(report).collect()
     }

@@ -24,8 +24,7 @@ pub(super) trait PeerRequest: Request {
 }
 
 impl Broker {
-    /// Sends a request to `node`, which may be this broker. Returns `None` if it times out or is fenced before
-    /// responding.
+    /// Sends a request to `node`, which may be this broker. Returns `None` if it times out or is fenced first.
     pub(super) async fn send_to_broker<R: PeerRequest>(&self, node: NodeId, request: R) -> Option<R::Response> {
         if node == self.node() {
             let max_wait = PEER_REQUEST_TIMEOUT;

@@ -1,5 +1,4 @@
-//! Verifies with the coordinator that a partition is part of a transaction before appending the transaction's first
-//! batch.
+//! Verifies with the coordinator that a partition is part of a transaction before its first batch is appended.
 //!
 //! Otherwise a delayed batch could reopen a transaction that has already ended, leaving it hanging (KIP-890). Older
 //! clients add the partition to the transaction themselves. For newer clients, the verification request adds it.
@@ -47,8 +46,7 @@ pub(crate) struct TransactionClaim {
 }
 
 impl Broker {
-    /// Verifies that the partitions are part of the claimed transaction. Returns one error code per partition, in
-    /// order.
+    /// Verifies that the partitions are in the claimed transaction. Returns one error code per partition, in order.
     pub(crate) async fn verify_transaction(
         &self,
         claim: &TransactionClaim,
@@ -65,8 +63,7 @@ impl Broker {
             });
             let unverified: Vec<_> = unverified.collect();
             if attempt == MAX_ATTEMPTS {
-                // Too many transactions are starting on these partitions. That is transient, so return a retriable
-                // error.
+                // Too many transactions are starting on these partitions. That is transient, so the error is retriable.
                 unverified.into_iter().for_each(|(.., code)| *code = ErrorCode::CoordinatorNotAvailable);
                 break;
             }

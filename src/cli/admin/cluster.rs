@@ -93,10 +93,8 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
             info.push(["  unavailable voter".into(), format!("node {}: {problem}", voter.node_id)]);
         }
     }
-    info.push([
-        "metadata".into(),
-        format!("applied index {}, feature level {}", status.applied_index, status.feature_level),
-    ]);
+    let metadata = format!("applied index {}, feature level {}", status.applied_index, status.feature_level);
+    info.push(["metadata".into(), metadata]);
     info.push(["topics".into(), status.topics.to_string()]);
     info.push(["partitions".into(), counts.total.to_string()]);
     info.push(["  under-replicated".into(), counts.under_replicated.to_string()]);
@@ -110,10 +108,8 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
         info.push(["  awaiting recovery".into(), format!("{} ({hint})", status.partitions_awaiting_recovery)]);
     }
     for replica in status.offline_replicas.iter().take(MAX_OFFLINE_SHOWN) {
-        info.push([
-            "  offline replica".into(),
-            format!("{}-{} on this node: {}", replica.topic, replica.partition, replica.reason),
-        ]);
+        let detail = format!("{}-{} on this node: {}", replica.topic, replica.partition, replica.reason);
+        info.push(["  offline replica".into(), detail]);
     }
     if let Some(more) = status.offline_replicas.len().checked_sub(MAX_OFFLINE_SHOWN).filter(|more| *more > 0) {
         info.push(["".into(), format!("and {more} more (use -o json to list all)")]);

@@ -106,11 +106,8 @@ mod tests {
 
         let mut wiped = healthy();
         let problem = Some("its disk was replaced".to_owned());
-        wiped.quorum = Some(QuorumStatus {
-            leader: Some(1),
-            voters: vec![Voter { node_id: 3, problem, ..Voter::default() }],
-            ..Default::default()
-        });
+        let voters = vec![Voter { node_id: 3, problem, ..Voter::default() }];
+        wiped.quorum = Some(QuorumStatus { leader: Some(1), voters, ..Default::default() });
         let expected = "voter 3 is unavailable: its disk was replaced; failure tolerance: none (one more controller \
              failure would lose the quorum)";
         assert_eq!(find_problem(&wiped).as_deref(), Some(expected));

@@ -324,10 +324,8 @@ mod tests {
     #[test]
     fn stuck_move_is_replaced_even_at_the_concurrency_limit() {
         let moving = [("orders".to_owned(), 1)].into();
-        assert_eq!(
-            next_moves(vec![to_node_3(0, 1), to_node_3(1, 2)], &moving, MoveLimit { at_once: 1 }),
-            [to_node_3(1, 2)]
-        );
+        let planned = vec![to_node_3(0, 1), to_node_3(1, 2)];
+        assert_eq!(next_moves(planned, &moving, MoveLimit { at_once: 1 }), [to_node_3(1, 2)]);
     }
 
     #[test]
@@ -339,9 +337,7 @@ mod tests {
             let moves = [to_node_3(0, 1), to_node_3(1, 2)].map(|m| PlannedMove::new(m, &sizes));
             RebalancePlan::new(moves.into(), &[1, 2, 3].map(broker)).estimated_seconds
         };
-        assert_eq!(
-            [seconds(None, None), seconds(Some(10_000_000), None), seconds(None, Some(10_000_000))],
-            [20, 100, 200]
-        );
+        let rate = Some(10_000_000);
+        assert_eq!([seconds(None, None), seconds(rate, None), seconds(None, rate)], [20, 100, 200]);
     }
 }

@@ -165,21 +165,16 @@ fn format_summary(summary: &RecoverySummary) -> String {
     table.push(["awaited brokers".into(), nodes(&summary.awaited_brokers)]);
     let mut text = table.render();
     text += "\nMetadata changes after this point will be lost, including topic settings such as retention.\n";
+    let resuming = "will resume without their lost replicas and may be missing recent records";
     for (partitions, consequence) in [
-        (
-            &summary.partitions_losing_replicas,
-            "will resume without their lost replicas and may be missing recent records",
-        ),
+        (&summary.partitions_losing_replicas, resuming),
         (&summary.partitions_offline, "will stay offline because no surviving replica was in sync"),
     ] {
         if !partitions.is_empty() {
             let (count, listed) = (partitions.len(), partitions.len().min(MAX_LOGGED_PARTITIONS));
             let more = if listed < count { ", … (use -o json to list all)" } else { "" };
-            let _ = writeln!(
-                text,
-                "These partitions {consequence} ({count}):\n  {}{more}",
-                partitions[..listed].join(", ")
-            );
+            let names = &partitions[..listed];
+            let _ = writeln!(text, "These partitions {consequence} ({count}):\n  {}{more}", names.join(", "));
         }
     }
     text

@@ -138,6 +138,8 @@ fn formats_cluster_status() {
     second.full_log_dirs = vec!["/data".into()];
     second.rack = Some("cellar".into());
     second.is_controller = false;
+    let offline = proto::OfflineReplica { topic: "orders".into(), partition: 4, reason: "corrupt log".into() };
+    let voters = vec![proto::Voter { node_id: 3, problem: Some("unreachable".into()), ..Default::default() }];
     let status = proto::ClusterStatus {
         cluster_id: "TWtVM09FVkJOVGN3TlRKRQ".into(),
         strays: Vec::new(),
@@ -150,16 +152,8 @@ fn formats_cluster_status() {
         nodes: vec![node(1), second],
         topics: 3,
         partitions: Some(proto::PartitionCounts { total: 12, under_replicated: 4, under_min_isr: 1, offline: 0 }),
-        offline_replicas: vec![proto::OfflineReplica {
-            topic: "orders".into(),
-            partition: 4,
-            reason: "corrupt log".into(),
-        }],
-        quorum: Some(proto::QuorumStatus {
-            leader: Some(1),
-            voters: vec![proto::Voter { node_id: 3, problem: Some("unreachable".into()), ..Default::default() }],
-            ..Default::default()
-        }),
+        offline_replicas: vec![offline],
+        quorum: Some(proto::QuorumStatus { leader: Some(1), voters, ..Default::default() }),
     };
     let expected = "\
 cluster id           TWtVM09FVkJOVGN3TlRKRQ
@@ -252,14 +246,8 @@ orders  2           3         1                 1              1
 
 #[test]
 fn formats_events() {
-    let line = |kind| {
-        events::format_event(&proto::Event {
-            sequence: 1,
-            timestamp_ms: 951_782_400_000,
-            applied_index: 9,
-            kind: Some(kind),
-        })
-    };
+    let event = |kind| proto::Event { sequence: 1, timestamp_ms: 951_782_400_000, applied_index: 9, kind: Some(kind) };
+    let line = |kind| events::format_event(&event(kind));
     let kinds = [
         Kind::NodeChanged(proto::NodeChanged {
             node_id: 3,

@@ -187,14 +187,8 @@ fn format_list(all: &[TxnSummary]) -> String {
     let mut table = TextTable::new(["TRANSACTIONAL-ID", "STATE", "PRODUCER-ID", "EPOCH", "DURATION", "PARTITIONS"]);
     for TxnSummary { transactional_id, state, producer_id, producer_epoch, duration_ms, partitions } in all {
         let [producer, epoch] = [producer_id.to_string(), producer_epoch.to_string()];
-        table.push([
-            transactional_id.clone(),
-            state.clone(),
-            producer,
-            epoch,
-            format_seconds(*duration_ms),
-            partitions.to_string(),
-        ]);
+        let duration = format_seconds(*duration_ms);
+        table.push([transactional_id.clone(), state.clone(), producer, epoch, duration, partitions.to_string()]);
     }
     table.render()
 }

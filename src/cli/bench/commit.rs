@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::driver::{DriverError, ResponseStats, SETUP_TIMEOUT, Workload};
+use super::driver::{DriverError, ResponseStats, SETUP_TIMEOUT, Workload, request_header};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::client::{ClientError, KafkaCluster, TopicPartition};
 use crate::wire::header::ResponseHeader;
@@ -69,13 +69,7 @@ impl Workload for CommitWorkload {
 }
 
 fn header(correlation_id: i32) -> RequestHeader {
-    RequestHeader {
-        api: ApiKey::OffsetCommit,
-        version: VERSION,
-        correlation_id,
-        client_id: Some(Text::from_static("dohle-bench")),
-        tagged_fields: Default::default(),
-    }
+    request_header(ApiKey::OffsetCommit, VERSION, correlation_id)
 }
 
 /// Commits once so that the group and its coordinator are ready. Returns the coordinator's address.

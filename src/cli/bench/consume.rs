@@ -4,12 +4,12 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::driver::{DriverError, ResponseStats, Workload};
+use super::driver::{DriverError, ResponseStats, Workload, request_header};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::record::{Batch, RecordError};
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
-use crate::wire::{ApiKey, Frame, Message, Records, RequestHeader, Text, Writer};
+use crate::wire::{ApiKey, Frame, Message, Records, Text, Writer};
 
 /// The Fetch version to send. It identifies topics by name, and every Kafka release in use supports it.
 const VERSION: i16 = 4;
@@ -54,13 +54,7 @@ impl FetchWorkload {
 
 impl Workload for FetchWorkload {
     fn next_request(&mut self, correlation_id: i32) -> &[u8] {
-        let header = RequestHeader {
-            api: ApiKey::Fetch,
-            version: VERSION,
-            correlation_id,
-            client_id: Some(Text::from_static("dohle-bench")),
-            tagged_fields: Default::default(),
-        };
+        let header = request_header(ApiKey::Fetch, VERSION, correlation_id);
         let request = self.build_request();
         let frame = Frame::request(&mut self.writer, &header, &request).expect("failed to encode the Fetch request");
         self.frame.clear();
@@ -142,14 +136,10 @@ mod tests {
     #[test]
     fn batches_must_be_contiguous_and_intact() {
         assert_eq!(check_records(batches(&[4, 5, 6])).unwrap().next, Offset(7));
-        assert!(matches!(
-            check_records(batches(&[4, 6])),
-            Err(DriverError::WrongOffset { actual: 6, expected: 5, .. })
-        ));
-        assert!(matches!(
-            check_records(batches(&[3, 4])),
-            Err(DriverError::WrongOffset { actual: 3, expected: 4, .. })
-        ));
+        let with_gap = check_records(batches(&[4, 6]));
+        assert!(matches!(with_gap, Err(DriverError::WrongOffset { actual: 6, expected: 5, .. })));
+        let too_early = check_records(batches(&[3, 4]));
+        assert!(matches!(too_early, Err(DriverError::WrongOffset { actual: 3, expected: 4, .. })));
         let mut corrupted = batches(&[4]);
         *corrupted.last_mut().unwrap() ^= 1;
         assert!(matches!(check_records(corrupted), Err(DriverError::CorruptBatch { .. })));

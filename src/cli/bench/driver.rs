@@ -16,7 +16,7 @@ use crate::base::network::{Connection, Network};
 use crate::record::RecordError;
 use crate::telemetry::Latencies;
 use crate::wire::frame::{FrameError, next_frame};
-use crate::wire::{DecodeError, ErrorCode};
+use crate::wire::{ApiKey, DecodeError, ErrorCode, RequestHeader, Text};
 
 /// The largest accepted response. Fetch requests ask for less than this.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
@@ -29,6 +29,11 @@ pub(super) trait Workload {
 
     /// Validates the response to the oldest in-flight request. `response` is a frame without its length prefix.
     fn check_response(&mut self, response: Bytes) -> Result<ResponseStats, DriverError>;
+}
+
+pub(super) fn request_header(api: ApiKey, version: i16, correlation_id: i32) -> RequestHeader {
+    let client_id = Some(Text::from_static("dohle-bench"));
+    RequestHeader { api, version, correlation_id, client_id, tagged_fields: Default::default() }
 }
 
 /// The amount of data that one request produced, fetched or committed.

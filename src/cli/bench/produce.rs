@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::driver::{DriverError, ResponseStats, SETUP_TIMEOUT, Workload};
+use super::driver::{DriverError, ResponseStats, SETUP_TIMEOUT, Workload, request_header};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::client::{ClientError, KafkaCluster};
@@ -16,7 +16,7 @@ use crate::record::{Batch, BatchBuilder};
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::init_producer_id::InitProducerIdRequest;
 use crate::wire::messages::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
-use crate::wire::{ApiKey, Frame, Message, RequestHeader, Text, Writer};
+use crate::wire::{ApiKey, Frame, Message, Text, Writer};
 
 /// The broker-side timeout set in each Produce request.
 const TIMEOUT_MS: i32 = 30_000;
@@ -91,12 +91,9 @@ impl Workload for ProduceWorkload {
         if part.error_code.is_error() {
             return Err(DriverError::Rejected { partition, code: part.error_code });
         }
-        if part.base_offset != template.next_offset.0 {
-            return Err(DriverError::WrongOffset {
-                partition,
-                actual: part.base_offset,
-                expected: template.next_offset.0,
-            });
+        let (actual, expected) = (part.base_offset, template.next_offset.0);
+        if actual != expected {
+            return Err(DriverError::WrongOffset { partition, actual, expected });
         }
         let count = template.batch.header().count;
         template.next_offset = template.next_offset.plus(i64::from(count));
@@ -151,13 +148,7 @@ fn encode_request(params: &ProduceParams, partition: PartitionIndex, records: By
     };
     let request =
         ProduceRequest { acks: params.acks, timeout_ms: TIMEOUT_MS, topic_data: vec![topic], ..Default::default() };
-    let header = RequestHeader {
-        api: ApiKey::Produce,
-        version: params.version,
-        correlation_id: 0,
-        client_id: Some(Text::from_static("dohle-bench")),
-        tagged_fields: Default::default(),
-    };
+    let header = request_header(ApiKey::Produce, params.version, 0);
     let frame = Frame::request(&mut Writer::new(), &header, &request).expect("failed to encode the Produce request");
     frame.segments().flat_map(|segment| segment.bytes().clone()).collect()
 }
@@ -165,6 +156,7 @@ fn encode_request(params: &ProduceParams, partition: PartitionIndex, records: By
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::RequestHeader;
 
     fn test_params(version: i16, producer: Option<(ProducerId, ProducerEpoch)>) -> ProduceParams {
         ProduceParams {

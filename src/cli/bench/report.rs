@@ -103,12 +103,8 @@ impl BenchReport {
             "RSS MiB",
         ]);
         let mut footnotes = String::new();
-        let phases = [
-            ("produce", Some(&self.produced)),
-            ("consume", self.consumed.as_ref()),
-            ("commit", self.committed.as_ref()),
-        ];
-        for (name, phase) in phases {
+        let (consumed, committed) = (self.consumed.as_ref(), self.committed.as_ref());
+        for (name, phase) in [("produce", Some(&self.produced)), ("consume", consumed), ("commit", committed)] {
             let Some(summary) = phase.map(PhaseResult::summarize) else { continue };
             table.push([
                 name.to_owned(),
@@ -163,11 +159,8 @@ mod tests {
     fn report() -> BenchReport {
         let mut stats = PhaseStats { requests: 1000, records: 2000, bytes: 2_000_000_000, ..Default::default() };
         (0..1000).for_each(|_| stats.latencies.record(Duration::from_micros(100)));
-        let usage = Some(ResourceUsage {
-            cpu: Duration::from_millis(5),
-            write_back: Duration::from_millis(3),
-            resident_bytes: 3 << 20,
-        });
+        let (cpu, write_back) = (Duration::from_millis(5), Duration::from_millis(3));
+        let usage = Some(ResourceUsage { cpu, write_back, resident_bytes: 3 << 20 });
         let plan = BenchPlan {
             partitions: 6,
             replication_factor: 1,

@@ -53,11 +53,8 @@ pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) ->
         steps.extend(action.map(|action| ChaosStep { at, node, action }));
         at += Duration::from_millis(STEP_DELAY_MS.start + rng.next_u64() % (STEP_DELAY_MS.end - STEP_DELAY_MS.start));
     }
-    steps.extend(down.into_iter().map(|(node, fault)| ChaosStep {
-        at: duration,
-        node,
-        action: ChaosAction::Restore(fault),
-    }));
+    let restore = |(node, fault)| ChaosStep { at: duration, node, action: ChaosAction::Restore(fault) };
+    steps.extend(down.into_iter().map(restore));
     steps
 }
 

@@ -193,10 +193,8 @@ impl ReadHistory {
 
     /// Compares this complete read with the acknowledged writes and with an earlier consumer's read.
     pub(super) fn compare(&self, writes: &WriteHistory, earlier: &Self) -> Findings {
-        assert!(
-            self.run == writes.run && self.run == earlier.run,
-            "the compared histories must belong to the same run"
-        );
+        let is_same_run = self.run == writes.run && self.run == earlier.run;
+        assert!(is_same_run, "the compared histories must belong to the same run");
         let mut lost = Vec::new();
         let mut wrong_offset = 0;
         for ((lane, seq), acked) in &writes.acked {

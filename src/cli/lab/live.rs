@@ -217,14 +217,10 @@ mod tests {
     fn parses_commands_and_rejects_invalid_input() {
         let parse = LiveCommand::parse;
         assert_eq!(parse("+"), Some(LiveCommand::Add));
-        assert_eq!(
-            (parse("2"), parse("12")),
-            (Some(LiveCommand::Toggle(NodeId(2))), Some(LiveCommand::Toggle(NodeId(12))))
-        );
-        assert_eq!(
-            (parse("-2"), parse("w2")),
-            (Some(LiveCommand::Remove(NodeId(2))), Some(LiveCommand::Wipe(NodeId(2))))
-        );
+        assert_eq!(parse("2"), Some(LiveCommand::Toggle(NodeId(2))));
+        assert_eq!(parse("12"), Some(LiveCommand::Toggle(NodeId(12))));
+        assert_eq!(parse("-2"), Some(LiveCommand::Remove(NodeId(2))));
+        assert_eq!(parse("w2"), Some(LiveCommand::Wipe(NodeId(2))));
         assert_eq!(parse("m2"), Some(LiveCommand::Move(NodeId(2))));
         for invalid in ["", "x", "-", "--2", "+2", "w", "2w", "ä"] {
             assert_eq!(parse(invalid), None, "{invalid:?}");

@@ -230,11 +230,8 @@ async fn consume_live(cluster: KafkaCluster, recorder: Recorder) {
             Ok(fetched) => {
                 let checker = &mut recorder.lock().checker;
                 for record in fetched.records {
-                    checker.on_record(
-                        fetched.partition.index,
-                        record.offset,
-                        record.value.as_deref().unwrap_or_default(),
-                    );
+                    let value = record.value.as_deref().unwrap_or_default();
+                    checker.on_record(fetched.partition.index, record.offset, value);
                 }
             }
             Err(ClientError::Closed) => return,
@@ -283,10 +280,8 @@ pub(super) async fn read_back(
             Ok(Err(error)) => return (reads, Some(format!("failed to read the topic to its end: {error}"))),
             Err(_) => {
                 let seconds = READ_TIMEOUT.as_secs();
-                return (
-                    reads,
-                    Some(format!("failed to read the topic to its end: no records arrived for {seconds} s")),
-                );
+                let error = format!("failed to read the topic to its end: no records arrived for {seconds} s");
+                return (reads, Some(error));
             }
         }
     }

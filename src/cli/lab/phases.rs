@@ -94,10 +94,8 @@ mod tests {
             ..FailoverPhases::default()
         };
         assert_eq!(phases, expected);
-        assert_eq!(
-            phases.describe(),
-            "failure detected after 30 ms, new controller after 100 ms, first new leader after 130 ms"
-        );
+        let description = "failure detected after 30 ms, new controller after 100 ms, first new leader after 130 ms";
+        assert_eq!(phases.describe(), description);
     }
 
     #[test]

@@ -108,8 +108,7 @@ impl LabNodes {
         Ok(())
     }
 
-    /// Deletes a stopped node's data directory. This can be slow, so it runs on a worker thread while the load
-    /// continues.
+    /// Deletes a stopped node's data directory. This can be slow, so it runs on a worker thread as the load continues.
     pub(super) async fn wipe(&self, node: NodeId) -> Result<(), LabError> {
         let (disk, dir) = (Arc::clone(&self.world.disk), self.data_dir(node));
         let worker = self.world.executor.worker("lab.wipe");
@@ -180,8 +179,7 @@ impl LabNodes {
         result.map_err(io_error("pause or resume a node"))
     }
 
-    /// Returns the logs of all nodes, including removed ones, by reading the log files from node 1 until one is
-    /// missing.
+    /// Returns the logs of all nodes, including removed ones, by reading log files from node 1 until one is missing.
     pub(super) fn read_logs(&self) -> Vec<String> {
         let logs = (1..).map_while(|id| self.world.disk.read(&self.log_path(NodeId(id))).ok().flatten());
         logs.map(|log| String::from_utf8_lossy(&log).into_owned()).collect()
@@ -210,8 +208,7 @@ impl LabNodes {
         LabManifest::new(&self.dir.path, self.nodes.iter().filter_map(entry).collect())
     }
 
-    /// Restarts one node that exited gracefully without the lab stopping it, and returns its id, if there is such a
-    /// node.
+    /// Restarts one node, if any, that exited gracefully without the lab stopping it, and returns its id.
     pub(super) fn supervise(&mut self) -> Result<Option<NodeId>, LabError> {
         for node in self.ids() {
             if self.has_stopped(node)? {

@@ -537,11 +537,8 @@ mod tests {
             Some((_, LabEvent::ChangeCompleted { took, gap, .. })) => (*took, gap.duration, gap.partition.0),
             other => panic!("{other:?}"),
         };
-        assert_eq!(
-            last_gap(&timeline),
-            (at(100), at(110), 0),
-            "a gap that began before the change should count in full"
-        );
+        let gap = last_gap(&timeline);
+        assert_eq!(gap, (at(100), at(110), 0), "a gap that began before the change should count in full");
         assert_eq!(last_gap(&stalled), (at(200), at(190), 0), "a gap that outlasts the change should be counted");
     }
 
@@ -552,10 +549,8 @@ mod tests {
         let report = LabReport { plan: plan(), timeline, findings: Findings::default(), error: None };
         let json: serde_json::Value = serde_json::from_str(&report.to_json()).unwrap();
         let event = &json["timeline"][0];
-        assert_eq!(
-            (&event["event"], &event["node"], &event["fault"]),
-            (&"fault_injected".into(), &2.into(), &"killed".into())
-        );
+        let fields = (&event["event"], &event["node"], &event["fault"]);
+        assert_eq!(fields, (&"fault_injected".into(), &2.into(), &"killed".into()));
         assert_eq!(json["timeline"][1]["gap_ms"], 300);
     }
 

@@ -118,10 +118,8 @@ impl<'a> ScaleScenario<'a> {
         while recorder.lock().timeline.is_in_outage() {
             sleep(POLL_INTERVAL).await;
         }
-        recorder.record(LabEvent::Failover {
-            node,
-            phases: FailoverPhases::from_logs(node, fault_time, &self.nodes.read_logs()),
-        });
+        let phases = FailoverPhases::from_logs(node, fault_time, &self.nodes.read_logs());
+        recorder.record(LabEvent::Failover { node, phases });
         match fault {
             FaultReport::Killed => self.nodes.wipe(node).await?,
             FaultReport::Stopped | FaultReport::Paused => self.nodes.relocate(node).await?,

@@ -234,12 +234,8 @@ impl ScenarioRunner<'_> {
             match action {
                 ChaosAction::Inject(fault) => {
                     let led_partitions = self.load.led_by(node).len();
-                    self.load.recorder().record(LabEvent::FaultInjected {
-                        node,
-                        fault,
-                        led_partitions,
-                        was_controller: None,
-                    });
+                    let event = LabEvent::FaultInjected { node, fault, led_partitions, was_controller: None };
+                    self.load.recorder().record(event);
                     apply_fault(node, fault, self.nodes).await?;
                 }
                 ChaosAction::Restore(fault) => self.restore(node, fault)?,

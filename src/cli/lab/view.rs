@@ -113,9 +113,7 @@ mod tests {
         assert_eq!(view.draw("a\nb\n"), "a\x1b[K\nb\x1b[K\n\x1b[J");
         assert!(view.draw("c\n").starts_with("\x1b[2Ac"));
         view.on_typed();
-        assert!(
-            view.draw("d\n").starts_with("\x1b[2Ad"),
-            "the redraw should move up over the old page and the typed line"
-        );
+        let redraw = view.draw("d\n");
+        assert!(redraw.starts_with("\x1b[2Ad"), "the redraw should move up over the old page and the typed line");
     }
 }

@@ -191,13 +191,8 @@ impl PartitionQueue {
         let mut bytes = BytesMut::with_capacity(batch.size());
         batch.parts().into_iter().for_each(|part| bytes.extend_from_slice(part));
         let batch = bytes.freeze();
-        self.outstanding.push_back(ProducerBatch {
-            sequence: self.next_sequence,
-            batch,
-            completions,
-            deadline,
-            is_in_flight: false,
-        });
+        let sequence = self.next_sequence;
+        self.outstanding.push_back(ProducerBatch { sequence, batch, completions, deadline, is_in_flight: false });
         self.next_sequence = self.next_sequence.plus(count);
         Some(())
     }
@@ -289,8 +284,7 @@ impl PartitionQueue {
 /// Returns whether to retry a failed batch. `index` is the number of outstanding batches before it.
 fn should_retry(error: &ClientError, index: usize) -> bool {
     match error.code() {
-        // This error is retriable only if an earlier batch is outstanding. That batch is resent first and fills the
-        // gap.
+        // This error is retriable only if an earlier batch is outstanding, which is resent first and fills the gap.
         Some(ErrorCode::OutOfOrderSequenceNumber) => index > 0,
         _ => error.is_retriable(),
     }

@@ -238,11 +238,8 @@ impl Sender {
                 let topic_id = self.cluster.topic_id(topic);
                 topics.push(TopicProduceData { name: topic.clone(), topic_id, ..Default::default() });
             }
-            let data = PartitionProduceData {
-                index: batch.partition.index.0,
-                records: Some(batch.records.clone().into()),
-                ..Default::default()
-            };
+            let records = Some(batch.records.clone().into());
+            let data = PartitionProduceData { index: batch.partition.index.0, records, ..Default::default() };
             topics.last_mut().expect("`topics` should end with this batch's topic").partition_data.push(data);
         }
         let timeout_ms = i32::try_from(self.options.request_timeout.as_millis()).unwrap_or(i32::MAX);
@@ -264,22 +261,16 @@ impl Sender {
     /// Extracts one partition's base offset or error from a produce response.
     fn partition_result(&self, partition: &TopicPartition, response: &ProduceResponse) -> Result<Offset, ClientError> {
         let Some(part) = find_partition(partition, self.cluster.topic_id(&partition.topic), response) else {
-            return Err(ClientError::Malformed {
-                address: "the leader".to_owned(),
-                cause: format!("the response does not contain {partition}"),
-            });
+            let cause = format!("the response does not contain {partition}");
+            return Err(ClientError::Malformed { address: "the leader".to_owned(), cause });
         };
         if !part.error_code.is_error() {
             return Ok(Offset(part.base_offset));
         }
         let (node, epoch) = (part.current_leader.leader_id, part.current_leader.leader_epoch);
         let endpoint = response.node_endpoints.iter().find(|endpoint| endpoint.node_id == node);
-        self.cluster.apply_hint(
-            partition,
-            node,
-            epoch,
-            endpoint.map(|endpoint| (endpoint.host.as_str(), endpoint.port)),
-        );
+        let address = endpoint.map(|endpoint| (endpoint.host.as_str(), endpoint.port));
+        self.cluster.apply_hint(partition, node, epoch, address);
         Err(ClientError::rejected(partition, part.error_code, part.error_message.as_deref()))
     }
 

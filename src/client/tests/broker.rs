@@ -93,11 +93,8 @@ impl MockBrokers {
     }
 
     pub(super) fn runtime(&self) -> ClientRuntime {
-        ClientRuntime {
-            network: Arc::new(self.clone()),
-            executor: Arc::new(TestExecutor::default()),
-            clock: Arc::new(FixedClock),
-        }
+        let executor = Arc::new(TestExecutor::default());
+        ClientRuntime { network: Arc::new(self.clone()), executor, clock: Arc::new(FixedClock) }
     }
 
     pub(super) fn script(&self, actions: impl IntoIterator<Item = ProduceAction>) {
@@ -275,20 +272,12 @@ impl MockState {
 
     fn metadata(&self) -> MetadataResponse {
         let brokers = [1, 2].into_iter().filter(|broker| !self.stopped.contains(broker));
-        let broker = |node_id| MetadataResponseBroker {
-            node_id,
-            host: Text::from(format!("b{node_id}")),
-            port: 9092,
-            ..Default::default()
-        };
+        let host = |node_id: i32| Text::from(format!("b{node_id}"));
+        let broker =
+            |node_id| MetadataResponseBroker { node_id, host: host(node_id), port: 9092, ..Default::default() };
         let leader_id = if self.stopped.contains(&self.leader) { -1 } else { self.leader };
-        let partition = MetadataResponsePartition { leader_id, leader_epoch: self.epoch, ..Default::default() };
-        let topic = MetadataResponseTopic {
-            name: Some(TOPIC),
-            topic_id: TOPIC_ID,
-            partitions: vec![partition],
-            ..Default::default()
-        };
+        let partitions = vec![MetadataResponsePartition { leader_id, leader_epoch: self.epoch, ..Default::default() }];
+        let topic = MetadataResponseTopic { name: Some(TOPIC), topic_id: TOPIC_ID, partitions, ..Default::default() };
         MetadataResponse { brokers: brokers.map(broker).collect(), topics: vec![topic], ..Default::default() }
     }
 

@@ -60,6 +60,9 @@ fn commands() -> Vec<Command> {
     let all = vec![(String::from("a"), PartitionIndex(2))];
     let other = TopicId(Uuid([8; 16]));
     let offline = [(TOPIC, 0), (TOPIC, 2), (other, 1)].map(|(topic, index)| (topic, PartitionIndex(index))).into();
+    let deleted = vec![TopicNameOrId::Name("a".to_owned()), TopicNameOrId::Id(TOPIC)];
+    let expanded = vec![expand(None), expand(Some(Vec::new())), expand(Some(vec![vec![NodeId(1)], Vec::new()]))];
+    let updates = vec![FeatureUpdate { feature: "group.version".to_owned(), level: -1, is_downgrade: true }];
     vec![
         Command::AllocateNodeId { directory: DirectoryId(Uuid([9; 16])) },
         Command::Register(Register {
@@ -76,14 +79,8 @@ fn commands() -> Vec<Command> {
         Command::Remove { node },
         Command::TakeOffline(TakeOffline { node, epoch, replicas: offline }),
         Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()], validate_only: true }),
-        Command::DeleteTopics(DeleteTopics {
-            topics: vec![TopicNameOrId::Name("a".to_owned()), TopicNameOrId::Id(TOPIC)],
-            validate_only: true,
-        }),
-        Command::CreatePartitions(CreatePartitions {
-            topics: vec![expand(None), expand(Some(Vec::new())), expand(Some(vec![vec![NodeId(1)], Vec::new()]))],
-            validate_only: false,
-        }),
+        Command::DeleteTopics(DeleteTopics { topics: deleted, validate_only: true }),
+        Command::CreatePartitions(CreatePartitions { topics: expanded, validate_only: false }),
         Command::AlterPartitions(AlterPartitions {
             leader: node,
             epoch,
@@ -101,10 +98,7 @@ fn commands() -> Vec<Command> {
         Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Unclean, partitions: Some(all) }),
         reassignments(),
         Command::AlterConfigs(AlterConfigs { resources: resources.into(), validate_only: true }),
-        Command::UpdateFeatures(UpdateFeatures {
-            updates: vec![FeatureUpdate { feature: "group.version".to_owned(), level: -1, is_downgrade: true }],
-            validate_only: true,
-        }),
+        Command::UpdateFeatures(UpdateFeatures { updates, validate_only: true }),
         Command::AllocateProducerIds { node, epoch },
     ]
 }

@@ -150,15 +150,10 @@ impl InvariantChecker {
                 let is_no_better = |node| end(node).is_some() && end(node) <= end(&leader);
                 new.replicas.iter().all(is_no_better)
             };
-            assert!(
-                allowed || no_clean_candidate && is_best_left,
-                "{key:?}: the leader lacks committed records: {new:?}"
-            );
-            assert_eq!(
-                new.state.recovery,
-                LeaderRecovery::Recovering,
-                "{key:?}: the unclean leader is not recovering: {new:?}"
-            );
+            let is_justified = allowed || no_clean_candidate && is_best_left;
+            assert!(is_justified, "{key:?}: the leader lacks committed records: {new:?}");
+            let recovery = new.state.recovery;
+            assert_eq!(recovery, LeaderRecovery::Recovering, "{key:?}: the unclean leader is not recovering: {new:?}");
             let epoch = Some(new.state.leader_epoch);
             assert_eq!(new.state.unclean_epoch, epoch, "{key:?}: the unclean epoch was not recorded: {new:?}");
             *complete = replica;
@@ -179,8 +174,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Marks the ISR members as unflushed if the topic does not use `fsync`, and all replicas after an unclean
-    /// election.
+    /// Marks ISR members as unflushed unless the topic uses `fsync`, and all replicas after an unclean election.
     fn clear_flushed(&mut self, image: &Image, key: PartitionKey, old: &Partition, new: &Partition) {
         let on_disk = self.on_disk.entry(key).or_default();
         if !image.configs().commits_are_flushed(key.0) {
@@ -226,10 +220,8 @@ fn check_state(image: &Image, partition: &Partition, min_isr: usize) {
     for node in partition.isr().filter_map(|node| image.nodes().get(node)) {
         assert!(alone || node.state != NodeState::ShuttingDown, "stopping node {} in ISR: {partition:?}", node.id);
     }
-    assert!(
-        state.recovery == LeaderRecovery::Recovered || state.isr.len() <= 1,
-        "recovering with ISR > 1: {partition:?}"
-    );
+    let is_recovered = state.recovery == LeaderRecovery::Recovered;
+    assert!(is_recovered || state.isr.len() <= 1, "recovering with ISR > 1: {partition:?}");
 }
 
 fn check_epochs(old: &Partition, new: &Partition) {
@@ -238,11 +230,8 @@ fn check_epochs(old: &Partition, new: &Partition) {
     assert!(after.unclean_epoch >= before.unclean_epoch, "the unclean epoch decreased: {new:?}");
     assert!(after.partition_epoch >= before.partition_epoch, "the partition epoch decreased: {new:?}");
     let changed = before != after;
-    assert_eq!(
-        changed,
-        after.partition_epoch > before.partition_epoch,
-        "state and epoch must change together: {new:?}"
-    );
+    let has_new_epoch = after.partition_epoch > before.partition_epoch;
+    assert_eq!(changed, has_new_epoch, "state and epoch must change together: {new:?}");
     if before.leader != after.leader {
         assert!(after.leader_epoch > before.leader_epoch, "the leader changed without a new epoch: {new:?}");
     }

@@ -17,12 +17,8 @@ fn rebalance_converges_with_any_batch_size() {
     for (before, after, replicas) in [(3, 4, 3), (3, 5, 3), (3, 6, 2), (2, 5, 1), (4, 5, 3)] {
         for at_once in [1, 7, 1_000] {
             let mut world = World::with_nodes(before);
-            let topic = NewTopic {
-                name: "orders".into(),
-                partitions: PARTITIONS as i32,
-                replication_factor: replicas,
-                ..Default::default()
-            };
+            let (name, partitions) = ("orders".into(), PARTITIONS as i32);
+            let topic = NewTopic { name, partitions, replication_factor: replicas, ..Default::default() };
             world.run_ok(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
             (before + 1..=after).for_each(|node| world.join(registration(node), None));
             let copied = rebalance(&mut world, at_once);
@@ -39,10 +35,8 @@ fn a_new_broker_gets_its_share_of_every_topic() {
     let mut world = World::with_nodes(3);
     let topic =
         |name: &str| NewTopic { name: name.into(), partitions: 12, replication_factor: 3, ..Default::default() };
-    world.run_ok(Command::CreateTopics(CreateTopics {
-        topics: ["a", "b", "c"].map(topic).into(),
-        validate_only: false,
-    }));
+    let topics = ["a", "b", "c"].map(topic).into();
+    world.run_ok(Command::CreateTopics(CreateTopics { topics, validate_only: false }));
     world.join(registration(4), None);
     assert_eq!(rebalance(&mut world, 5), 27);
     for node in 1..=4 {
@@ -97,10 +91,8 @@ fn rebalance(world: &mut World, at_once: usize) -> usize {
 
 fn execute(world: &mut World, next: Reassignment) -> usize {
     let (name, index) = (next.topic.clone(), next.partition);
-    world.run_ok(Command::AlterReassignments(AlterReassignments {
-        partitions: vec![next],
-        keeps_replication_factor: true,
-    }));
+    let request = AlterReassignments { partitions: vec![next], keeps_replication_factor: true };
+    world.run_ok(Command::AlterReassignments(request));
     let topic = world.image.topics().named(&name).unwrap();
     let partition = topic.partition(index).unwrap();
     let (state, leader) = (partition.state, partition.state.leader.unwrap());
@@ -113,10 +105,7 @@ fn execute(world: &mut World, next: Reassignment) -> usize {
         recovery: LeaderRecovery::Recovered,
         flushed: false,
     };
-    world.run_ok(Command::AlterPartitions(AlterPartitions {
-        leader,
-        epoch: world.epoch(leader),
-        partitions: vec![all_in_sync],
-    }));
+    let request = AlterPartitions { leader, epoch: world.epoch(leader), partitions: vec![all_in_sync] };
+    world.run_ok(Command::AlterPartitions(request));
     state.adding.len()
 }

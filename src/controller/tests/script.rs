@@ -214,11 +214,10 @@ impl ScriptRunner {
                 epoch: epoch_of(args.node()),
                 log_dirs: args.plain[1..].iter().map(|dir| (*dir).to_owned()).collect(),
             }),
-            "disks" => Command::ReportDiskSize {
-                node: args.node(),
-                epoch: epoch_of(args.node()),
-                bytes: args.number("bytes")?,
-            },
+            "disks" => {
+                let node = args.node();
+                Command::ReportDiskSize { node, epoch: epoch_of(node), bytes: args.number("bytes")? }
+            }
             "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, args),
             "remove" => Command::Remove { node: args.node() },
             "offline" => self.take_offline(args),
@@ -233,10 +232,9 @@ impl ScriptRunner {
             "reassign" => {
                 let (topic, partition) = self.partition(args.plain[0]);
                 let replicas = args.named.get("to").map(|list| nodes(list));
-                Command::AlterReassignments(AlterReassignments {
-                    partitions: vec![Reassignment { topic, partition, replicas }],
-                    keeps_replication_factor: args.has("same-factor"),
-                })
+                let partitions = vec![Reassignment { topic, partition, replicas }];
+                let keeps_replication_factor = args.has("same-factor");
+                Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor })
             }
             "rebalance" => {
                 let partitions = Some(find_imbalanced(&self.world.image, self.world.now));
@@ -296,10 +294,8 @@ impl ScriptRunner {
             None => name.trim_matches('"').to_owned(),
         };
         let named = |name: &&str| NewTopic { name: expand_name(name), ..topic.clone() };
-        Command::CreateTopics(CreateTopics {
-            topics: names.map(named).collect(),
-            validate_only: args.has("validate-only"),
-        })
+        let topics = names.map(named).collect();
+        Command::CreateTopics(CreateTopics { topics, validate_only: args.has("validate-only") })
     }
 
     fn names(&self, args: &Args<'_>) -> Vec<TopicNameOrId> {
@@ -493,10 +489,8 @@ impl Printer<'_> {
             }
             MetadataRecord::PartitionsReassigned { topic, partitions } => {
                 let name = self.name(*topic);
-                return partitions
-                    .iter()
-                    .map(|(index, it)| format!("Partition {name}-{index} {}", describe(it)))
-                    .collect();
+                let lines = partitions.iter().map(|(index, it)| format!("Partition {name}-{index} {}", describe(it)));
+                return lines.collect();
             }
             MetadataRecord::PartitionsChanged { topic, changes } => {
                 let name = self.name(*topic);
@@ -504,11 +498,8 @@ impl Printer<'_> {
                 let partition = |index| image.topics().get(*topic).and_then(|topic| topic.partition(index));
                 let now = changes.iter().map(|change| {
                     let replicas = partition(change.partition).expect("the partition should exist").replicas.clone();
-                    format!(
-                        "Partition {name}-{} {}",
-                        change.partition,
-                        describe(&Partition { replicas, state: change.state })
-                    )
+                    let changed = Partition { replicas, state: change.state };
+                    format!("Partition {name}-{} {}", change.partition, describe(&changed))
                 });
                 return now.collect();
             }

@@ -57,11 +57,9 @@ impl World {
     /// Creates a bootstrapped cluster with `nodes` active brokers, at the given feature level.
     pub fn at_level(nodes: i32, level: FeatureLevel) -> Self {
         let mut world = Self { controllers: vec![(NodeId(1), Some(level))], ..Self::new() };
-        world.run_ok(Command::CreateCluster(CreateCluster {
-            cluster: ClusterIdentity { id: CLUSTER, ..Default::default() },
-            initial_voters: Vec::new(),
-            configs: Vec::new(),
-        }));
+        let cluster = ClusterIdentity { id: CLUSTER, ..Default::default() };
+        let create = CreateCluster { cluster, initial_voters: Vec::new(), configs: Vec::new() };
+        world.run_ok(Command::CreateCluster(create));
         world.run_ok(Command::Activate { node: NodeId(1) });
         for node in 1..=nodes {
             world.join(registration(node), None);

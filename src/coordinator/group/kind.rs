@@ -32,12 +32,8 @@ pub(crate) enum GroupKind {
 
 impl Group {
     pub fn new(id: Text) -> Box<Self> {
-        Box::new(Self {
-            kind: GroupKind::Classic(ClassicGroup::new(id)),
-            offsets: GroupOffsets::default(),
-            scheduled_at: None,
-            charge: None,
-        })
+        let kind = GroupKind::Classic(ClassicGroup::new(id));
+        Box::new(Self { kind, offsets: GroupOffsets::default(), scheduled_at: None, charge: None })
     }
 
     /// Returns whether the group has no members.

@@ -34,11 +34,8 @@ impl GroupCoordinatorShard {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.join(env, &join),
             Ok(Group { kind: GroupKind::Consumer(group), .. }) => match group.join(env, client, version, request) {
                 Ok(Reply { response, after }) => {
-                    env.replies.push(DelayedGroupReply {
-                        request_id,
-                        response: GroupResponse::JoinGroup(response),
-                        after,
-                    });
+                    let response = GroupResponse::JoinGroup(response);
+                    env.replies.push(DelayedGroupReply { request_id, response, after });
                 }
                 Err(error) => join.reject(error.code, env.replies),
             },
@@ -62,23 +59,16 @@ impl GroupCoordinatorShard {
         let result = match self.find_group(&request.group_id) {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.sync(env, request_id, request),
             Ok(Group { kind: GroupKind::Consumer(group), .. }) => {
-                group.sync(env, request).map_err(ErrorCode::from).map(|it| {
-                    env.replies.push(DelayedGroupReply {
-                        request_id,
-                        response: GroupResponse::SyncGroup(it.response),
-                        after: it.after,
-                    });
+                group.sync(env, request).map_err(ErrorCode::from).map(|reply| {
+                    let response = GroupResponse::SyncGroup(reply.response);
+                    env.replies.push(DelayedGroupReply { request_id, response, after: reply.after });
                 })
             }
             Err(error) => Err(error),
         };
         if let Err(error_code) = result {
-            let response = SyncGroupResponse { error_code, ..Default::default() };
-            env.replies.push(DelayedGroupReply {
-                request_id,
-                response: GroupResponse::SyncGroup(response),
-                after: None,
-            });
+            let response = GroupResponse::SyncGroup(SyncGroupResponse { error_code, ..Default::default() });
+            env.replies.push(DelayedGroupReply { request_id, response, after: None });
         }
         self.reschedule(env, &request.group_id, env.now);
     }

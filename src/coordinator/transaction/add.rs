@@ -77,13 +77,8 @@ impl TxnCoordinatorShard {
         let partition = partition_for(&request.group_id, topic.partition_count());
         let producer =
             ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
-        self.add_to_transaction(
-            env,
-            id,
-            producer,
-            BTreeSet::from([(Text::from_static(OFFSETS_TOPIC), partition.0)]),
-            0,
-        )?;
+        let partitions = BTreeSet::from([(Text::from_static(OFFSETS_TOPIC), partition.0)]);
+        self.add_to_transaction(env, id, producer, partitions, 0)?;
         Ok(AddOffsetsToTxnResponse::default())
     }
 

@@ -148,11 +148,10 @@ impl TxnRequest {
     pub fn error_response(&self, code: ErrorCode) -> TxnResponse {
         let error_code = self.code_for_version(code);
         match self {
-            Self::InitProducerId(..) => TxnResponse::InitProducerId(InitProducerIdResponse {
-                error_code,
-                producer_epoch: -1,
-                ..Default::default()
-            }),
+            Self::InitProducerId(..) => {
+                let response = InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() };
+                TxnResponse::InitProducerId(response)
+            }
             Self::AddPartitions(_, request) => TxnResponse::AddPartitions(build_result(request, |_, _| error_code)),
             Self::AddOffsets(..) => {
                 TxnResponse::AddOffsets(AddOffsetsToTxnResponse { error_code, ..Default::default() })
@@ -182,15 +181,9 @@ pub(crate) fn build_result(
             partition_error_code: code_for(&topic.name, *index),
             ..Default::default()
         };
-        AddPartitionsToTxnTopicResult {
-            name: topic.name.clone(),
-            results_by_partition: topic.partitions.iter().map(partition).collect(),
-            ..Default::default()
-        }
+        let results_by_partition = topic.partitions.iter().map(partition).collect();
+        AddPartitionsToTxnTopicResult { name: topic.name.clone(), results_by_partition, ..Default::default() }
     });
-    AddPartitionsToTxnResult {
-        transactional_id: request.transactional_id.clone(),
-        topic_results: topics.collect(),
-        ..Default::default()
-    }
+    let transactional_id = request.transactional_id.clone();
+    AddPartitionsToTxnResult { transactional_id, topic_results: topics.collect(), ..Default::default() }
 }

@@ -71,8 +71,7 @@ impl TxnMetadata {
         self.next_id.map_or(self.producer, ProducerIdAndEpoch::first)
     }
 
-    /// Fails with CONCURRENT_TRANSACTIONS while the transaction is ending, since completing it may change the producer
-    /// ID.
+    /// Fails with CONCURRENT_TRANSACTIONS while the transaction is ending, as completing it may change the producer ID.
     pub fn check_not_ending(&self) -> Result<(), ErrorCode> {
         let is_ending = matches!(self.state, TxnState::Prepare(_));
         if is_ending { Err(ErrorCode::ConcurrentTransactions) } else { Ok(()) }

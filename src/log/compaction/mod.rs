@@ -105,8 +105,7 @@ pub(crate) struct CleanerInput {
 }
 
 impl Log {
-    /// Returns the range to compact below `bound`. Below `bound`, all records must be committed and all transactions
-    /// complete.
+    /// Returns the range to compact below `bound`, where all records must be committed and all transactions complete.
     pub(crate) fn dirty_range(
         &mut self,
         config: &CleanerConfig,

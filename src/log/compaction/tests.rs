@@ -44,16 +44,8 @@ impl TestLog {
         let disk = MemoryDisk::default();
         let (arc, topic) = (Arc::new(disk.clone()), TopicId(Uuid([1; 16])));
         let log = Log::create(arc, Path::new(DIR), topic, OPTIONS, WallMillis(0)).expect("create failed");
-        let (now, producers) = (WallMillis(1_000_000), BTreeMap::new());
-        Self {
-            disk,
-            log,
-            owner: TxnTracker::default(),
-            now,
-            max_map_bytes: 1 << 20,
-            producers,
-            is_fully_replicated: true,
-        }
+        let (owner, now, producers) = (TxnTracker::default(), WallMillis(1_000_000), BTreeMap::new());
+        Self { disk, log, owner, now, max_map_bytes: 1 << 20, producers, is_fully_replicated: true }
     }
 
     fn append(&mut self, batch: Batch) -> Offset {
@@ -65,6 +57,13 @@ impl TestLog {
 
     fn put(&mut self, key: &str, value: Option<&str>) -> Offset {
         self.append(self.record(BatchBuilder::new(), key, value).build())
+    }
+
+    /// Appends the values `0..count`, each under the key that `key_of` gives it.
+    fn put_numbers(&mut self, count: u32, key_of: impl Fn(u32) -> String) {
+        for number in 0..count {
+            self.put(&key_of(number), Some(&number.to_string()));
+        }
     }
 
     /// Appends a record to the open transaction of producer 1.
@@ -101,14 +100,8 @@ impl TestLog {
     }
 
     fn input(&self) -> CleanerInput {
-        let (now, max_map_bytes) = (self.now, self.max_map_bytes);
-        CleanerInput {
-            now,
-            max_map_bytes,
-            config: CONFIG,
-            producers: self.producers.clone(),
-            is_fully_replicated: self.is_fully_replicated,
-        }
+        let Self { now, max_map_bytes, is_fully_replicated, .. } = *self;
+        CleanerInput { now, max_map_bytes, config: CONFIG, producers: self.producers.clone(), is_fully_replicated }
     }
 
     fn compact(&mut self) -> Result<(), LogError> {
@@ -139,10 +132,8 @@ impl TestLog {
         let mut from = self.log.log_start();
         while from < self.log.log_end() {
             let request = ReadRequest { from, until: self.log.log_end(), max_bytes: 1 << 20, at_least_one: true };
-            let ReadOutcome::Ready(slice) = self.log.read(&request).and_then(LogRead::try_read).expect("read failed")
-            else {
-                panic!("unexpected cold read")
-            };
+            let outcome = self.log.read(&request).and_then(LogRead::try_read).expect("read failed");
+            let ReadOutcome::Ready(slice) = outcome else { panic!("unexpected cold read") };
             assert!(slice.next > from, "the read made no progress at offset {from}");
             from = slice.next;
             let mut bytes = bytes::Bytes::from(slice.parts.concat());
@@ -158,14 +149,10 @@ impl TestLog {
 
     /// Returns all records in the log, except transaction markers.
     fn records(&mut self) -> Vec<Entry> {
-        let data = |batch: &Batch| !batch.header().attributes.is_control();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let batches = self.batches();
-        let records = batches
-            .iter()
-            .filter(|batch| data(batch))
-            .flat_map(|batch| batch.decode_records(1 << 20).expect("corrupt batch"));
-        records
+        let data = batches.iter().filter(|batch| !batch.header().attributes.is_control());
+        data.flat_map(|batch| batch.decode_records(1 << 20).expect("corrupt batch"))
             .map(|record| record.expect("corrupt record"))
             .map(|record| {
                 (record.offset.0, text(&record.key.expect("missing key")), record.value.map(|value| text(&value)))
@@ -197,9 +184,8 @@ impl TestLog {
             RecoveryParams { shutdown, recovery_point: self.log.recovery_point(), log_start: self.log.log_start() };
         let disk = Arc::new(self.disk.clone());
         let opened = Log::open(disk, Path::new(DIR), OPTIONS, known, &mut self.owner, self.now);
-        let RecoveredLog { log, truncated: truncation } =
-            opened.unwrap_or_else(|error| panic!("{shutdown:?}: {error}"));
-        assert_eq!(truncation, None);
+        let RecoveredLog { log, truncated } = opened.unwrap_or_else(|error| panic!("{shutdown:?}: {error}"));
+        assert_eq!(truncated, None);
         let (end, cleaned_to) = (self.log.log_end(), self.log.cleaned_to());
         self.log = log;
         self.log.set_cleaned_to(cleaned_to);
@@ -224,9 +210,7 @@ fn entry(offset: i64, key: &str, value: Option<&str>) -> Entry {
 #[test]
 fn latest_record_of_each_key_keeps_its_offset() {
     let mut test = TestLog::new();
-    for number in 0..100 {
-        test.put(&format!("k{}", number % 10), Some(&number.to_string()));
-    }
+    test.put_numbers(100, |number| format!("k{}", number % 10));
     test.close_segment();
     let before = test.log.size();
     test.compact().expect("compaction failed");
@@ -245,9 +229,7 @@ fn latest_record_of_each_key_keeps_its_offset() {
 #[test]
 fn active_recent_uncommitted_and_unflushed_segments_are_skipped() {
     let mut test = TestLog::new();
-    for number in 0..20 {
-        test.put("k", Some(&number.to_string()));
-    }
+    test.put_numbers(20, |_| "k".into());
     let dirty_end = |test: &mut TestLog, config: &CleanerConfig, bound| {
         test.log.dirty_range(config, Offset(bound), test.now).expect("dirty_range failed").until.0
     };
@@ -283,12 +265,8 @@ fn dirty_ratio_or_max_lag_triggers_compaction() {
     assert!((150_000..250_000).contains(&dirty.dirty_ppm()), "10 of 50 records are dirty: {dirty:?}");
     assert!(!dirty.should_compact(&strict) && dirty.should_compact(&CONFIG));
     test.now = WallMillis(test.now.0 + 1_001);
-    assert!(
-        test.log
-            .dirty_range(&strict, test.log.log_end(), test.now)
-            .expect("dirty_range failed")
-            .should_compact(&strict)
-    );
+    let dirty = test.log.dirty_range(&strict, test.log.log_end(), test.now).expect("dirty_range failed");
+    assert!(dirty.should_compact(&strict));
 }
 
 #[test]
@@ -359,11 +337,8 @@ fn last_batch_of_a_producer_is_retained_as_an_empty_batch() {
     let emptied: Vec<_> = test.batches().iter().map(|batch| *batch.header()).filter(|it| it.has_producer()).collect();
     let [empty] = &emptied[..] else { panic!("{emptied:?}") };
     assert_eq!((empty.base_offset, empty.count, empty.base_sequence), (Offset(1), 0, 1));
-    assert_eq!(
-        test.log.segments().next().and_then(|(.., newest)| newest),
-        Some(now),
-        "empty batches have no timestamp"
-    );
+    let newest = test.log.segments().next().and_then(|(.., newest)| newest);
+    assert_eq!(newest, Some(now), "empty batches have no timestamp");
 
     test.producers.insert(ProducerId(7), LastBatch { epoch: ProducerEpoch(0), last_offset: Some(Offset(4)) });
     test.append(batch_of(&test, 7, 2));
@@ -460,9 +435,7 @@ fn a_marker_stays_until_every_replica_has_copied_it() {
 #[test]
 fn small_offset_map_needs_several_passes() {
     let mut test = TestLog::new();
-    for number in 0..200 {
-        test.put(&format!("k{}", number % 50), Some(&number.to_string()));
-    }
+    test.put_numbers(200, |number| format!("k{}", number % 50));
     test.close_segment();
     let expected = test.latest_values();
     test.max_map_bytes = 22 * SLOT_BYTES;
@@ -513,8 +486,7 @@ fn transaction_outcome_applies_when_its_marker_is_past_the_dirty_range() {
         let batch = test.record(test.record(builder, "a", None), "b", Some("new")).build();
         test.append(batch);
         test.close_segment();
-        let marker = EndTxnMarker { outcome, coordinator_epoch: 0 };
-        test.append(marker.batch(ProducerId(1), ProducerEpoch(0), test.now));
+        test.end_transaction(outcome);
         for round in 0..5 {
             test.compact().expect("compaction failed");
             test.now = WallMillis(test.now.0 + CONFIG.delete_retention_ms);
@@ -554,9 +526,7 @@ fn batches_keep_their_compression_codec() {
 #[test]
 fn corrupt_batch_fails_compaction() {
     let mut test = TestLog::new();
-    for number in 0..20 {
-        test.put("k", Some(&number.to_string()));
-    }
+    test.put_numbers(20, |_| "k".into());
     test.close_segment();
     let path = Path::new(DIR).join("00000000000000000000.log");
     test.disk.corrupt_byte(&path, 65);
@@ -568,9 +538,7 @@ fn corrupt_batch_fails_compaction() {
 fn staged_swap_is_dropped_if_cancelled_or_the_log_changes() {
     let filled = || {
         let mut test = TestLog::new();
-        for number in 0..30 {
-            test.put("k", Some(&number.to_string()));
-        }
+        test.put_numbers(30, |_| "k".into());
         test.close_segment();
         test
     };
@@ -618,9 +586,7 @@ fn staged_swap_is_dropped_if_cancelled_or_the_log_changes() {
 fn truncation_during_a_pass_discards_its_progress() {
     for swaps_before in 0..3 {
         let mut test = TestLog::new();
-        for number in 0..40 {
-            test.put(&format!("k{}", number % 30), Some(&number.to_string()));
-        }
+        test.put_numbers(40, |number| format!("k{}", number % 30));
         test.close_segment();
         test.put("end", Some("not committed"));
         let dirty = test.log.dirty_range(&CONFIG, Offset(40), test.now).expect("dirty_range failed");
@@ -655,9 +621,7 @@ fn truncation_during_a_pass_discards_its_progress() {
 fn crash_at_any_point_loses_no_retained_record() {
     let prepared = || {
         let mut test = TestLog::new();
-        for number in 0..40 {
-            test.put(&format!("k{}", number % 4), Some(&number.to_string()));
-        }
+        test.put_numbers(40, |number| format!("k{}", number % 4));
         test.put("k1", None);
         test.close_segment();
         test.put("k2", Some("young"));
@@ -678,11 +642,8 @@ fn crash_at_any_point_loses_no_retained_record() {
                 if power_loss {
                     test.disk.lose_power(&mut Rng::new(seed * 1_000 + call as u64));
                     // The last record was never flushed, so losing it is allowed.
-                    let known = RecoveryParams {
-                        shutdown: LastShutdown::MachineCrash,
-                        recovery_point: Offset(41),
-                        log_start: Offset(0),
-                    };
+                    let shutdown = LastShutdown::MachineCrash;
+                    let known = RecoveryParams { shutdown, recovery_point: Offset(41), log_start: Offset(0) };
                     let disk = Arc::new(test.disk.clone());
                     let opened = Log::open(disk, Path::new(DIR), OPTIONS, known, &mut TxnTracker::default(), test.now);
                     test.log = opened.unwrap_or_else(|error| panic!("call {call}, seed {seed}: {error}")).log;

@@ -44,6 +44,12 @@ fn create(disk: &MemoryDisk, options: LogOptions) -> Log {
     log.expect("the log is created")
 }
 
+fn create_on_new_disk(options: LogOptions) -> (MemoryDisk, Log) {
+    let disk = MemoryDisk::default();
+    let log = create(&disk, options);
+    (disk, log)
+}
+
 fn open(
     disk: &MemoryDisk,
     shutdown: LastShutdown,
@@ -65,6 +71,12 @@ fn batch_at(timestamp: WallMillis, size: usize) -> Batch {
     let with = |len| BatchBuilder::new().record(timestamp, None, Some(&vec![b'v'; len]), &[]).build();
     let mut lens = (0..size - HEADER_LEN).rev().take(16);
     lens.find_map(|len| Some(with(len)).filter(|batch| batch.size() == size)).expect("the size is possible")
+}
+
+fn assigned_batch(base: i64, epoch: i32) -> Batch {
+    let mut batch = batch(100);
+    batch.assign(Offset(base), LeaderEpoch(epoch));
+    batch
 }
 
 fn append(log: &mut Log, batch: Batch) -> AppendInfo {
@@ -90,8 +102,7 @@ fn contents(disk: &MemoryDisk, name: &str) -> Option<Vec<u8>> {
 
 #[test]
 fn files_match_kafka_format() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     for at in 0..4 {
         append(&mut log, batch_at(WallMillis(1000 + at), 3000));
     }
@@ -118,12 +129,9 @@ fn files_match_kafka_format() {
 fn truncation_in_a_compaction_gap_does_not_reuse_offsets() {
     for (target, bytes_left) in [(13, 200), (12, 161), (6, 161), (5, 100), (4, 61), (1, 61)] {
         for shutdown in [LastShutdown::CleanStop, LastShutdown::ProcessCrash, LastShutdown::MachineCrash] {
-            let disk = MemoryDisk::default();
-            let mut log = create(&disk, LogOptions::default());
+            let (disk, mut log) = create_on_new_disk(LogOptions::default());
             for base in [4, 12] {
-                let mut copied = batch(100);
-                copied.assign(Offset(base), EPOCH);
-                log.append_as_follower(&[copied], NOW).expect("the log is intact");
+                log.append_as_follower(&[assigned_batch(base, EPOCH.0)], NOW).expect("the log is intact");
             }
             log.truncate_to(Offset(target)).expect("offset is in range");
             let shape = |log: &Log| (log.log_start(), log.log_end(), log.size());
@@ -161,14 +169,12 @@ fn read_returns_complete_batches_and_honors_at_least_one() {
 
 #[test]
 fn cold_read_runs_without_the_log() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions { tail_bytes: 0, ..LogOptions::default() });
+    let (disk, mut log) = create_on_new_disk(LogOptions { tail_bytes: 0, ..LogOptions::default() });
     let sent = append(&mut log, batch(500));
     disk.set_cold(true);
     let request = ReadRequest { from: Offset(0), until: Offset(1), max_bytes: 9999, at_least_one: true };
-    let Ok(ReadOutcome::Cold(cold)) = log.read(&request).and_then(LogRead::try_read) else {
-        panic!("expected a cold read")
-    };
+    let outcome = log.read(&request).and_then(LogRead::try_read);
+    let Ok(ReadOutcome::Cold(cold)) = outcome else { panic!("expected a cold read") };
     drop(log);
     assert_eq!(cold.run().expect("disk I/O succeeds").size as u64, sent.bytes);
 }
@@ -201,23 +207,15 @@ fn new_partition_becomes_durable_with_its_first_non_empty_flush() {
 
 #[test]
 fn follower_append_rejects_old_offsets_and_epochs() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
-    let make_batch = |base, epoch| {
-        let mut batch = batch(100);
-        batch.assign(Offset(base), LeaderEpoch(epoch));
-        batch
-    };
-    log.append_as_follower(&[make_batch(0, 3), make_batch(1, 3), make_batch(2, 5)], NOW)
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
+    log.append_as_follower(&[assigned_batch(0, 3), assigned_batch(1, 3), assigned_batch(2, 5)], NOW)
         .expect("the batches are in order");
-    assert!(
-        matches!(log.append_as_follower(&[make_batch(2, 5)], NOW), Err(LogError::OffsetOverlap { .. })),
-        "a duplicate batch must be rejected"
-    );
-    assert!(matches!(log.append_as_follower(&[make_batch(3, 4)], NOW), Err(LogError::EpochRegression { .. })));
+    let duplicate = log.append_as_follower(&[assigned_batch(2, 5)], NOW);
+    assert!(matches!(duplicate, Err(LogError::OffsetOverlap { .. })), "a duplicate batch must be rejected");
+    assert!(matches!(log.append_as_follower(&[assigned_batch(3, 4)], NOW), Err(LogError::EpochRegression { .. })));
     assert!(matches!(log.append(&mut [batch(100)], LeaderEpoch(4), NOW), Err(LogError::EpochRegression { .. })));
     assert_eq!(log.log_end(), Offset(3), "rejected batches must not be stored");
-    log.append_as_follower(&[make_batch(7, 5), make_batch(9, 5)], NOW).expect("compaction gaps are allowed");
+    log.append_as_follower(&[assigned_batch(7, 5), assigned_batch(9, 5)], NOW).expect("compaction gaps are allowed");
     assert_eq!(log.log_end(), Offset(10));
     let (log, truncated, _) = open(&disk, LastShutdown::MachineCrash, 0).expect("a gap is not corruption");
     assert_eq!((log.log_end(), truncated), (Offset(10), None));
@@ -231,11 +229,9 @@ fn empty_log_can_start_inside_a_batch() {
     (0..10).for_each(|_| ten.push(NOW, None, Some(b"value"), &[]));
     let mut ten = ten.build();
     ten.assign(Offset(150), EPOCH);
-    for (call, shutdown) in
-        (0..12).flat_map(|call| [LastShutdown::ProcessCrash, LastShutdown::MachineCrash].map(|it| (call, it)))
-    {
-        let disk = MemoryDisk::default();
-        let mut log = create(&disk, LogOptions::default());
+    let crashes = [LastShutdown::ProcessCrash, LastShutdown::MachineCrash];
+    for (call, shutdown) in (0..12).flat_map(|call| crashes.map(|it| (call, it))) {
+        let (disk, mut log) = create_on_new_disk(LogOptions::default());
         log.truncate_fully_and_start_at(Offset(155), NOW).expect("disk I/O succeeds");
         disk.crash_at(Some(call), false);
         let appended = log.append_as_follower(slice::from_ref(&ten), NOW);
@@ -258,26 +254,21 @@ fn empty_log_can_start_inside_a_batch() {
 
 #[test]
 fn segment_rolls_by_size_and_time() {
-    let disk = MemoryDisk::default();
     let options = LogOptions { segment_bytes: 1000, segment_ms: 60_000, ..LogOptions::default() };
-    let mut log = create(&disk, options);
+    let (_, mut log) = create_on_new_disk(options);
     let later = |ms| WallMillis(NOW.0 + ms);
     assert!(!append(&mut log, batch_at(later(0), 400)).rolled);
     assert!(!append(&mut log, batch_at(later(60_000), 400)).rolled);
     assert!(append(&mut log, batch_at(later(60_000), 400)).rolled, "1200 bytes exceed the segment size");
     assert!(append(&mut log, batch_at(later(120_001), 100)).rolled, "the segment would span more than a minute");
     assert!(append(&mut log, batch_at(NOW, 5000)).rolled);
-    assert_eq!(
-        log.segments().map(|(base, ..)| base.0).collect::<Vec<_>>(),
-        [0, 2, 3, 4],
-        "a batch larger than a segment must be stored"
-    );
+    let bases: Vec<_> = log.segments().map(|(base, ..)| base.0).collect();
+    assert_eq!(bases, [0, 2, 3, 4], "a batch larger than a segment must be stored");
 }
 
 #[test]
 fn snapshots_bound_producer_state_replay() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     let due = |log: &mut Log| append(log, batch(500)).snapshot_due;
     assert_eq!([(); 4].map(|()| due(&mut log)), [false, false, false, true]);
     log.write_snapshot(&[]).expect("the log is intact");
@@ -289,8 +280,7 @@ fn snapshots_bound_producer_state_replay() {
 
 #[test]
 fn full_disk_rolls_back_the_append_without_failing_the_log() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     append(&mut log, batch(500));
     disk.set_free_bytes(Some(700));
     let error = log.append(&mut [batch(500), batch(500)], EPOCH, NOW).expect_err("both batches cannot fit");
@@ -303,8 +293,7 @@ fn full_disk_rolls_back_the_append_without_failing_the_log() {
 
 #[test]
 fn a_log_on_a_full_disk_can_be_opened_and_read() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     // Append enough to create index entries, which stay buffered in memory.
     for _ in 0..20 {
         append(&mut log, batch(1000));
@@ -321,8 +310,7 @@ fn a_log_on_a_full_disk_can_be_opened_and_read() {
 
 #[test]
 fn log_rejects_calls_after_a_failed_write() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     append(&mut log, batch(500));
     disk.crash_after_bytes(Some(100));
     assert!(matches!(log.append(&mut [batch(500)], EPOCH, NOW), Err(LogError::Io { .. })));
@@ -340,8 +328,7 @@ fn log_rejects_calls_after_a_failed_write() {
 
 #[test]
 fn corruption_not_caused_by_a_crash_is_reported_and_not_truncated() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     let first = append(&mut log, batch(500)).bytes;
     append(&mut log, batch(500));
     let flush = log.begin_flush().expect("disk I/O succeeds");
@@ -352,13 +339,11 @@ fn corruption_not_caused_by_a_crash_is_reported_and_not_truncated() {
     let path = Path::new(DIR).join("00000000000000000000.log");
 
     disk.corrupt_byte(&path, 2 * first as usize + 300);
-    let (_, truncated, _) = open(&disk, LastShutdown::ProcessCrash, 2).err().map_or_else(
-        || panic!("corruption after a process crash must be reported"),
-        |error| {
-            assert!(matches!(error, LogError::Corrupt { position, .. } if position == 2 * first), "{error}");
-            open(&disk, LastShutdown::MachineCrash, 2).expect("a machine crash can corrupt unsynced data")
-        },
-    );
+    let reopened = open(&disk, LastShutdown::ProcessCrash, 2);
+    let error = reopened.err().expect("corruption after a process crash must be reported");
+    assert!(matches!(error, LogError::Corrupt { position, .. } if position == 2 * first), "{error}");
+    let reopened = open(&disk, LastShutdown::MachineCrash, 2);
+    let (_, truncated, _) = reopened.expect("a machine crash can corrupt unsynced data");
     assert_eq!(truncated.map(|truncated| (truncated.end, truncated.position)), Some((Offset(2), 2 * first)));
 
     disk.corrupt_byte(&path, first as usize + 300);
@@ -374,8 +359,7 @@ fn corruption_not_caused_by_a_crash_is_reported_and_not_truncated() {
 
 #[test]
 fn missing_segment_below_the_recovery_point_is_reported() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions { segment_bytes: 300, ..LogOptions::default() });
+    let (disk, mut log) = create_on_new_disk(LogOptions { segment_bytes: 300, ..LogOptions::default() });
     for _ in 0..4 {
         log.append(&mut [batch(100), batch(100)], EPOCH, NOW).expect("disk I/O succeeds");
     }
@@ -389,11 +373,9 @@ fn missing_segment_below_the_recovery_point_is_reported() {
 
 #[test]
 fn recovery_truncates_a_batch_with_an_older_epoch() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     let first = log.append(&mut [batch(100)], LeaderEpoch(3), NOW).expect("disk I/O succeeds").bytes;
-    let mut stale = batch(100);
-    stale.assign(Offset(1), LeaderEpoch(2));
+    let stale = assigned_batch(1, 2);
     let slices = stale.parts().map(|part| std::io::IoSlice::new(part));
     file(&disk, "00000000000000000000.log").write_at(&slices, first).expect("disk I/O succeeds");
     let (log, truncated, _) = open(&disk, LastShutdown::MachineCrash, 0).expect("the batch was not durable");
@@ -402,8 +384,7 @@ fn recovery_truncates_a_batch_with_an_older_epoch() {
 
 #[test]
 fn reads_skip_no_batch_after_a_gap_that_overflows_the_offset_index() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     // The last batch is due for an index entry. Its relative offset, truncated to 32 bits, would be 0.
     let batches = [0, 1, 1 << 32].map(|offset| {
         let mut batch = batch(3000);
@@ -422,8 +403,7 @@ fn reads_skip_no_batch_after_a_gap_that_overflows_the_offset_index() {
 
 #[test]
 fn recovery_truncates_a_batch_whose_base_offset_would_overflow() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     let position = append(&mut log, batch(100)).bytes;
     append(&mut log, batch(100));
     let damage = i64::MAX.to_be_bytes();
@@ -437,8 +417,7 @@ fn recovery_truncates_a_batch_whose_base_offset_would_overflow() {
 
 #[test]
 fn recovery_rebuilds_invalid_indexes() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     for _ in 0..4 {
         append(&mut log, batch(3000));
     }
@@ -460,8 +439,7 @@ fn recovery_rebuilds_invalid_indexes() {
 
 #[test]
 fn flush_started_before_a_truncation_does_not_advance_the_recovery_point() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (_, mut log) = create_on_new_disk(LogOptions::default());
     append(&mut log, batch(100));
     append(&mut log, batch(100));
     let flush = log.begin_flush().expect("disk I/O succeeds");
@@ -474,8 +452,7 @@ fn flush_started_before_a_truncation_does_not_advance_the_recovery_point() {
 
 #[test]
 fn open_replays_producer_state() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
     let producer = ProducerEntry {
         id: ProducerId(5),
         epoch: ProducerEpoch(1),
@@ -505,8 +482,7 @@ fn open_replays_producer_state() {
 
 #[test]
 fn first_snapshot_of_each_segment_is_kept_for_truncation() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions { segment_bytes: 900, ..LogOptions::default() });
+    let (_, mut log) = create_on_new_disk(LogOptions { segment_bytes: 900, ..LogOptions::default() });
     for _ in 0..16 {
         append(&mut log, batch(200));
         log.write_snapshot(&[]).expect("disk I/O succeeds");
@@ -517,8 +493,7 @@ fn first_snapshot_of_each_segment_is_kept_for_truncation() {
 
 #[test]
 fn deleted_segments_leave_no_files_after_a_crash() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions { segment_bytes: 300, ..LogOptions::default() });
+    let (disk, mut log) = create_on_new_disk(LogOptions { segment_bytes: 300, ..LogOptions::default() });
     for _ in 0..6 {
         append(&mut log, batch(200));
         log.write_snapshot(&[]).expect("disk I/O succeeds");
@@ -537,8 +512,7 @@ fn deleted_segments_leave_no_files_after_a_crash() {
 
 #[test]
 fn timestamp_search_finds_records_in_compressed_batches() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (_, mut log) = create_on_new_disk(LogOptions::default());
     let two = BatchBuilder::new().record(WallMillis(10), None, None, &[]).record(WallMillis(20), None, None, &[]);
     append(&mut log, two.build());
     let gzip = include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frames/batches/librdkafka-gzip.batch"));
@@ -566,8 +540,7 @@ fn tail_cache_does_not_retain_request_buffers() {
             &self.0
         }
     }
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (_, mut log) = create_on_new_disk(LogOptions::default());
     for size in [100, 5_000, 500_000] {
         let memory = Arc::new([&batch(size).parts().map(|part| &part[..]).concat()[..], &[0; 10_000]].concat());
         let frame = bytes::Bytes::from_owner(Frame(Arc::clone(&memory)));
@@ -580,8 +553,7 @@ fn tail_cache_does_not_retain_request_buffers() {
 
 #[test]
 fn idle_partition_releases_memory_and_files() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions::default());
+    let (_, mut log) = create_on_new_disk(LogOptions::default());
     for _ in 0..1000 {
         append(&mut log, batch(3000));
     }
@@ -596,8 +568,7 @@ fn idle_partition_releases_memory_and_files() {
 
 #[test]
 fn reopened_log_may_be_compacted_past_its_checkpoint() {
-    let disk = MemoryDisk::default();
-    let mut log = create(&disk, LogOptions { segment_bytes: 100, ..LogOptions::default() });
+    let (disk, mut log) = create_on_new_disk(LogOptions { segment_bytes: 100, ..LogOptions::default() });
     for _ in 0..3 {
         append(&mut log, batch(100));
     }
@@ -606,9 +577,6 @@ fn reopened_log_may_be_compacted_past_its_checkpoint() {
     log.set_cleaned_to(Offset(1));
     assert_eq!(log.compacted_to(), Offset(1), "otherwise any truncation would force a full copy");
     log.assume_compacted();
-    assert_eq!(
-        (log.cleaned_to(), log.compacted_to()),
-        (Offset(1), Offset(2)),
-        "compaction must resume at the checkpoint"
-    );
+    let progress = (log.cleaned_to(), log.compacted_to());
+    assert_eq!(progress, (Offset(1), Offset(2)), "compaction must resume at the checkpoint");
 }

@@ -56,11 +56,8 @@ fn size_retention_keeps_at_least_retention_bytes() {
         log.retention_start(&retention, log.log_end(), now).expect("retention failed").0
     };
     assert_eq!([5 * size, 4 * size + 1, 4 * size, 2 * size + 1, 2 * size].map(kept_within), [0, 0, 1, 2, 3]);
-    assert_eq!(
-        log.retention_start(&Retention::default(), log.log_end(), now).expect("retention failed"),
-        Offset(0),
-        "no limits"
-    );
+    let start = log.retention_start(&Retention::default(), log.log_end(), now).expect("retention failed");
+    assert_eq!(start, Offset(0), "no limits");
     assert_eq!(log.expires_at(&Retention { ms: None, bytes: Some(0) }), None);
 }
 

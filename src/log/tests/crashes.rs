@@ -165,14 +165,9 @@ impl Workload {
         let config = CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 };
         self.checkpoint.recovery_point = self.log.recovery_point();
         let stable_end = self.owner.first_open().unwrap_or(self.end);
-        let dirty = self.log.dirty_range(&config, stable_end, WallMillis(2_000))?;
-        let input = CleanerInput {
-            now: WallMillis(2_000),
-            max_map_bytes: 1 << 12,
-            config,
-            producers: BTreeMap::new(),
-            is_fully_replicated: true,
-        };
+        let (now, producers) = (WallMillis(2_000), BTreeMap::new());
+        let dirty = self.log.dirty_range(&config, stable_end, now)?;
+        let input = CleanerInput { now, max_map_bytes: 1 << 12, config, producers, is_fully_replicated: true };
         // Only committed records are compacted, so the workload must never truncate below this offset.
         self.cleaned_to = self.cleaned_to.max(dirty.until);
         let mut pass = self.log.begin_compaction(&dirty, input)?;

@@ -112,8 +112,7 @@ impl MemoryDisk {
         self.state().calls
     }
 
-    /// Crashes the process after `call` more calls, halfway through a write if `tear_write` is set. `None` clears the
-    /// fault.
+    /// Crashes the process after `call` more calls, halfway through a write if `tear_write`. `None` clears the fault.
     pub(crate) fn crash_at(&self, call: Option<usize>, tear_write: bool) {
         let mut state = self.state();
         state.crash_point = call.map(|call| (state.calls + 1 + call, tear_write));

@@ -245,12 +245,8 @@ impl Model {
 
     fn read(&mut self) {
         let from = self.random_offset();
-        let request = ReadRequest {
-            from,
-            until: Offset(from.0 + self.rng.below((self.end.0 - from.0) as usize + 1) as i64),
-            max_bytes: self.rng.below(1500),
-            at_least_one: self.rng.one_in(2),
-        };
+        let until = Offset(from.0 + self.rng.below((self.end.0 - from.0) as usize + 1) as i64);
+        let request = ReadRequest { from, until, max_bytes: self.rng.below(1500), at_least_one: self.rng.one_in(2) };
         self.disk.set_cold(self.rng.one_in(2));
         let (kind, slice) = match self.log.read(&request).and_then(LogRead::try_read).expect("offset is in range") {
             ReadOutcome::Ready(slice) => ("ready", slice),
@@ -275,25 +271,17 @@ impl Model {
             expected.size += batch.size();
             expected.next = batch.header().next_offset();
         }
-        assert_eq!(
-            slice.parts.concat()[..],
-            all[..slice.size],
-            "the read returned different batches than were appended"
-        );
+        let returned = slice.parts.concat();
+        assert_eq!(returned[..], all[..slice.size], "the read returned different batches than were appended");
         // A read may stop at a segment end or at the tail cache, but must return data if there is any.
         assert!(slice.next <= expected.next && (slice.size > 0) == (expected.size > 0), "{slice:?} for {request:?}");
         if slice.size == expected.size {
             assert_eq!(slice.next, expected.next);
         }
-        assert!(
-            all.starts_with(&located) && ends.contains(&located.len()),
-            "the located range is not batch-aligned for {request:?}"
-        );
-        assert_eq!(
-            located.is_empty(),
-            expected.size == 0,
-            "the located range is wrongly empty or non-empty for {request:?}"
-        );
+        let is_aligned = all.starts_with(&located) && ends.contains(&located.len());
+        assert!(is_aligned, "the located range is not batch-aligned for {request:?}");
+        let expect_empty = expected.size == 0;
+        assert_eq!(located.is_empty(), expect_empty, "the located range is wrongly empty or non-empty for {request:?}");
     }
 
     /// Returns whether `Log::locate` copied the batches or returned a file range, and their bytes.
@@ -321,11 +309,8 @@ impl Model {
             let record = record.expect("the record is valid");
             (record.timestamp >= target && record.offset >= self.start).then_some((record.offset, record.timestamp))
         });
-        assert_eq!(
-            found.map(|found| (found.offset, found.timestamp)),
-            expected,
-            "wrong result for timestamp {target:?}"
-        );
+        let actual = found.map(|found| (found.offset, found.timestamp));
+        assert_eq!(actual, expected, "wrong result for timestamp {target:?}");
         if let Some(found) = found {
             assert_eq!(Some(found.leader_epoch), self.log.epoch_at(found.offset));
         }
@@ -377,10 +362,8 @@ impl Model {
         let is_ordered = visitor.batches.windows(2).all(|pair| pair[0].1 <= pair[1].0);
         assert!(is_ordered, "the visitor must receive every batch in order: {:?}", visitor.batches);
         assert!(visitor.batches.first().is_none_or(|first| first.1 > visitor.from));
-        assert_eq!(
-            visitor.batches.last().map_or(self.log.log_end().min(visitor.from), |last| last.1),
-            self.log.log_end()
-        );
+        let visited_to = visitor.batches.last().map_or(self.log.log_end().min(visitor.from), |last| last.1);
+        assert_eq!(visited_to, self.log.log_end());
         truncated
     }
 
@@ -462,12 +445,8 @@ impl Model {
         for batch in self.batches.values() {
             let header = batch.header();
             if header.base_offset >= self.start {
-                assert_eq!(
-                    self.log.epoch_at(header.base_offset),
-                    Some(header.leader_epoch),
-                    "at {}",
-                    header.base_offset
-                );
+                let logged_epoch = self.log.epoch_at(header.base_offset);
+                assert_eq!(logged_epoch, Some(header.leader_epoch), "at {}", header.base_offset);
             }
         }
         let last = self.batches.values().last().map(|batch| batch.header().leader_epoch);
@@ -542,9 +521,7 @@ fn log_matches_list_model() {
         "ready", "cold", "copied", "in place", "inside", "aborted", "roll", "retire", "gap", "torn", "cut", "lost",
         "full",
     ] {
-        assert!(
-            coverage.get(name).is_some_and(|count: &usize| *count > 0),
-            "no seed covered the case {name}: {coverage:?}"
-        );
+        let is_covered = coverage.get(name).is_some_and(|count: &usize| *count > 0);
+        assert!(is_covered, "no seed covered the case {name}: {coverage:?}");
     }
 }

@@ -36,13 +36,8 @@ fn compact(log: &mut Log) {
     flush.run().expect("flush failed");
     log.finish_flush(&flush);
     let dirty = log.dirty_range(&CONFIG, log.log_end(), NOW).expect("dirty_range failed");
-    let input = CleanerInput {
-        now: NOW,
-        max_map_bytes: 1 << 12,
-        config: CONFIG,
-        producers: BTreeMap::new(),
-        is_fully_replicated: true,
-    };
+    let producers = BTreeMap::new();
+    let input = CleanerInput { now: NOW, max_map_bytes: 1 << 12, config: CONFIG, producers, is_fully_replicated: true };
     let mut pass = log.begin_compaction(&dirty, input).expect("compaction failed");
     loop {
         match pass.step().expect("step failed") {
@@ -50,10 +45,8 @@ fn compact(log: &mut Log) {
             CompactionStep::Swap(mut cleaned) => {
                 assert!(log.stage_swap(&mut cleaned).expect("staging failed"), "the log is unchanged");
                 cleaned.sync().expect("sync failed");
-                log.finish_swap(*cleaned)
-                    .expect("swap failed")
-                    .map_or(Ok(()), DeletedFiles::run)
-                    .expect("delete failed");
+                let replaced = log.finish_swap(*cleaned).expect("swap failed");
+                replaced.map_or(Ok(()), DeletedFiles::run).expect("delete failed");
             }
             CompactionStep::Done { cleaned_to } => return log.set_cleaned_to(cleaned_to),
         }

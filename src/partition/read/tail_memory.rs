@@ -1,8 +1,7 @@
 //! Shares a broker-wide memory budget among the logs that cache their most recent records (their tails).
 //!
 //! Each log may use a fixed fraction of the currently free budget. A few busy logs therefore get all they need, and
-//! thousands converge on equally small shares without coordination. A log that is over its share shrinks on its next
-//! operation.
+//! thousands converge on equally small shares without coordination. A log over its share shrinks when next used.
 //!
 //! The total never exceeds `MAX_TAIL_BYTES`, except for appends in progress.
 

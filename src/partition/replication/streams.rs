@@ -32,8 +32,7 @@ pub(crate) struct OutgoingData {
 type PendingPull = (LogRead, ReadRequest, OutgoingData);
 
 impl Partition {
-    /// Handles a follower's request to open a stream. On success, also returns the leader epochs of the records to
-    /// send.
+    /// Handles a follower's request for a stream. On success, also returns the leader epochs of the records to send.
     pub(crate) fn on_open(
         self: &Arc<Self>,
         from: FollowerId,
@@ -90,8 +89,7 @@ impl Partition {
         let Some((reading, request, data)) = self.begin_pull(stream, max_bytes)? else { return Ok(None) };
         let records = self.finish_read(reading, request)?;
         if let ReadOutcome::Ready(slice) = &records {
-            // If no records are sent, the follower's position must not advance, even past offsets removed by
-            // compaction.
+            // If no records are sent, the follower's position must not advance, even past compacted offsets.
             self.mark_sent(stream, if slice.size > 0 { slice.next } else { data.base_offset });
         }
         Ok(Some(OutgoingData { records, ..data }))

@@ -3,8 +3,7 @@
 //! `leader.replication.throttled.rate` limits the sender and `follower.replication.throttled.rate` the receiver.
 //! Leaders push data, so they enforce both rates and split a follower's rate evenly among them.
 //!
-//! Replicas that are or were in sync are never throttled, so a low rate delays a reassignment but never shrinks the
-//! ISR.
+//! Replicas that are or were in sync are not throttled: a low rate delays a reassignment but never shrinks the ISR.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -118,10 +117,8 @@ mod tests {
         throttle.record_sent(FOLLOWER, 1 << 20);
         assert!(throttle.throttled_until(FOLLOWER) > Some(Instant::now() + Duration::from_secs(1_000_000)));
         throttle.set_rates([(LimitScope::All, 1)].into());
-        assert!(
-            throttle.throttled_until(FOLLOWER).is_some(),
-            "setting the same rate again should not lift the throttle"
-        );
+        let until = throttle.throttled_until(FOLLOWER);
+        assert!(until.is_some(), "setting the same rate again should not lift the throttle");
         throttle.set_rates([(LimitScope::All, 10_000_000)].into());
         assert_eq!(throttle.throttled_until(FOLLOWER), None);
     }
@@ -132,20 +129,11 @@ mod tests {
         for (leader_rate, follower_rate) in [(RATE, 2 * RATE), (2 * RATE, RATE)] {
             let throttle = ReassignmentThrottle::default();
             throttle.record_sent(FOLLOWER, 1 << 30);
-            assert_eq!(
-                (throttle.is_enabled(), throttle.throttled_until(FOLLOWER)),
-                (false, None),
-                "nothing should be throttled without a rate"
-            );
+            let state = (throttle.is_enabled(), throttle.throttled_until(FOLLOWER));
+            assert_eq!(state, (false, None), "nothing should be throttled without a rate");
 
-            throttle.set_rates(
-                [
-                    (LimitScope::All, leader_rate),
-                    (LimitScope::Follower(FOLLOWER), follower_rate),
-                    (LimitScope::Follower(NodeId(3)), 1),
-                ]
-                .into(),
-            );
+            let (follower, other) = (LimitScope::Follower(FOLLOWER), LimitScope::Follower(NodeId(3)));
+            throttle.set_rates([(LimitScope::All, leader_rate), (follower, follower_rate), (other, 1)].into());
             let (start, mut sent) = (Instant::now(), 0_u64);
             while start.elapsed() < Duration::from_secs(10) {
                 if let Some(at) = throttle.throttled_until(FOLLOWER) {

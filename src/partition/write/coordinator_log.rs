@@ -105,8 +105,7 @@ impl Partition {
         Some(committed)
     }
 
-    /// Returns whether this replica is the leader in `epoch` and is not isolated. Used for read-only coordinator
-    /// requests.
+    /// Returns whether this replica leads in `epoch` and is not isolated. Used for read-only coordinator requests.
     pub fn is_leader_in(&self, epoch: LeaderEpoch) -> bool {
         let now = self.context.now();
         self.lock().check_leader_in(self, epoch, now).is_ok()

@@ -121,8 +121,7 @@ impl PartitionInner {
         }
         let mut retriable = Vec::new();
         let produce = |batch: &mut Batch| {
-            // A retriable error may clear at any time, so stop the producer's next batch from overtaking the failed
-            // one.
+            // A retriable error may clear at any time, so the producer's next batch must not overtake this one.
             let producer = batch.header().has_producer().then(|| batch.header().producer_id);
             if let Some((_, rejection)) = retriable.iter().find(|(id, _)| Some(*id) == producer) {
                 self.check_order(batch).map_err(|_| PartitionError::clone(rejection))?;

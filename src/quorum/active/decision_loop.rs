@@ -181,17 +181,13 @@ impl DecisionLoop {
 
     async fn run_term(&mut self, leader_term: LeaderTerm) -> Result<bool, ProposeError> {
         self.catch_up(leader_term).await?;
-        let mut initial = VecDeque::from([PendingCommand::internal(
-            Command::Activate { node: self.controller_config.node },
-            "Activate",
-        )]);
+        let activate = Command::Activate { node: self.controller_config.node };
+        let mut initial = VecDeque::from([PendingCommand::internal(activate, "Activate")]);
         if self.image.borrow().cluster().id.is_none() {
             // An initial voter that has not reported its feature level in time is assumed to run the oldest release.
             drop(timeout(MAX_VOTER_SILENCE, self.quorum.wait_for_all_levels()).await);
-            initial.push_front(PendingCommand::internal(
-                Command::CreateCluster(self.controller_config.create_cluster.clone()),
-                "Found",
-            ));
+            let create = Command::CreateCluster(self.controller_config.create_cluster.clone());
+            initial.push_front(PendingCommand::internal(create, "Found"));
         }
         let first_entry = self.build_entry(&mut initial);
         let epoch = self.commit(leader_term, 0, first_entry).await?;

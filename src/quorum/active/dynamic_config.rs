@@ -100,24 +100,18 @@ mod tests {
         assert_eq!(validate(&ConfigScope::Cluster, "min.insync.replicas", "2"), Ok(()));
         assert!(validate(topic, "min.insync.replicas", "none").unwrap_err().contains("Not a number of type INT"));
         assert!(validate(topic, "node.id", "1").unwrap_err().contains("Unknown topic config name: node.id"));
-        assert_eq!(
-            validate(topic, "retenton.ms", "5").unwrap_err(),
-            "Unknown topic config name: retenton.ms; did you mean retention.ms?"
-        );
+        let misspelled = validate(topic, "retenton.ms", "5").unwrap_err();
+        assert_eq!(misspelled, "Unknown topic config name: retenton.ms; did you mean retention.ms?");
         assert!(validate(node, "no.such.key", "1").unwrap_err().contains("not a broker configuration"));
-        assert_eq!(
-            validate(node, "sasl.kerberos.min.time.before.relogin", "58000"),
-            Ok(()),
-            "a Kafka key that Dohle ignores should be accepted"
-        );
+        let ignored = validate(node, "sasl.kerberos.min.time.before.relogin", "58000");
+        assert_eq!(ignored, Ok(()), "a Kafka key that Dohle ignores should be accepted");
         assert!(validate(node, "zookeeper.connect", "localhost").unwrap_err().contains("dohle.seeds"));
         assert_eq!(validate(node, "listener.name.outside.max.connections", "1"), Ok(()));
         assert!(validate(node, "listener.name.outside.max.connections", "0").unwrap_err().contains("at least 1"));
         assert!(validate(node, "node.id", "1").unwrap_err().contains("nodes read it when they start"));
         assert_eq!(validate(node, "ssl.client.auth", "none"), Ok(()));
-        assert!(
-            validate(node, "listener.name.a.ssl.client.auth", "required").unwrap_err().contains("need no certificate")
-        );
+        let required = validate(node, "listener.name.a.ssl.client.auth", "required");
+        assert!(required.unwrap_err().contains("need no certificate"));
         assert_eq!(list_default(topic, "cleanup.policy").as_deref(), Some("delete"));
         assert_eq!(list_default(topic, "retention.ms"), None);
     }
@@ -132,10 +126,8 @@ mod tests {
             set.iter().try_for_each(|(name, value)| validate(group, name, value))?;
             validate_together(&settings, group, &set.iter().copied().collect())
         };
-        assert_eq!(
-            validate_all(&[("consumer.session.timeout.ms", "50000"), ("share.auto.offset.reset", "earliest")]),
-            Ok(())
-        );
+        let valid = [("consumer.session.timeout.ms", "50000"), ("share.auto.offset.reset", "earliest")];
+        assert_eq!(validate_all(&valid), Ok(()));
         assert_eq!(validate_all(&[("streams.num.standby.replicas", "2")]), Ok(()));
         let invalid = [
             (("retention.ms", "1"), "Unknown group config name"),

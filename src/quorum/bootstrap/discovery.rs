@@ -306,18 +306,15 @@ impl Bootstrap {
         }
     }
 
-    /// Waits for calls from a cluster to which this sole seed belonged before it was wiped. Returns `None` if there are
-    /// none.
+    /// Waits for calls from a cluster to which this sole seed belonged before it was wiped. Returns `None` without any.
     async fn look_for_former_cluster(&self, world: &World) -> Option<RoundOutcome> {
         sleep(SOLE_SEED_WAIT).await;
         let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         if let Some(Ok(State::Initialized(remote))) = Seeds::new(world, &[caller]).probe().await.pop()
             && let Some(roster) = Roster::from_message(&remote.cluster_id, &remote.controllers)
         {
-            return Some(RoundOutcome::Discovery(Discovery::Cluster {
-                node: self.node_id_in(&roster, Some(0)),
-                roster,
-            }));
+            let node = self.node_id_in(&roster, Some(0));
+            return Some(RoundOutcome::Discovery(Discovery::Cluster { node, roster }));
         }
         let reason = "the data directory is empty, but nodes of an existing cluster expect a controller at this \
                       address. Restore the directory, or stop those nodes to bootstrap a new cluster";
@@ -431,10 +428,8 @@ impl Bootstrap {
         // Use the roster with the latest recovery, because older ones list controllers that no longer exist.
         match rosters.rev().max_by_key(|roster| roster.as_ref().map(|roster| roster.cluster.recovery)) {
             Some(Some(roster)) => {
-                return RoundOutcome::Discovery(Discovery::Cluster {
-                    node: self.node_id_in(&roster, position),
-                    roster,
-                });
+                let node = self.node_id_in(&roster, position);
+                return RoundOutcome::Discovery(Discovery::Cluster { node, roster });
             }
             Some(None) => return RoundOutcome::Wait("a seed sent an invalid description of its cluster".to_owned()),
             None => {}

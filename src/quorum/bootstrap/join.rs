@@ -62,11 +62,8 @@ pub(crate) async fn request_join(
     runs_raft: bool,
 ) -> Option<bool> {
     use proto::join_quorum_reply::Result as JoinResult;
-    let request = proto::JoinQuorumRequest {
-        cluster_id: cluster.encode(),
-        member: Some(me.to_message()),
-        is_raft_running: runs_raft,
-    };
+    let member = Some(me.to_message());
+    let request = proto::JoinQuorumRequest { cluster_id: cluster.encode(), member, is_raft_running: runs_raft };
     let mut tried = 0;
     while let Some(address) = addresses.get(tried).cloned() {
         tried += 1;

@@ -89,8 +89,7 @@ impl VoterReconciler {
         let mode = |node: NodeId| match configs.value(&ConfigScope::Node(node), QUORUM_MEMBER) {
             Some("always") => VoterMode::Always,
             Some("never") => VoterMode::Never,
-            // Never promote a removed node. Its `never` setting, if any, is gone, and it briefly still looks
-            // responsive.
+            // Never promote a removed node. Any `never` setting it had is gone, and it briefly still looks responsive.
             _ if is_removed(node) && self.quorum.voters().iter().all(|voter| voter.node != node) => VoterMode::Never,
             _ => VoterMode::Auto,
         };
@@ -127,11 +126,8 @@ impl VoterReconciler {
             return self.quorum.change_voters(before).await;
         }
         if let Some(member) = self.next_join_request(members) {
-            info!(
-                event = "quorum.learner_added",
-                member = %member.raft_id(),
-                "started adding a controller as a learner"
-            );
+            let id = member.raft_id();
+            info!(event = "quorum.learner_added", member = %id, "started adding a controller as a learner");
             return self.quorum.add_learner(member).await;
         }
         let (voters, expired) =

@@ -161,10 +161,8 @@ mod tests {
     const LOST: Duration = Duration::from_secs(300);
 
     fn id(node: i32, disk: u8) -> RaftId {
-        RaftId::new(
-            NodeId(node),
-            DirectoryId(Uuid(std::array::from_fn(|position| if position == 0 { disk } else { 0 }))),
-        )
+        let bytes = std::array::from_fn(|position| if position == 0 { disk } else { 0 });
+        RaftId::new(NodeId(node), DirectoryId(Uuid(bytes)))
     }
 
     fn member(node: i32, is_voter: bool, silence: Duration) -> MemberStatus {
@@ -217,11 +215,8 @@ mod tests {
         let voters = policy(3, &|_| VoterMode::Auto).next_voters(&[voter(1), voter(2), dead, returned]);
         assert_eq!(voters, [id(1, 1), id(2, 1), id(3, 2)].into());
         let duplicate = policy(3, &|_| VoterMode::Auto).next_voters(&[voter(1), voter(2), voter(3), returned]);
-        assert_eq!(
-            duplicate,
-            [id(1, 1), id(2, 1), id(3, 1)].into(),
-            "a learner with the same node id should not replace a live voter"
-        );
+        let unchanged = [id(1, 1), id(2, 1), id(3, 1)];
+        assert_eq!(duplicate, unchanged.into(), "a learner with the same node id should not replace a live voter");
     }
 
     #[test]
@@ -261,16 +256,10 @@ mod tests {
         assert_eq!(next(&[voter(1), voter(2), voter(3), learner(4)]), [1, 2, 3]);
         assert!(!policy.has_slot_for(NodeId(4), &[voter(1), voter(2), voter(3)]));
         let silent = member(2, true, 2 * UNRESPONSIVE);
-        assert_eq!(
-            next(&[voter(1), silent, voter(4), learner(3)]),
-            [1, 2, 4],
-            "voters should not be spread over racks while one is unresponsive"
-        );
-        assert_eq!(
-            next(&[voter(1), voter(2), voter(4), learner(5)]),
-            [1, 2, 4],
-            "a learner with an unknown rack should not replace a voter"
-        );
+        let voters = next(&[voter(1), silent, voter(4), learner(3)]);
+        assert_eq!(voters, [1, 2, 4], "voters should not be spread over racks while one is unresponsive");
+        let voters = next(&[voter(1), voter(2), voter(4), learner(5)]);
+        assert_eq!(voters, [1, 2, 4], "a learner with an unknown rack should not replace a voter");
     }
 
     #[test]
@@ -288,11 +277,8 @@ mod tests {
         let waiting = VoterPolicy { awaits_replacement: true, ..policy(3, &without_first) };
         assert_eq!(waiting.next_voters(&three).len(), 3, "a voter should be kept while its replacement may still join");
         let without = [voter(1), voter(2), member(3, true, 2 * UNRESPONSIVE)];
-        assert_eq!(
-            next_with(&without, &never(2)),
-            [1, 2, 3],
-            "a voter should be kept if the rest would have no live majority"
-        );
+        let voters = next_with(&without, &never(2));
+        assert_eq!(voters, [1, 2, 3], "a voter should be kept if the rest would have no live majority");
         assert_eq!(next_with(&without, &never(3)), [1, 2]);
     }
 

@@ -69,11 +69,8 @@ pub(crate) fn encode_snapshot(snapshot: SnapshotOf<Types, Bytes>) -> proto::Snap
         log_id: members.log_id().as_ref().map(encode_log_id),
         membership: Some(encode_membership(members.membership())),
     };
-    proto::Snapshot {
-        last_log_id: snapshot.meta.last_log_id.as_ref().map(encode_log_id),
-        membership: Some(stored),
-        state: snapshot.snapshot,
-    }
+    let last_log_id = snapshot.meta.last_log_id.as_ref().map(encode_log_id);
+    proto::Snapshot { last_log_id, membership: Some(stored), state: snapshot.snapshot }
 }
 
 pub(crate) fn decode_snapshot(snapshot: proto::Snapshot) -> io::Result<SnapshotOf<Types, Bytes>> {
@@ -94,10 +91,8 @@ fn encode_membership(membership: &RaftMembership) -> proto::Membership {
         directory_id: member.directory.0.0.to_vec().into(),
         address: member.address.clone(),
     };
-    proto::Membership {
-        voter_sets: membership.get_joint_config().iter().map(voters).collect(),
-        members: membership.nodes().map(member).collect(),
-    }
+    let voter_sets = membership.get_joint_config().iter().map(voters).collect();
+    proto::Membership { voter_sets, members: membership.nodes().map(member).collect() }
 }
 
 fn decode_membership(membership: proto::Membership) -> io::Result<RaftMembership> {
@@ -199,11 +194,8 @@ pub(crate) fn decode_vote_request(request: proto::VoteRequest) -> io::Result<Vot
 }
 
 pub(crate) fn encode_vote_reply(reply: &VoteResponse<Types>) -> proto::VoteReply {
-    proto::VoteReply {
-        vote: Some(encode_vote(&reply.vote)),
-        granted: reply.vote_granted,
-        last_log_id: reply.last_log_id.as_ref().map(encode_log_id),
-    }
+    let last_log_id = reply.last_log_id.as_ref().map(encode_log_id);
+    proto::VoteReply { vote: Some(encode_vote(&reply.vote)), granted: reply.vote_granted, last_log_id }
 }
 
 pub(crate) fn decode_vote_reply(reply: proto::VoteReply) -> io::Result<VoteResponse<Types>> {

@@ -57,8 +57,7 @@ pub struct RaftTuning {
     pub request_ms: u64,
     /// The number of new entries that triggers a snapshot.
     pub snapshot_after_entries: u64,
-    /// How many entries to keep in the log after a snapshot covers them, so that a briefly absent follower can catch
-    /// up.
+    /// How many entries to keep in the log after a snapshot covers them, so a briefly absent follower can catch up.
     pub kept_entries: u64,
 }
 
@@ -318,11 +317,8 @@ impl Quorum {
     pub fn leader_term(&self) -> LeaderTerm {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        LeaderTerm {
-            term: metrics.vote.leader_id.term,
-            leader: metrics.current_leader,
-            is_leader: metrics.state == ServerState::Leader,
-        }
+        let is_leader = metrics.state == ServerState::Leader;
+        LeaderTerm { term: metrics.vote.leader_id.term, leader: metrics.current_leader, is_leader }
     }
 
     /// Waits until the term or the leader differs from `since`. Returns `false` if Raft has stopped.
@@ -392,11 +388,8 @@ impl Quorum {
         let request = codec::decode_vote_request(request).map_err(invalid_request)?;
         let (vote, last) = self.log.vote_and_last_id();
         let is_granted = !self.has_live_leader() && request.last_log_id >= last;
-        Ok(codec::encode_vote_reply(&VoteResponse::new(
-            vote.unwrap_or_else(|| Vote::new(0, self.me)),
-            last,
-            is_granted,
-        )))
+        let vote = vote.unwrap_or_else(|| Vote::new(0, self.me));
+        Ok(codec::encode_vote_reply(&VoteResponse::new(vote, last, is_granted)))
     }
 
     fn has_live_leader(&self) -> bool {
@@ -555,10 +548,8 @@ mod tests {
     fn a_follower_is_fresh_while_it_applies_recent_commits() {
         let (start, mut freshness) = (Instant::now(), Freshness::default());
         let at = |ms| start + Duration::from_millis(ms);
-        assert!(
-            !freshness.is_fresh_within(WINDOW, start),
-            "a follower should be stale before its first message from the leader"
-        );
+        let is_fresh = freshness.is_fresh_within(WINDOW, start);
+        assert!(!is_fresh, "a follower should be stale before its first message from the leader");
         freshness.on_leader_message(5, 5, at(0));
         assert!(freshness.is_fresh_within(WINDOW, at(999)) && !freshness.is_fresh_within(WINDOW, at(1_000)));
 

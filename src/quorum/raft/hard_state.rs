@@ -140,18 +140,15 @@ fn migrate_file(disk: &dyn Disk, store: &Path, path: &Path) -> io::Result<()> {
 }
 
 fn encode_slot(sequence: u64, acked: AckedState) -> Vec<u8> {
-    let hard_state = proto::HardState {
-        vote: acked.vote.as_ref().map(codec::encode_vote),
-        last_log_id: acked.last.as_ref().map(codec::encode_log_id),
-    };
-    let hard_state = hard_state.encode_to_vec();
+    let vote = acked.vote.as_ref().map(codec::encode_vote);
+    let last_log_id = acked.last.as_ref().map(codec::encode_log_id);
+    let hard_state = proto::HardState { vote, last_log_id }.encode_to_vec();
     let mut slot = Vec::with_capacity(SLOT_BYTES);
     slot.put_u32(MAGIC);
     slot.put_u32(0);
     slot.put_u64(sequence);
-    slot.put_u32(
-        u32::try_from(hard_state.len()).expect("the encoded hard state should be only a few dozen bytes long"),
-    );
+    let length = u32::try_from(hard_state.len()).expect("the encoded hard state should be only a few dozen bytes long");
+    slot.put_u32(length);
     slot.put_slice(&hard_state);
     slot.resize(SLOT_BYTES, 0);
     let checksum = crc32c::crc32c(&slot[CHECKSUMMED_OFFSET..]);
@@ -171,11 +168,7 @@ fn decode_slot(slot: &[u8]) -> Option<(u64, AckedState)> {
     }
     let (sequence, length) = (head.get_u64(), head.get_u32());
     let hard_state = proto::HardState::decode(rest.get(..length as usize)?).ok()?;
-    Some((
-        sequence,
-        AckedState {
-            vote: hard_state.vote.map(codec::decode_vote),
-            last: hard_state.last_log_id.map(codec::decode_log_id),
-        },
-    ))
+    let vote = hard_state.vote.map(codec::decode_vote);
+    let last = hard_state.last_log_id.map(codec::decode_log_id);
+    Some((sequence, AckedState { vote, last }))
 }

@@ -51,12 +51,8 @@ pub struct StateMachine {
 impl StateMachine {
     pub fn new(store: Arc<dyn Store>, worker: Arc<dyn Worker>, state: impl ReplicatedState) -> Self {
         let membership = StoredMembershipOf::<Types>::default();
-        Self {
-            state: Box::new(state),
-            applied: None,
-            membership,
-            snapshots: SnapshotStore { store, worker, last_index: Arc::default() },
-        }
+        let snapshots = SnapshotStore { store, worker, last_index: Arc::default() };
+        Self { state: Box::new(state), applied: None, membership, snapshots }
     }
 
     fn meta(&self) -> SnapshotMetaOf<Types> {

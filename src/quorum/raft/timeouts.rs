@@ -53,16 +53,8 @@ pub(crate) struct Timeouts {
 
 impl Timeouts {
     pub fn new(heartbeat_interval: Duration, min_election: Duration, min_request: Duration, now: Instant) -> Self {
-        let peak = (Duration::ZERO, now);
-        Self {
-            heartbeat_interval,
-            min_election,
-            min_request,
-            peak,
-            leader_contact: None,
-            timer_start: now,
-            elections: 0,
-        }
+        let (peak, timer_start) = ((Duration::ZERO, now), now);
+        Self { heartbeat_interval, min_election, min_request, peak, leader_contact: None, timer_start, elections: 0 }
     }
 
     /// Returns the extra time to add to timeouts: twice the recent peak latency, which fades over time.
@@ -148,10 +140,8 @@ mod tests {
             assert_eq!(timeouts.election_deadline(ms(1), 0.0, now) - now, ms(expected));
         }
         now = deliver_heartbeats(&mut timeouts, now + LATENCY_MEMORY, ms(100));
-        assert!(
-            timeouts.election_deadline(ms(1), 0.0, now) - now <= ms(1_200),
-            "one pause should at most double the timeout"
-        );
+        let after_pause = timeouts.election_deadline(ms(1), 0.0, now) - now;
+        assert!(after_pause <= ms(1_200), "one pause should at most double the timeout");
         assert_eq!(timeouts.slack(now + LATENCY_MEMORY), Duration::ZERO);
     }
 

@@ -20,14 +20,8 @@ fn built_records_round_trip() {
     let records: Vec<_> = batch.records().expect("not compressed").map(|record| record.expect("valid")).collect();
     let actual: Vec<_> =
         records.iter().map(|r| (r.offset.0, r.timestamp.0, r.key.as_deref(), r.value.as_deref())).collect();
-    assert_eq!(
-        actual,
-        [
-            (0, 1000, None, None),
-            (1, 400, Some(&b""[..]), Some(&long[..])),
-            (2, 1 << 40, Some(&long[..]), Some(&b""[..])),
-        ]
-    );
+    let (empty, long) = (Some(&b""[..]), Some(&long[..]));
+    assert_eq!(actual, [(0, 1000, None, None), (1, 400, empty, long), (2, 1 << 40, long, empty)]);
     let headers: Vec<_> = records[1].headers.clone().map(|header| (header.key, header.value)).collect();
     assert_eq!(headers, [("trace".into(), Some("1".into())), ("trace".into(), None)]);
 }

@@ -111,11 +111,8 @@ fn malformed_records_are_rejected() {
     assert_eq!(corrupt_records(|b| b[first] = 0), malformed(0, "the record is empty"));
     assert_eq!(corrupt_records(|b| b[first] = 0x7e), malformed(0, "the record length is out of bounds"));
     assert_eq!(corrupt_records(|b| b[first + 4] = 0x7e), malformed(0, "the key length is out of bounds"));
-    assert_eq!(
-        corrupt_records(|b| b[first + 4] = 3),
-        malformed(0, "the key length is out of bounds"),
-        "a length of -2"
-    );
+    let error = corrupt_records(|b| b[first + 4] = 3);
+    assert_eq!(error, malformed(0, "the key length is out of bounds"), "a length of -2");
     assert_eq!(corrupt_records(|b| b[first + 10] = 0x7e), malformed(0, "invalid header count"));
     assert_eq!(corrupt_records(|b| b[first + 10] = 1), malformed(0, "invalid header count"));
     assert_eq!(corrupt_records(|b| b[first + 11] = 0x7e), malformed(0, "a header length is out of bounds"));
@@ -125,11 +122,8 @@ fn malformed_records_are_rejected() {
         put_i32(b, 57, i32::MAX);
         put_i32(b, 23, i32::MAX - 1);
     };
-    assert_eq!(
-        corrupt_records(more),
-        malformed(3, "the length is truncated"),
-        "a count of two billion must fail quickly"
-    );
+    let error = corrupt_records(more);
+    assert_eq!(error, malformed(3, "the length is truncated"), "a count of two billion must fail quickly");
 }
 
 #[test]
@@ -149,10 +143,8 @@ fn enforces_size_batch_count_and_required_keys() {
     let one = Bytes::from(bytes(&valid().build()));
     let small = BatchRules { max_bytes: one.len() - 1, ..RULES };
     assert_eq!(from_client(one.clone(), &small).expect_err("large").kind(), RecordErrorKind::TooLarge);
-    assert_eq!(
-        from_client(one.clone(), &BatchRules { max_bytes: one.len(), ..RULES }).map(|batch| batch.size()),
-        Ok(one.len())
-    );
+    let exact = BatchRules { max_bytes: one.len(), ..RULES };
+    assert_eq!(from_client(one.clone(), &exact).map(|batch| batch.size()), Ok(one.len()));
 
     let two = Bytes::from([&one[..], &one[..]].concat());
     assert_eq!(from_client(two, &RULES), Err(RecordError::MoreThanOneBatch(one.len())));

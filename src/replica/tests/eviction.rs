@@ -57,11 +57,8 @@ fn markers_of_unknown_producers_do_not_evict_retryable_batches() {
     let marker = Some(EndTxnMarker { outcome: TxnOutcome::Abort, coordinator_epoch: 0 });
     for offset in 1..1_000 {
         let stamp = batch(offset).stamp.map(|stamp| ProducerStamp { first_sequence: None, ..stamp });
-        producers.record(
-            &BatchInfo { stamp, marker, is_control: true, is_transactional: true, ..batch(offset) },
-            Offset(offset),
-            now,
-        );
+        let control = BatchInfo { stamp, marker, is_control: true, is_transactional: true, ..batch(offset) };
+        producers.record(&control, Offset(offset), now);
     }
     assert!(matches!(producers.check(&[batch(0)], Offset(1_000)), BatchCheck::Duplicate { .. }));
 }

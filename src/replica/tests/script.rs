@@ -206,11 +206,8 @@ impl Harness {
         let end = args.value_or("end", 0);
         self.epochs.log_end = Offset(end);
         self.epochs.compacted_to = Offset(args.value_or("compacted", 0));
-        let log = LogOffsets {
-            log_start: Offset(args.value_or("start", 0)),
-            end: Offset(end),
-            flushed_end: Offset(args.value_or("flushed", end)),
-        };
+        let flushed_end = Offset(args.value_or("flushed", end));
+        let log = LogOffsets { log_start: Offset(args.value_or("start", 0)), end: Offset(end), flushed_end };
         self.leader = None;
         self.follower = Some(Follower::new(log, Offset(args.value_or("hw", 0))));
     }
@@ -357,13 +354,9 @@ impl Harness {
                 let leader_epoch = LeaderEpoch(args.value_or("epoch", 1) as i32);
                 let leader = NodeId(args.position(1) as i32);
                 let unclean_epoch = args.value("unclean").map(|epoch| LeaderEpoch(epoch as i32));
-                let leadership = Leadership {
-                    leader,
-                    leader_epoch,
-                    unclean_epoch,
-                    is_being_added: false,
-                    is_fully_replicated: false,
-                };
+                let (is_being_added, is_fully_replicated) = (false, false);
+                let leadership =
+                    Leadership { leader, leader_epoch, unclean_epoch, is_being_added, is_fully_replicated };
                 follower.follow(leadership, &mut effects);
             }
             "detach" => follower.detach(),

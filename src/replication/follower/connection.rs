@@ -68,8 +68,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Runs until the connection ends, becomes idle, or its metadata becomes stale. Returns whether the connection
-    /// dropped.
+    /// Runs until the connection ends, becomes idle, or has stale metadata. Returns whether the connection dropped.
     pub(super) async fn serve(mut self, lane: &mut FollowerLane, target: &ConnectTarget) -> bool {
         loop {
             let next_due = self.open_due(lane);

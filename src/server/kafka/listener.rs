@@ -110,19 +110,15 @@ async fn watch_limits(broker: Broker, connection_quotas: ConnectionQuotas, liste
 }
 
 fn read_limits(broker: &Broker, image: &Image, listeners: &[String]) -> ConnectionLimits {
-    ConnectionLimits::from_config(
-        &ConfigLookup { configs: image.configs(), settings: broker.settings(), node: broker.node() },
-        listeners,
-    )
+    let lookup = ConfigLookup { configs: image.configs(), settings: broker.settings(), node: broker.node() };
+    ConnectionLimits::from_config(&lookup, listeners)
 }
 
 fn connection_config(settings: &ResolvedConfig) -> ConnectionConfig {
     let max_request_bytes = usize::try_from(settings.number(key!("socket.request.max.bytes"))).unwrap_or(0);
     let idle_ms = u64::try_from(settings.number(key!("connections.max.idle.ms"))).ok().filter(|ms| *ms > 0);
-    ConnectionConfig {
-        max_request_bytes: max_request_bytes.min(MAX_REQUEST_MEMORY_BYTES / 2),
-        max_idle: idle_ms.map(Duration::from_millis),
-    }
+    let max_idle = idle_ms.map(Duration::from_millis);
+    ConnectionConfig { max_request_bytes: max_request_bytes.min(MAX_REQUEST_MEMORY_BYTES / 2), max_idle }
 }
 
 /// The accept loop of one listener.

@@ -97,10 +97,8 @@ pub struct DecompressionPool {
 
 impl DecompressionPool {
     pub fn new(executor: &dyn Executor) -> Self {
-        Self {
-            workers: (0..DECOMPRESSION_THREADS).map(|_| executor.worker("batch-open")).collect(),
-            next: AtomicUsize::new(0),
-        }
+        let workers = (0..DECOMPRESSION_THREADS).map(|_| executor.worker("batch-open")).collect();
+        Self { workers, next: AtomicUsize::new(0) }
     }
 
     pub(crate) async fn decompress(&self, batch: DeferredBatch) -> Result<Batch, RecordError> {

@@ -162,13 +162,8 @@ impl Dir {
         let StrayOffsets { log_start, recovery_point } = self.files.stray_offsets(&stray.path)?;
         let high_watermark =
             self.files.stray_origin(&stray.path)?.map_or(log_start, |it| it.high_watermark.max(log_start));
-        let entry = CheckpointEntry {
-            high_watermark,
-            log_start,
-            recovery_point,
-            is_restored: true,
-            ..CheckpointEntry::default()
-        };
+        let entry =
+            CheckpointEntry { high_watermark, log_start, recovery_point, is_restored: true, ..Default::default() };
         self.update_entry(name, stray.partition, |_| Some(entry));
         self.write_if_dirty()?;
         self.files.restore_stray(stray, name)?;

@@ -46,8 +46,7 @@ impl LogDirs {
                 None
             });
             let Some(mut found) = found else { continue };
-            // Another cluster has used this log directory in the meantime, and may have changed or deleted its
-            // replicas.
+            // Another cluster has used this log directory since, and may have changed or deleted its replicas.
             if found.cluster != current.cluster {
                 found = LastRun::default();
             }

@@ -43,11 +43,8 @@ fn billing() -> GroupView {
 }
 
 fn ends() -> EndOffsets {
-    [Some(100), Some(0), Some(7), None]
-        .into_iter()
-        .zip(0..)
-        .map(|(end, index)| (orders(index), end.map(Offset)))
-        .collect()
+    let ends = [Some(100), Some(0), Some(7), None];
+    ends.into_iter().zip(0..).map(|(end, index)| (orders(index), end.map(Offset))).collect()
 }
 
 #[test]
@@ -99,10 +96,8 @@ fn group_json_includes_each_partitions_member() {
 fn unknown_group_error_suggests_a_similar_name() {
     let existing = [Text::from_static("billing"), Text::from_static("audit")];
     let failure = |message: &str| CliError { exit: Exit::NotFound, message: message.to_owned() };
-    assert_eq!(
-        not_found("group", "biling", &existing),
-        failure("group biling does not exist\nhint: did you mean billing?")
-    );
+    let expected = failure("group biling does not exist\nhint: did you mean billing?");
+    assert_eq!(not_found("group", "biling", &existing), expected);
     assert_eq!(not_found("group", "payments", &existing), failure("group payments does not exist"));
 }
 
@@ -115,11 +110,8 @@ fn group_with_members_cannot_be_modified() {
     assert_eq!(error, CliError { exit: Exit::Unsafe, message: expected.to_owned() });
     group.members.extend([member(3, &[]), member(4, &[]), member(5, &[])]);
     let error = ensure_inactive(&group).expect_err("a group with members should be rejected");
-    assert!(
-        error.message.ends_with("till-3 on 10.0.0.3 (till-3-77), 2 more\nhint: stop these consumers, then try again"),
-        "{}",
-        error.message
-    );
+    let ending = "till-3 on 10.0.0.3 (till-3-77), 2 more\nhint: stop these consumers, then try again";
+    assert!(error.message.ends_with(ending), "{}", error.message);
     group.members.clear();
     assert_eq!(ensure_inactive(&group), Ok(()));
 }
@@ -157,11 +149,9 @@ fn selected_partitions_must_exist() {
     let select = |line: &str| parse_reset(&format!("--topic {line} --to-latest")).scope.topic[0].select(&existing);
     assert_eq!(select("orders"), Ok(existing.to_vec()));
     assert_eq!(select("orders:2,0"), Ok(vec![orders(0), orders(2)]));
-    assert_eq!(
-        select("orders:3").map_err(|failure| failure.message),
-        Err("topic orders has no partition 3".to_owned())
-    );
-    assert_eq!(select("order").map_err(|failure| failure.message), Err("topic order does not exist".to_owned()));
+    let select_message = |line: &str| select(line).map_err(|failure| failure.message);
+    assert_eq!(select_message("orders:3"), Err("topic orders has no partition 3".to_owned()));
+    assert_eq!(select_message("order"), Err("topic order does not exist".to_owned()));
 }
 
 #[test]
@@ -186,10 +176,8 @@ fn reset_and_delete_report_their_changes() {
     let mut reset =
         ResetResult { group: "billing".into(), executed: false, is_new_group: false, partitions: vec![partition] };
     let table = "TOPIC   PARTITION  OLD-OFFSET  NEW-OFFSET  LAG\norders  0          -           10          40\n";
-    assert_eq!(
-        reset::format_reset(&reset),
-        format!("{table}\ndry run: no offsets were changed\nhint: add --execute to apply the reset\n")
-    );
+    let expected = format!("{table}\ndry run: no offsets were changed\nhint: add --execute to apply the reset\n");
+    assert_eq!(reset::format_reset(&reset), expected);
     reset.executed = true;
     assert_eq!(reset::format_reset(&reset), format!("{table}\nreset the offsets of group billing\n"));
 

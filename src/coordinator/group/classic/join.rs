@@ -34,11 +34,8 @@ impl JoinContext<'_> {
     }
 
     fn respond(&self, response: JoinGroupResponse, responses: &mut Vec<DelayedGroupReply>) {
-        responses.push(DelayedGroupReply {
-            request_id: self.request_id,
-            response: GroupResponse::JoinGroup(response),
-            after: None,
-        });
+        let response = GroupResponse::JoinGroup(response);
+        responses.push(DelayedGroupReply { request_id: self.request_id, response, after: None });
     }
 }
 
@@ -138,12 +135,8 @@ impl ClassicGroup {
         let id = &join.request.member_id;
         self.check_member(id, join.request.group_instance_id.as_ref())?;
         if self.can_skip_rebalance(join.request) {
-            let response = self.join_response(id);
-            env.replies.push(DelayedGroupReply {
-                request_id: join.request_id,
-                response: GroupResponse::JoinGroup(response),
-                after: self.written_at,
-            });
+            let response = GroupResponse::JoinGroup(self.join_response(id));
+            env.replies.push(DelayedGroupReply { request_id: join.request_id, response, after: self.written_at });
             return Ok(());
         }
         if let Some(member) = self.members.get_mut(id) {
@@ -241,11 +234,8 @@ impl ClassicGroup {
             response.leader = old_leader.unwrap_or_default();
             response.members.clear();
         }
-        env.replies.push(DelayedGroupReply {
-            request_id: join.request_id,
-            response: GroupResponse::JoinGroup(response),
-            after: self.written_at,
-        });
+        let response = GroupResponse::JoinGroup(response);
+        env.replies.push(DelayedGroupReply { request_id: join.request_id, response, after: self.written_at });
     }
 
     /// Builds the JoinGroup response for the current generation. Only the leader receives the member list.

@@ -66,17 +66,14 @@ impl ClassicMember {
     /// Restores a member from the group's record, which stores only the selected protocol.
     pub(crate) fn from_record(recorded: MemberMetadata, protocol: &Text) -> Self {
         let rebalance = Some(recorded.rebalance_timeout).filter(|timeout| *timeout >= 0);
+        let metadata = recorded.subscription;
         Self {
             instance_id: recorded.group_instance_id,
             client_id: recorded.client_id,
             client_host: recorded.client_host,
             session_timeout_ms: recorded.session_timeout,
             rebalance_timeout_ms: rebalance.unwrap_or(recorded.session_timeout),
-            protocols: vec![JoinGroupRequestProtocol {
-                name: protocol.clone(),
-                metadata: recorded.subscription,
-                ..Default::default()
-            }],
+            protocols: vec![JoinGroupRequestProtocol { name: protocol.clone(), metadata, ..Default::default() }],
             assignment: recorded.assignment,
             parked: None,
             has_synced: true,
@@ -192,9 +189,6 @@ pub(crate) fn join_error(member_id: Text, error_code: ErrorCode) -> JoinGroupRes
 
 /// Copies `protocol` so that it does not keep the request buffer alive.
 fn detach(protocol: &JoinGroupRequestProtocol) -> JoinGroupRequestProtocol {
-    JoinGroupRequestProtocol {
-        name: protocol.name.detached(),
-        metadata: Bytes::copy_from_slice(&protocol.metadata),
-        ..Default::default()
-    }
+    let metadata = Bytes::copy_from_slice(&protocol.metadata);
+    JoinGroupRequestProtocol { name: protocol.name.detached(), metadata, ..Default::default() }
 }

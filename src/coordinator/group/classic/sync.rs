@@ -60,9 +60,8 @@ impl ClassicGroup {
             |entry: &SyncGroupRequestAssignment| (entry.member_id.clone(), Bytes::copy_from_slice(&entry.assignment));
         let mut by_member: BTreeMap<Text, Bytes> = assignments.iter().map(copied).collect();
         let old_bytes = self.members.values().map(|member| member.assignment.len()).sum();
-        env.member_budget
-            .admit_existing(old_bytes, by_member.values().map(Bytes::len).sum())
-            .map_err(AppendError::code)?;
+        let new_bytes = by_member.values().map(Bytes::len).sum();
+        env.member_budget.admit_existing(old_bytes, new_bytes).map_err(AppendError::code)?;
         let protocol = self.protocol.clone().unwrap_or_default();
         let members = self.members.iter();
         let members =

@@ -163,16 +163,9 @@ fn decode_epochs(topics: &[TopicPartitions], member_epoch: i32) -> BTreeMap<Topi
 }
 
 pub(crate) fn encode_target(partitions: &BTreeSet<TopicIdPartition>) -> ConsumerGroupTargetAssignmentMemberValue {
-    let topic_partitions = group_by_topic(partitions.iter());
-    let topic_partitions = topic_partitions.into_iter().map(|(topic_id, partitions)| TopicWithPartitions {
-        topic_id,
-        partitions,
-        ..TopicWithPartitions::default()
-    });
-    ConsumerGroupTargetAssignmentMemberValue {
-        topic_partitions: topic_partitions.collect(),
-        ..ConsumerGroupTargetAssignmentMemberValue::default()
-    }
+    let topic = |(topic_id, partitions)| TopicWithPartitions { topic_id, partitions, ..Default::default() };
+    let topic_partitions = group_by_topic(partitions.iter()).into_iter().map(topic).collect();
+    ConsumerGroupTargetAssignmentMemberValue { topic_partitions, ..Default::default() }
 }
 
 pub(crate) fn decode_target(value: &ConsumerGroupTargetAssignmentMemberValue) -> BTreeSet<TopicIdPartition> {

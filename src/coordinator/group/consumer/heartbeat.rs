@@ -102,11 +102,8 @@ impl ConsumerGroup {
         } else {
             self.remove_members(env, std::slice::from_ref(&id))?;
         }
-        let response = ConsumerGroupHeartbeatResponse {
-            member_id: Some(id),
-            member_epoch: request.member_epoch,
-            ..ConsumerGroupHeartbeatResponse::default()
-        };
+        let member_epoch = request.member_epoch;
+        let response = ConsumerGroupHeartbeatResponse { member_id: Some(id), member_epoch, ..Default::default() };
         Ok(Reply { response, after: self.written_at })
     }
 

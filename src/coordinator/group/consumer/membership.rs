@@ -177,10 +177,8 @@ impl ConsumerGroup {
         changes.extend(self.bump_epoch(env, &removed, None));
         if removed.len() == self.state.members.len() {
             // The last member is leaving. Write an empty assignment, whose timestamp records when the group emptied.
-            changes.push(Change::Assignment(Some(AssignmentEpoch {
-                epoch: self.state.group.next(),
-                timestamp: env.wall,
-            })));
+            let emptied = AssignmentEpoch { epoch: self.state.group.next(), timestamp: env.wall };
+            changes.push(Change::Assignment(Some(emptied)));
         }
         self.write(env, changes)
     }

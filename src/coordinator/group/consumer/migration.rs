@@ -90,11 +90,8 @@ impl ConsumerGroup {
 
     /// Returns the records that downgrade an empty group to a classic group.
     pub(crate) fn downgrade_empty(&self) -> Vec<OffsetsRecord> {
-        let since = Some(self.state.assignment.timestamp.0).filter(|since| *since > 0);
-        self.to_classic_records(GroupMetadataValue {
-            current_state_timestamp: since.unwrap_or(-1),
-            ..GroupMetadataValue::default()
-        })
+        let since = Some(self.state.assignment.timestamp.0).filter(|since| *since > 0).unwrap_or(-1);
+        self.to_classic_records(GroupMetadataValue { current_state_timestamp: since, ..Default::default() })
     }
 
     fn to_classic_records(&self, classic: GroupMetadataValue) -> Vec<OffsetsRecord> {
@@ -138,6 +135,7 @@ impl UpgradedMember {
             partitions.collect::<Vec<_>>()
         };
         let protocols = member.protocols.iter().map(|protocol| (protocol.name.clone(), protocol.metadata.clone()));
+        let classic = ClassicMetadata { session_timeout_ms: member.session_timeout_ms, protocols: protocols.collect() };
         let info = MemberInfo {
             instance_id: member.instance_id.clone(),
             rack_id: subscription.rack_id.clone(),
@@ -146,10 +144,7 @@ impl UpgradedMember {
             subscription: Arc::new(Subscription::new(&subscription.topics, None)),
             rebalance_timeout_ms: member.rebalance_timeout_ms,
             assignor: None,
-            classic: Some(ClassicMetadata {
-                session_timeout_ms: member.session_timeout_ms,
-                protocols: protocols.collect(),
-            }),
+            classic: Some(classic),
         };
         let assigned = partitions(&assignment.partitions).into_iter().collect();
         Ok(Self { info, assigned, owned: partitions(&subscription.owned) })

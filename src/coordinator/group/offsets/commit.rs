@@ -94,19 +94,12 @@ fn commit_topic(
             leader_epoch: partition.committed_leader_epoch,
             metadata: partition.committed_metadata.as_ref(),
         };
-        let result = commit.add(env, topic, &position, records);
-        OffsetCommitResponsePartition {
-            partition_index: partition.partition_index,
-            error_code: result.err().unwrap_or(ErrorCode::None),
-            ..Default::default()
-        }
+        let error_code = commit.add(env, topic, &position, records).err().unwrap_or(ErrorCode::None);
+        OffsetCommitResponsePartition { partition_index: partition.partition_index, error_code, ..Default::default() }
     };
-    OffsetCommitResponseTopic {
-        name: request.name.clone(),
-        topic_id: request.topic_id,
-        partitions: request.partitions.iter().map(&mut respond).collect(),
-        ..Default::default()
-    }
+    let (name, topic_id) = (request.name.clone(), request.topic_id);
+    let partitions = request.partitions.iter().map(&mut respond).collect();
+    OffsetCommitResponseTopic { name, topic_id, partitions, ..Default::default() }
 }
 
 /// The parameters shared by all partitions of one commit request.

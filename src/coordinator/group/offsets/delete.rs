@@ -156,12 +156,10 @@ fn build_topic_response(
     request: &OffsetDeleteRequestTopic,
     validate: impl Fn(&str, i32) -> ErrorCode,
 ) -> OffsetDeleteResponseTopic {
-    let partition = |index: i32| OffsetDeleteResponsePartition {
-        partition_index: index,
-        error_code: validate(&request.name, index),
-    };
+    let name = &request.name;
+    let partition = |index| OffsetDeleteResponsePartition { partition_index: index, error_code: validate(name, index) };
     let partitions = request.partitions.iter().map(|item| partition(item.partition_index)).collect();
-    OffsetDeleteResponseTopic { name: request.name.clone(), partitions }
+    OffsetDeleteResponseTopic { name: name.clone(), partitions }
 }
 
 /// Returns whether an offset has passed its retention period, or the expiry time that an old client set.

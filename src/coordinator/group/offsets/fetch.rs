@@ -111,8 +111,7 @@ impl OffsetLookup<'_> {
             let partitions = partitions.iter().map(|(index, committed)| (*index, &committed.value));
             let current = partitions.filter(|(_, committed)| !has_stale_topic_id(committed, id));
             let partition = |(index, committed)| {
-                let is_unstable = self.is_unstable(Some(offsets), name, index);
-                if is_unstable {
+                if self.is_unstable(Some(offsets), name, index) {
                     no_offset(index, ErrorCode::UnstableOffsetCommit)
                 } else {
                     with_offset(index, committed)
@@ -120,12 +119,8 @@ impl OffsetLookup<'_> {
             };
             let partitions: Vec<_> = current.map(partition).collect();
             if !partitions.is_empty() && (!self.by_id || !id.is_zero()) {
-                topics.push(OffsetFetchResponseTopics {
-                    name: name.clone(),
-                    topic_id: id,
-                    partitions,
-                    ..Default::default()
-                });
+                let name = name.clone();
+                topics.push(OffsetFetchResponseTopics { name, topic_id: id, partitions, ..Default::default() });
             }
         }
         topics
@@ -153,11 +148,6 @@ fn with_offset(partition_index: i32, committed: &OffsetCommitValue) -> OffsetFet
 
 /// Builds a partition response without an offset. Without an error code, this means that no offset was committed.
 fn no_offset(partition_index: i32, error_code: ErrorCode) -> OffsetFetchResponsePartitions {
-    OffsetFetchResponsePartitions {
-        partition_index,
-        committed_offset: -1,
-        metadata: Some(Text::default()),
-        error_code,
-        ..Default::default()
-    }
+    let metadata = Some(Text::default());
+    OffsetFetchResponsePartitions { partition_index, committed_offset: -1, metadata, error_code, ..Default::default() }
 }

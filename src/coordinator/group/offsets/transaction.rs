@@ -185,18 +185,11 @@ fn commit_topic(
             leader_epoch: partition.committed_leader_epoch,
             metadata: partition.committed_metadata.as_ref(),
         };
-        let result = commit.add(env, topic, &position, records);
-        TxnOffsetCommitResponsePartition {
-            partition_index: partition.partition_index,
-            error_code: result.err().map_or(ErrorCode::None, to_producer_error),
-            ..Default::default()
-        }
+        let error_code = commit.add(env, topic, &position, records).err().map_or(ErrorCode::None, to_producer_error);
+        TxnOffsetCommitResponsePartition { partition_index: position.partition, error_code, ..Default::default() }
     };
-    TxnOffsetCommitResponseTopic {
-        name: request.name.clone(),
-        partitions: request.partitions.iter().map(&mut respond).collect(),
-        ..Default::default()
-    }
+    let partitions = request.partitions.iter().map(&mut respond).collect();
+    TxnOffsetCommitResponseTopic { name: request.name.clone(), partitions, ..Default::default() }
 }
 
 /// Maps STALE_MEMBER_EPOCH, which producers do not understand, to ILLEGAL_GENERATION.

@@ -140,11 +140,8 @@ fn static_member_restarts_without_a_rebalance() {
 
     let old_client = shard.join(&JoinParams { version: 5, ..static_member("a") });
     let old_client = shard.join_response(old_client).unwrap();
-    assert_eq!(
-        (old_client.leader, old_client.members.len()),
-        (rejoined.member_id.clone(), 0),
-        "an old client must not become leader"
-    );
+    let leader_and_members = (old_client.leader, old_client.members.len());
+    assert_eq!(leader_and_members, (rejoined.member_id.clone(), 0), "an old client must not become leader");
     let zombie = shard.join(&JoinParams { member: rejoined.member_id, ..static_member("a") });
     assert_eq!(shard.join_response(zombie).unwrap().error_code, ErrorCode::FencedInstanceId);
 }

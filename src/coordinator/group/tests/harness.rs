@@ -225,12 +225,8 @@ impl TestShard {
     }
 
     pub fn heartbeat(&mut self, member: &JoinGroupResponse) -> ErrorCode {
-        let request = HeartbeatRequest {
-            group_id: "g".into(),
-            generation_id: member.generation_id,
-            member_id: member.member_id.clone(),
-            ..Default::default()
-        };
+        let (generation_id, member_id) = (member.generation_id, member.member_id.clone());
+        let request = HeartbeatRequest { group_id: "g".into(), generation_id, member_id, ..Default::default() };
         self.with(|groups, env| groups.heartbeat(env, &request)).response.error_code
     }
 

@@ -63,10 +63,8 @@ fn existing_members_may_grow_in_a_rebalance_when_the_budget_is_full() {
     shard.member_budget = MemberBudget::new(shard.member_budget.used_bytes());
     shard.fail_over();
     assert_eq!(rejection(&mut shard, &consumer()), Some(ErrorCode::CoordinatorNotAvailable));
-    assert_eq!(
-        rejection(&mut shard, &JoinParams { member: member.member_id, owned: vec![0; 100], ..consumer() }),
-        None
-    );
+    let grown = JoinParams { member: member.member_id, owned: vec![0; 100], ..consumer() };
+    assert_eq!(rejection(&mut shard, &grown), None);
 }
 
 #[test]

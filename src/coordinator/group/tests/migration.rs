@@ -40,12 +40,8 @@ fn classic_group_with(shard: &mut TestShard, members: Vec<(JoinParams, Vec<i32>)
 }
 
 fn sync_request(joined: &JoinGroupResponse) -> SyncGroupRequest {
-    SyncGroupRequest {
-        group_id: "g".into(),
-        generation_id: joined.generation_id,
-        member_id: joined.member_id.clone(),
-        ..Default::default()
-    }
+    let (generation_id, member_id) = (joined.generation_id, joined.member_id.clone());
+    SyncGroupRequest { group_id: "g".into(), generation_id, member_id, ..Default::default() }
 }
 
 /// Rejoins and returns the new assignment, as a classic member does after REBALANCE_IN_PROGRESS.
@@ -117,10 +113,8 @@ fn upgrade_is_rejected_when_migration_is_disabled() {
     shard.stable_group(1);
     let response = shard.consumer_heartbeat("new", 0);
     assert_eq!(response.error_code, ErrorCode::GroupIdNotFound);
-    assert_eq!(
-        response.error_message.as_deref(),
-        Some("Cannot upgrade classic group g to consumer group because online upgrade is disabled.")
-    );
+    let expected = "Cannot upgrade classic group g to consumer group because online upgrade is disabled.";
+    assert_eq!(response.error_message.as_deref(), Some(expected));
 }
 
 #[test]

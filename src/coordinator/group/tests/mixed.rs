@@ -76,12 +76,8 @@ impl TestConsumer {
                 self.phase = Phase::Syncing(shard.send_sync(&request));
             }
             Phase::Stable => {
-                let member = self.member.clone();
-                let error = shard.heartbeat(&JoinGroupResponse {
-                    member_id: member,
-                    generation_id: self.epoch,
-                    ..Default::default()
-                });
+                let (member_id, generation_id) = (self.member.clone(), self.epoch);
+                let error = shard.heartbeat(&JoinGroupResponse { member_id, generation_id, ..Default::default() });
                 self.handle_error(error);
             }
             Phase::Joining(_) | Phase::Syncing(_) => {}
@@ -128,11 +124,8 @@ impl TestConsumer {
     }
 
     fn heartbeat(&mut self, shard: &mut TestShard) {
-        let owned = TopicPartitions {
-            topic_id: ORDERS.0,
-            partitions: self.owned.iter().copied().collect(),
-            ..Default::default()
-        };
+        let partitions = self.owned.iter().copied().collect();
+        let owned = TopicPartitions { topic_id: ORDERS.0, partitions, ..Default::default() };
         let response = shard.send_heartbeat(&ConsumerGroupHeartbeatRequest {
             topic_partitions: Some(if self.owned.is_empty() { Vec::new() } else { vec![owned] }),
             ..consumer_request(&self.member, self.epoch)
@@ -172,11 +165,8 @@ fn assign(joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
         let targets = (0..PARTITIONS).filter(|partition| *partition as usize % count == count - 1 - index);
         let partitions = targets.filter(|partition| !owned_by_other(index, partition)).collect();
         let assignment = ConsumerAssignment { partitions: vec![("orders".into(), partitions)], ..Default::default() };
-        SyncGroupRequestAssignment {
-            member_id: member.member_id.clone(),
-            assignment: assignment.encode(1),
-            ..Default::default()
-        }
+        let member_id = member.member_id.clone();
+        SyncGroupRequestAssignment { member_id, assignment: assignment.encode(1), ..Default::default() }
     });
     assignments.collect()
 }
@@ -191,12 +181,8 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let classic = if seed.is_multiple_of(2) { Protocol::Eager } else { Protocol::Cooperative };
-        Self {
-            shard: TestShard::with_partitions(PARTITIONS as usize),
-            consumers: Vec::new(),
-            classic,
-            rng: Rng::new(seed),
-        }
+        let shard = TestShard::with_partitions(PARTITIONS as usize);
+        Self { shard, consumers: Vec::new(), classic, rng: Rng::new(seed) }
     }
 
     fn step(&mut self, number: usize) {

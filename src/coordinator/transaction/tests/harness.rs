@@ -114,10 +114,8 @@ impl TestShard {
         while let Some(due) = self.transactions.next_deadline().filter(|due| due.0 <= end) {
             self.now = self.now.max(due.0);
             self.with(|transactions, env| transactions.tick(env));
-            assert!(
-                self.transactions.next_deadline() > Some(Millis(self.now)),
-                "a tick left an expired deadline behind"
-            );
+            let next = self.transactions.next_deadline();
+            assert!(next > Some(Millis(self.now)), "a tick left an expired deadline behind");
         }
         self.now = end;
     }
@@ -275,16 +273,9 @@ fn image() -> Image {
     for (topic, name, partitions) in [(1, "orders", 3), (2, "__consumer_offsets", 50)] {
         let topic = TopicId(Uuid([topic; 16]));
         let partition = Partition { replicas: [NodeId(1)].into(), state: Default::default() };
-        for record in [
-            MetadataRecord::TopicCreated { topic, name: name.to_owned() },
-            MetadataRecord::PartitionsCreated {
-                topic,
-                first: PartitionIndex(0),
-                partitions: vec![partition; partitions],
-            },
-        ] {
-            image.apply(MetadataIndex(1), &record);
-        }
+        let (first, partitions) = (PartitionIndex(0), vec![partition; partitions]);
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.to_owned() });
+        image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first, partitions });
     }
     image
 }

@@ -78,17 +78,11 @@ impl World {
         if let Role::Follower(follower) = &mut self.brokers[id].role {
             match metadata.leader {
                 Some(leader) => {
-                    let leader_epoch = metadata.leader_epoch;
-                    follower.follow(
-                        Leadership {
-                            leader,
-                            leader_epoch,
-                            unclean_epoch: None,
-                            is_being_added: false,
-                            is_fully_replicated: false,
-                        },
-                        &mut effects,
-                    );
+                    let (leader_epoch, unclean_epoch) = (metadata.leader_epoch, None);
+                    let (is_being_added, is_fully_replicated) = (false, false);
+                    let leadership =
+                        Leadership { leader, leader_epoch, unclean_epoch, is_being_added, is_fully_replicated };
+                    follower.follow(leadership, &mut effects);
                 }
                 None => follower.detach(),
             }

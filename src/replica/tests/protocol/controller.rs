@@ -58,11 +58,8 @@ pub(super) struct Controller {
 impl Controller {
     pub(super) fn new(brokers: usize, durability: Durability) -> Self {
         let ids: Vec<_> = (0..brokers).map(|id| NodeId(id as i32)).collect();
-        let statuses = ids.iter().map(|id| BrokerStatus {
-            broker_epoch: BrokerEpoch(i64::from(id.0)),
-            active: true,
-            disk_full: false,
-        });
+        let epochs = ids.iter().map(|id| BrokerEpoch(i64::from(id.0)));
+        let statuses = epochs.map(|broker_epoch| BrokerStatus { broker_epoch, active: true, disk_full: false });
         let first = Metadata {
             leader: Some(NodeId(0)),
             leader_epoch: LeaderEpoch(0),
@@ -120,8 +117,7 @@ impl Controller {
         self.history.push(next);
     }
 
-    /// Registers a new broker process and fences the previous one. A broker that may have lost data also leaves the
-    /// ELR.
+    /// Registers a new broker process and fences the old one. A broker that may have lost data also leaves the ELR.
     pub(super) fn register(&mut self, id: NodeId, lost_tail: bool) -> BrokerEpoch {
         let mut next = self.latest().clone();
         self.registrations += 1;

@@ -63,12 +63,9 @@ fn topic_events<'a>(
         _ => None,
     };
     let topic_event = after.or(before).zip(change).map(|(topic, change)| {
-        Kind::TopicChanged(proto::TopicChanged {
-            topic: topic.name.to_string(),
-            topic_id: id.to_string(),
-            change: change.into(),
-            partitions: topic.partition_count() as u32,
-        })
+        let (topic_id, partitions) = (id.to_string(), topic.partition_count() as u32);
+        let topic = topic.name.to_string();
+        Kind::TopicChanged(proto::TopicChanged { topic, topic_id, change: change.into(), partitions })
     });
     let both = before.zip(after);
     let partitions = delta.partitions.iter().filter_map(move |index| {

@@ -208,8 +208,7 @@ fn learner(image: &Image, state: &MemberState) -> proto::Voter {
     learner
 }
 
-/// Returns why a voter is not participating in the quorum, based on its node's registration, or `None` if it is
-/// healthy.
+/// Returns why a voter is not participating in the quorum, based on its node's registration, or `None` if healthy.
 fn voter_problem(node: Option<&Node>, directory: DirectoryId, is_in_contact: bool) -> Option<&'static str> {
     let is_fenced = node.is_some_and(Node::is_fenced);
     let has_other_disk = node.is_some_and(|node| !node.registration.directories.contains(&directory));

@@ -56,14 +56,11 @@ fn healthy_image() -> Image {
     ];
     records.extend([1, 2, 3].into_iter().flat_map(join_records));
     let partitions = vec![led_by(1), led_by(2), led_by(3)];
+    let scope = ConfigScope::Topic(ORDERS);
     records.extend([
         MetadataRecord::TopicCreated { topic: ORDERS, name: "orders".into() },
         MetadataRecord::PartitionsCreated { topic: ORDERS, first: PartitionIndex(0), partitions },
-        MetadataRecord::ConfigSet {
-            scope: ConfigScope::Topic(ORDERS),
-            key: "retention.ms".into(),
-            value: "1000".into(),
-        },
+        MetadataRecord::ConfigSet { scope, key: "retention.ms".into(), value: "1000".into() },
     ]);
     apply_records(Image::default(), records)
 }
@@ -81,16 +78,9 @@ fn degraded_image() -> Image {
     };
     let changes = [state(0b11, 0, Some(1), 0), state(0b10, 0b01, Some(2), 0), state(0, 0b111, None, 1)];
     let changes = (0..).map(PartitionIndex).zip(changes);
-    apply_records(
-        healthy_image(),
-        vec![
-            MetadataRecord::NodeFenced { node: NodeId(3), epoch: BrokerEpoch(30) },
-            MetadataRecord::PartitionsChanged {
-                topic: ORDERS,
-                changes: changes.map(|(partition, state)| PartitionChange { partition, state }).collect(),
-            },
-        ],
-    )
+    let changes = changes.map(|(partition, state)| PartitionChange { partition, state }).collect();
+    let fenced = MetadataRecord::NodeFenced { node: NodeId(3), epoch: BrokerEpoch(30) };
+    apply_records(healthy_image(), vec![fenced, MetadataRecord::PartitionsChanged { topic: ORDERS, changes }])
 }
 
 fn apply_records(mut image: Image, records: Vec<MetadataRecord>) -> Image {
@@ -125,10 +115,8 @@ fn cluster_status_counts_partitions_by_health() {
 fn removal_impact_counts_the_partitions_on_the_node() {
     let removed = proto::RemovedNode { node_id: 3, replicas: 3, under_min_isr: 2, offline: 1 };
     assert_eq!(convert::removal_impact(&degraded_image(), NodeId(3)), removed);
-    assert_eq!(
-        convert::removal_impact(&degraded_image(), NodeId(4)),
-        proto::RemovedNode { node_id: 4, ..Default::default() }
-    );
+    let unaffected = proto::RemovedNode { node_id: 4, ..Default::default() };
+    assert_eq!(convert::removal_impact(&degraded_image(), NodeId(4)), unaffected);
 }
 
 #[test]
@@ -195,15 +183,10 @@ fn partitions_are_filtered_by_condition() {
 
 /// Builds a quorum state from each voter's node id, milliseconds since the last contact, disk number and address.
 fn quorum_state(voters: &[(i32, Option<u64>, i32, &str)]) -> QuorumState {
-    let voter = |(node, last_contact_ms_ago, disk, address): &(i32, Option<u64>, i32, &str)| MemberState {
-        max_feature_level: None,
-        member: Some(Member {
-            node_id: *node,
-            directory_id: directory(*disk).0.0.to_vec().into(),
-            address: (*address).to_owned(),
-        }),
-        last_index: Some(50),
-        last_contact_ms_ago: *last_contact_ms_ago,
+    let voter = |&(node_id, last_contact_ms_ago, disk, address): &(i32, Option<u64>, i32, &str)| {
+        let directory_id = directory(disk).0.0.to_vec().into();
+        let member = Some(Member { node_id, directory_id, address: address.to_owned() });
+        MemberState { max_feature_level: None, member, last_index: Some(50), last_contact_ms_ago }
     };
     let voters = voters.iter().map(voter).collect();
     QuorumState { leader: 1, term: 7, committed: 50, voters, ..Default::default() }
@@ -220,15 +203,11 @@ fn quorum_status_has_sorted_voters_and_failure_tolerance() {
         problem: None,
     };
     let voters = [1, 2, 3].map(voter).to_vec();
-    assert_eq!(
-        status,
-        proto::QuorumStatus { leader: Some(1), term: 7, voters, failure_tolerance: 1, ..Default::default() }
-    );
+    let expected = proto::QuorumStatus { leader: Some(1), term: 7, voters, failure_tolerance: 1, ..Default::default() };
+    assert_eq!(status, expected);
     let changing = convert::quorum(&healthy_image(), &QuorumState { is_reconfiguring: true, ..quorum_state(&all) });
-    assert_eq!(
-        (changing.failure_tolerance, convert::stop_impact(&healthy_image(), NodeId(4), &changing).keeps_quorum),
-        (0, false)
-    );
+    let impact = convert::stop_impact(&healthy_image(), NodeId(4), &changing);
+    assert_eq!((changing.failure_tolerance, impact.keeps_quorum), (0, false));
 }
 
 #[test]
@@ -250,16 +229,11 @@ fn unavailable_voter_is_reported_with_a_reason() {
     let address = "node-3:9093";
     let replaced = problem(&healthy_image(), (3, None, 9, address));
     assert!(replaced.starts_with("the voter's disk was replaced; a node"), "{replaced}");
-    assert_eq!(
-        problem(&healthy_image(), (3, Some(300), 9, address)),
-        replaced,
-        "recent contact should not hide a replaced disk"
-    );
+    let in_contact = problem(&healthy_image(), (3, Some(300), 9, address));
+    assert_eq!(in_contact, replaced, "recent contact should not hide a replaced disk");
     assert_eq!(problem(&degraded_image(), (3, Some(60_000), 3, address)), "the node is down");
-    assert_eq!(
-        problem(&healthy_image(), (3, Some(60_000), 3, address)),
-        "the active controller has no contact with the node"
-    );
+    let silent = problem(&healthy_image(), (3, Some(60_000), 3, address));
+    assert_eq!(silent, "the active controller has no contact with the node");
 }
 
 #[test]
@@ -301,18 +275,12 @@ fn node_failure_emits_node_isr_and_leader_events() {
 #[test]
 fn creating_expanding_or_deleting_a_topic_emits_one_event() {
     let event = |change: proto::Change, partitions| {
-        vec![Kind::TopicChanged(proto::TopicChanged {
-            topic: "orders".into(),
-            topic_id: ORDERS.to_string(),
-            change: change.into(),
-            partitions,
-        })]
+        let (topic, topic_id) = ("orders".into(), ORDERS.to_string());
+        vec![Kind::TopicChanged(proto::TopicChanged { topic, topic_id, change: change.into(), partitions })]
     };
     let more = vec![led_by(1), led_by(2)];
-    let grown = apply_records(
-        healthy_image(),
-        vec![MetadataRecord::PartitionsCreated { topic: ORDERS, first: PartitionIndex(3), partitions: more }],
-    );
+    let added = MetadataRecord::PartitionsCreated { topic: ORDERS, first: PartitionIndex(3), partitions: more };
+    let grown = apply_records(healthy_image(), vec![added]);
     let deleted = apply_records(healthy_image(), vec![MetadataRecord::TopicDeleted { topic: ORDERS }]);
     assert_eq!(events(&healthy_image(), &grown), event(proto::Change::Grown, 5));
     assert_eq!(events(&healthy_image(), &deleted), event(proto::Change::Deleted, 3));
@@ -346,10 +314,8 @@ fn omitted_topic_settings_use_the_cluster_defaults() {
     let expected = Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false });
     assert_eq!(topics::create_command(request).expect("the request should be valid"), expected);
     let too_large = proto::CreateTopicRequest { replication_factor: Some(1 << 20), ..Default::default() };
-    assert_eq!(
-        topics::create_command(too_large).expect_err("the value should not fit in an i16").code(),
-        Code::InvalidArgument
-    );
+    let status = topics::create_command(too_large).expect_err("the value should not fit in an i16");
+    assert_eq!(status.code(), Code::InvalidArgument);
 }
 
 #[test]
@@ -358,12 +324,8 @@ fn rejections_keep_the_kafka_error_name_and_map_to_grpc_codes() {
     let created =
         |outcome| topics::to_created_topic(Reply::CreatedTopics(vec![CreatedTopic { name: "orders".into(), outcome }]));
     let shape = TopicSummary { id: ORDERS, partitions: 6, replication_factor: 3 };
-    let expected = proto::CreatedTopic {
-        name: "orders".into(),
-        topic_id: ORDERS.to_string(),
-        partitions: 6,
-        replication_factor: 3,
-    };
+    let topic_id = ORDERS.to_string();
+    let expected = proto::CreatedTopic { name: "orders".into(), topic_id, partitions: 6, replication_factor: 3 };
     assert_eq!(created(Ok(shape)).expect("the topic should be created"), expected);
     for (error, code) in [
         (RejectionCode::TopicAlreadyExists, Code::AlreadyExists),

@@ -99,12 +99,8 @@ pub(super) fn to_created_topic(reply: Reply) -> Result<CreatedTopic, Status> {
     let Reply::CreatedTopics(topics) = reply else { return Err(unexpected_reply()) };
     let [topic] = <[_; 1]>::try_from(topics).map_err(|_| unexpected_reply())?;
     let info = topic.outcome.map_err(|rejection| to_status(&rejection))?;
-    Ok(CreatedTopic {
-        name: topic.name,
-        topic_id: info.id.to_string(),
-        partitions: info.partitions as u32,
-        replication_factor: info.replication_factor as u32,
-    })
+    let (partitions, replication_factor) = (info.partitions as u32, info.replication_factor as u32);
+    Ok(CreatedTopic { name: topic.name, topic_id: info.id.to_string(), partitions, replication_factor })
 }
 
 pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {

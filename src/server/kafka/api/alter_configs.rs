@@ -104,17 +104,11 @@ async fn alter(
     validate_only: bool,
 ) -> Vec<AlterConfigsResourceResponse> {
     let outcomes = apply_changes(context, &changes, validate_only).await;
-    let responses =
-        changes.into_iter().zip(outcomes).map(|(Alteration { resource_type, resource_name, .. }, outcome)| {
-            let (error_code, error_message) = error_fields(outcome);
-            AlterConfigsResourceResponse {
-                error_code,
-                error_message,
-                resource_type,
-                resource_name,
-                ..Default::default()
-            }
-        });
+    let responses = changes.into_iter().zip(outcomes).map(|(change, outcome)| {
+        let Alteration { resource_type, resource_name, .. } = change;
+        let (error_code, error_message) = error_fields(outcome);
+        AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name, ..Default::default() }
+    });
     responses.collect()
 }
 

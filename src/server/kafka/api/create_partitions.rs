@@ -57,9 +57,8 @@ async fn create(
 }
 
 fn to_increase(topic: &CreatePartitionsTopic) -> NewPartitions {
-    let assignments = topic
-        .assignments
-        .as_ref()
-        .map(|assignments| assignments.iter().map(|it| it.broker_ids.iter().copied().map(NodeId).collect()).collect());
+    let requested = topic.assignments.as_ref();
+    let assignments =
+        requested.map(|all| all.iter().map(|it| it.broker_ids.iter().copied().map(NodeId).collect()).collect());
     NewPartitions { name: topic.name.to_string(), count: topic.count, assignments }
 }

@@ -113,12 +113,8 @@ fn list_configs(context: &RequestContext, view: &MetadataView, topic: &Creatable
         let explicit = topic.configs.iter().find(|config| config.name == key.name);
         let explicit = explicit.and_then(|config| key.parse(config.value.as_deref()?).ok());
         let (value, source) = explicit.map_or_else(|| values.topic_default(key), |value| (value, ConfigSource::Topic));
-        CreatableTopicConfigs {
-            name: Text::from_static(key.name),
-            value: Some(value.to_string().into()),
-            config_source: source as i8,
-            ..Default::default()
-        }
+        let (name, value) = (Text::from_static(key.name), Some(value.to_string().into()));
+        CreatableTopicConfigs { name, value, config_source: source as i8, ..Default::default() }
     };
     // Omit Dohle-only keys that have their default, because some Kafka tools look up every key in their own table.
     let is_listed = |it: &CreatableTopicConfigs| {

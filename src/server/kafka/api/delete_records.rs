@@ -35,12 +35,8 @@ pub(crate) const NEEDS: Permission = Permission::topic(Operation::Delete);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let deadline = Instant::now() + Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
-    let duplicates = find_duplicates(
-        request
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.clone(), it.partition_index))),
-    );
+    let keys = request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it)));
+    let duplicates = find_duplicates(keys.map(|(name, partition)| (name.clone(), partition.partition_index)));
     // Start all deletions before waiting for any of them.
     let started: Vec<_> = request
         .topics

@@ -13,9 +13,6 @@ pub(crate) fn handle(context: &RequestContext, _: DescribeAclsRequest) -> Descri
     if let Err(ApiError { code, message }) = context.authorize_one(Resource::Cluster) {
         return DescribeAclsResponse { error_code: code, error_message: Some(message), ..Default::default() };
     }
-    DescribeAclsResponse {
-        error_code: ErrorCode::SecurityDisabled,
-        error_message: Some(Text::from_static("No Authorizer is configured on the broker")),
-        ..Default::default()
-    }
+    let error_message = Some(Text::from_static("No Authorizer is configured on the broker"));
+    DescribeAclsResponse { error_code: ErrorCode::SecurityDisabled, error_message, ..Default::default() }
 }

@@ -47,12 +47,6 @@ pub(crate) fn handle(context: &RequestContext, request: DescribeClusterRequest) 
 
 fn to_broker(context: &RequestContext, node: &Node) -> Option<DescribeClusterBroker> {
     let endpoint = context.endpoint(node)?;
-    Some(DescribeClusterBroker {
-        broker_id: endpoint.node.0,
-        host: endpoint.host,
-        port: endpoint.port,
-        rack: endpoint.rack,
-        is_fenced: node.is_fenced(),
-        ..Default::default()
-    })
+    let (broker_id, host, port, rack) = (endpoint.node.0, endpoint.host, endpoint.port, endpoint.rack);
+    Some(DescribeClusterBroker { broker_id, host, port, rack, is_fenced: node.is_fenced(), ..Default::default() })
 }

@@ -153,11 +153,8 @@ impl ConfigDescriber<'_> {
         for key in table::server() {
             let sources = match key.name {
                 NODE_ID => {
-                    vec![SourcedValue {
-                        name: Some(NODE_ID.into()),
-                        value: Value::Integer(node_id.0.into()),
-                        source: ConfigSource::Static,
-                    }]
+                    let value = Value::Integer(node_id.0.into());
+                    vec![SourcedValue { name: Some(NODE_ID.into()), value, source: ConfigSource::Static }]
                 }
                 _ => values.for_server(key),
             };
@@ -221,12 +218,9 @@ impl ConfigDescriber<'_> {
 }
 
 fn to_synonym(key: &Key, entry: &SourcedValue) -> Option<DescribeConfigsSynonym> {
-    Some(DescribeConfigsSynonym {
-        name: Text::from(&**entry.name.as_ref()?),
-        value: value(key, &entry.value),
-        source: entry.source as i8,
-        ..Default::default()
-    })
+    let name = Text::from(&**entry.name.as_ref()?);
+    let value = value(key, &entry.value);
+    Some(DescribeConfigsSynonym { name, value, source: entry.source as i8, ..Default::default() })
 }
 
 /// Returns the key's documentation, followed by the reason if the key has no effect in Dohle.

@@ -129,15 +129,10 @@ mod tests {
 
     #[test]
     fn lagging_voter_has_no_caught_up_timestamp() {
-        let voter = |node_id: i32, last, age_ms| MemberState {
-            max_feature_level: None,
-            member: Some(Member {
-                node_id,
-                directory_id: vec![node_id as u8; 16].into(),
-                address: format!("[::1]:{node_id}"),
-            }),
-            last_index: last,
-            last_contact_ms_ago: age_ms,
+        let voter = |node_id: i32, last_index, last_contact_ms_ago| {
+            let directory_id = vec![node_id as u8; 16].into();
+            let member = Some(Member { node_id, directory_id, address: format!("[::1]:{node_id}") });
+            MemberState { max_feature_level: None, member, last_index, last_contact_ms_ago }
         };
         let voters = vec![voter(1, Some(9), Some(0)), voter(2, Some(9), Some(5)), voter(3, Some(7), Some(5))];
         let state = QuorumState {

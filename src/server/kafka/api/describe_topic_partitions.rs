@@ -132,14 +132,10 @@ mod tests {
     /// The topics and partition indexes on a page, and the start of the next page.
     type PageSummary = (Vec<(String, Vec<i32>)>, Option<(String, i32)>);
 
-    fn fetch_page(names: &[&str], limit: i32, from: Option<Cursor>) -> (PageSummary, Option<Cursor>) {
+    fn fetch_page(names: &[&str], limit: i32, cursor: Option<Cursor>) -> (PageSummary, Option<Cursor>) {
         let topics = names.iter().map(|name| TopicRequest { name: (*name).into(), ..Default::default() }).collect();
-        let request = DescribeTopicPartitionsRequest {
-            topics,
-            response_partition_limit: limit,
-            cursor: from,
-            ..Default::default()
-        };
+        let request =
+            DescribeTopicPartitionsRequest { topics, response_partition_limit: limit, cursor, ..Default::default() };
         let page = build_page(&fixtures::view(), 2000, request);
         let topics = page.topics.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| partition.partition_index).collect();

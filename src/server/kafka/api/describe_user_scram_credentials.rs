@@ -18,12 +18,8 @@ pub(crate) fn handle(
     context: &RequestContext,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    if let Err(ApiError { code, message }) = context.authorize_one(Resource::Cluster) {
-        return DescribeUserScramCredentialsResponse {
-            error_code: code,
-            error_message: Some(message),
-            ..Default::default()
-        };
+    if let Err(ApiError { code: error_code, message }) = context.authorize_one(Resource::Cluster) {
+        return DescribeUserScramCredentialsResponse { error_code, error_message: Some(message), ..Default::default() };
     }
     let mut counts: BTreeMap<Text, usize> = BTreeMap::new();
     for user in request.users.into_iter().flatten() {

@@ -54,12 +54,8 @@ pub(crate) fn handle(
 
 async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let isolation = fields::parse_isolation(request.isolation_level);
-    let duplicates = find_duplicates(
-        request
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.clone(), it.partition_index))),
-    );
+    let keys = request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it)));
+    let duplicates = find_duplicates(keys.map(|(name, partition)| (name.clone(), partition.partition_index)));
     let mut topics = Vec::with_capacity(request.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let mut responses = Vec::with_capacity(partitions.len());

@@ -18,12 +18,8 @@ pub(crate) fn handle(
     context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    if let Err(ApiError { code, message }) = context.authorize_one(Resource::Cluster) {
-        return ListPartitionReassignmentsResponse {
-            error_code: code,
-            error_message: Some(message),
-            ..Default::default()
-        };
+    if let Err(ApiError { code: error_code, message }) = context.authorize_one(Resource::Cluster) {
+        return ListPartitionReassignmentsResponse { error_code, error_message: Some(message), ..Default::default() };
     }
     let view = context.view();
     let topics = match &request.topics {

@@ -80,12 +80,8 @@ fn empty_topic(topic: OffsetFetchRequestTopics) -> OffsetFetchResponseTopics {
         committed_offset: NO_OFFSET,
         ..Default::default()
     };
-    OffsetFetchResponseTopics {
-        name: topic.name,
-        topic_id: topic.topic_id,
-        partitions: topic.partition_indexes.into_iter().map(partition).collect(),
-        ..Default::default()
-    }
+    let partitions = topic.partition_indexes.into_iter().map(partition).collect();
+    OffsetFetchResponseTopics { name: topic.name, topic_id: topic.topic_id, partitions, ..Default::default() }
 }
 
 fn from_legacy(group_id: crate::wire::Text, topics: Option<Vec<OffsetFetchRequestTopic>>) -> OffsetFetchRequestGroup {

@@ -48,14 +48,10 @@ fn build_response(
     request: &OffsetForLeaderEpochRequest,
     is_confirmed: bool,
 ) -> OffsetForLeaderEpochResponse {
-    let topics = request.topics.iter().map(|topic| OffsetForLeaderTopicResult {
-        partitions: topic
-            .partitions
-            .iter()
-            .map(|query| to_end_offset(context, &topic.topic, query, is_confirmed))
-            .collect(),
-        topic: topic.topic.clone(),
-        ..Default::default()
+    let topics = request.topics.iter().map(|topic| {
+        let partitions =
+            topic.partitions.iter().map(|it| to_end_offset(context, &topic.topic, it, is_confirmed)).collect();
+        OffsetForLeaderTopicResult { partitions, topic: topic.topic.clone(), ..Default::default() }
     });
     OffsetForLeaderEpochResponse { topics: topics.collect(), ..Default::default() }
 }

@@ -279,13 +279,9 @@ fn error_entry(
         _ if error == PartitionError::UnknownTransaction => verification::unknown_transaction(context.version()),
         code => code,
     };
-    PartitionProduceResponse {
-        error_code,
-        error_message: Some(error_message(&error, &record_errors).into()),
-        record_errors,
-        current_leader: to_leader_hint(leader),
-        ..response
-    }
+    let error_message = Some(error_message(&error, &record_errors).into());
+    let current_leader = to_leader_hint(leader);
+    PartitionProduceResponse { error_code, error_message, record_errors, current_leader, ..response }
 }
 
 fn count_failure(context: &RequestContext, topic: &Topic, response: &PartitionProduceResponse) {
@@ -297,11 +293,8 @@ fn count_failure(context: &RequestContext, topic: &Topic, response: &PartitionPr
 }
 
 fn to_leader_hint(leader: Option<(NodeId, LeaderEpoch)>) -> LeaderIdAndEpoch {
-    leader.map_or_else(Default::default, |(leader, epoch)| LeaderIdAndEpoch {
-        leader_id: leader.0,
-        leader_epoch: epoch.0,
-        ..Default::default()
-    })
+    let Some((leader, epoch)) = leader else { return LeaderIdAndEpoch::default() };
+    LeaderIdAndEpoch { leader_id: leader.0, leader_epoch: epoch.0, ..Default::default() }
 }
 
 /// Returns Kafka's message for the error, with any available details.

@@ -5,8 +5,7 @@
 //!     --alter --add-config root=DEBUG
 //! ```
 //!
-//! As in Kafka, the level is not stored in metadata: only the named broker accepts the request, and a restart resets
-//! it.
+//! As in Kafka, the level is not in metadata: only the named broker accepts the request, and a restart resets it.
 
 use tracing::warn;
 
@@ -36,12 +35,8 @@ const LEVELS: [(&str, LogLevel); 6] = [
 pub fn describe() -> Option<DescribeConfigsResourceResult> {
     let current = LogLevel::current()?;
     let (name, _) = LEVELS.into_iter().find(|(_, level)| *level == current)?;
-    Some(DescribeConfigsResourceResult {
-        name: ROOT.into(),
-        value: Some(name.into()),
-        config_source: ConfigSource::Logger as i8,
-        ..Default::default()
-    })
+    let (value, config_source) = (Some(name.into()), ConfigSource::Logger as i8);
+    Some(DescribeConfigsResourceResult { name: ROOT.into(), value, config_source, ..Default::default() })
 }
 
 pub(crate) fn alter(context: &RequestContext, change: &Alteration, validate_only: bool) -> Result<(), ApiError> {

@@ -122,15 +122,9 @@ impl ConfigLookup<'_> {
 
     /// Returns the entry from the node's static configuration, if it is in effect.
     fn static_entry(&self, name: &str) -> Option<SourcedValue> {
-        let setting = self
-            .settings
-            .setting(name)
-            .filter(|setting| setting.origin != Origin::Default && !self.ignores_static(name))?;
-        Some(SourcedValue {
-            name: Some(name.to_owned().into()),
-            value: setting.value.clone(),
-            source: ConfigSource::Static,
-        })
+        let setting = self.settings.setting(name);
+        let value = setting.filter(|it| it.origin != Origin::Default && !self.ignores_static(name))?.value.clone();
+        Some(SourcedValue { name: Some(name.to_owned().into()), value, source: ConfigSource::Static })
     }
 }
 

@@ -96,10 +96,8 @@ impl SessionCache {
         session.build_index();
         let (uses_ids, size) = (session.uses_ids(), session.len());
         cache.partitions += size;
-        cache.entries.insert(
-            id,
-            CachedSession { session: Some(session), epoch: 1, uses_ids, size, created_at: now, used_at: now },
-        );
+        let cached = CachedSession { session: Some(session), epoch: 1, uses_ids, size, created_at: now, used_at: now };
+        cache.entries.insert(id, cached);
         id
     }
 
@@ -207,29 +205,18 @@ mod tests {
         let (sessions, now) = (SessionCache::new(10, 100), Instant::now());
         let id = sessions.insert(session(1), now, ids());
         let error = |id, epoch, uses_ids| sessions.check_out(id, epoch, uses_ids, now).err();
-        assert_eq!(error(id + 1, 1, false), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_eq!(error(id, 2, false), Some(ErrorCode::InvalidFetchSessionEpoch));
+        let (not_found, invalid_epoch) = (ErrorCode::FetchSessionIdNotFound, ErrorCode::InvalidFetchSessionEpoch);
+        assert_eq!(error(id + 1, 1, false), Some(not_found));
+        assert_eq!(error(id, 2, false), Some(invalid_epoch));
         assert_eq!(error(id, 1, true), Some(ErrorCode::FetchSessionTopicIdError));
 
         let (first, lease) = sessions.check_out(id, 1, false, now).unwrap();
-        assert_eq!(
-            error(id, 2, false),
-            Some(ErrorCode::InvalidFetchSessionEpoch),
-            "a checked-out session should reject other requests"
-        );
+        assert_eq!(error(id, 2, false), Some(invalid_epoch), "a checked-out session should reject other requests");
         lease.check_in(first, now);
-        assert_eq!(
-            error(id, 1, false),
-            Some(ErrorCode::InvalidFetchSessionEpoch),
-            "an epoch should be usable only once"
-        );
+        assert_eq!(error(id, 1, false), Some(invalid_epoch), "an epoch should be usable only once");
         let (_, lease) = sessions.check_out(id, 2, false, now).unwrap();
         drop(lease);
-        assert_eq!(
-            error(id, 3, false),
-            Some(ErrorCode::FetchSessionIdNotFound),
-            "dropping the lease should close the session"
-        );
+        assert_eq!(error(id, 3, false), Some(not_found), "dropping the lease should close the session");
     }
 
     #[test]
@@ -249,21 +236,15 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let small = sessions.insert(session(1), at(0), &mut random_id);
         let middle = sessions.insert(session(5), at(0), &mut random_id);
-        assert_eq!(
-            sessions.insert(session(9), at(60), &mut random_id),
-            0,
-            "sessions younger than two minutes should not be evicted"
-        );
+        let large = sessions.insert(session(9), at(60), &mut random_id);
+        assert_eq!(large, 0, "sessions younger than two minutes should not be evicted");
 
         for (id, epoch) in [(small, 1), (middle, 1)] {
             let (session, lease) = sessions.check_out(id, epoch, false, at(100)).unwrap();
             lease.check_in(session, at(100));
         }
-        assert_eq!(
-            sessions.insert(session(1), at(130), &mut random_id),
-            0,
-            "a new session should not evict one of equal size"
-        );
+        let equal = sessions.insert(session(1), at(130), &mut random_id);
+        assert_eq!(equal, 0, "a new session should not evict one of equal size");
         assert_ne!(sessions.insert(session(9), at(130), &mut random_id), 0);
         assert_eq!(sessions.check_out(small, 2, false, at(130)).err(), Some(ErrorCode::FetchSessionIdNotFound));
         assert_ne!(sessions.insert(session(1), at(230), &mut random_id), 0, "a stale session should be evicted");
@@ -277,11 +258,8 @@ mod tests {
         let idle = sessions.insert(session(3), start, &mut random_id);
         let later = start + Duration::from_secs(100);
         let growing = sessions.insert(session(5), later, &mut random_id);
-        assert_eq!(
-            sessions.insert(session(3), later, &mut random_id),
-            0,
-            "a session that exceeds the partition limit should not be cached"
-        );
+        let excess = sessions.insert(session(3), later, &mut random_id);
+        assert_eq!(excess, 0, "a session that exceeds the partition limit should not be cached");
         assert_ne!(sessions.insert(session(2), later, &mut random_id), 0);
 
         let grow = |epoch, partitions, now| {

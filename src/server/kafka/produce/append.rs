@@ -131,10 +131,8 @@ pub(crate) struct ProduceDeadlines {
 impl ProduceDeadlines {
     pub fn new(timeout_ms: i32) -> Self {
         let now = Instant::now();
-        Self {
-            commit: now + Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)),
-            leadership: now + MAX_PARKED,
-        }
+        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+        Self { commit: now + timeout, leadership: now + MAX_PARKED }
     }
 }
 

@@ -43,12 +43,8 @@ impl UnverifiedAppends {
     pub fn add(&mut self, index: usize, partition: &Arc<Partition>, batch: &BatchHeader, (id, version): (&Text, i16)) {
         let (producer, epoch) = (batch.producer_id, batch.producer_epoch);
         if partition.begin_verification(producer, epoch, Some(Sequence(batch.base_sequence))).is_some() {
-            let claim = TransactionClaim {
-                transactional_id: id.clone(),
-                producer,
-                epoch,
-                add_partitions: version >= MIN_AUTO_ADD_VERSION,
-            };
+            let add_partitions = version >= MIN_AUTO_ADD_VERSION;
+            let claim = TransactionClaim { transactional_id: id.clone(), producer, epoch, add_partitions };
             self.0.push(UnverifiedAppend { index, partition: Arc::clone(partition), claim, version });
         }
     }

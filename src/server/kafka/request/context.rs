@@ -156,11 +156,8 @@ impl RequestContext {
 
     /// Returns a lookup of the configuration values in effect on this broker.
     pub(crate) fn config_lookup<'a>(&'a self, view: &'a MetadataView) -> ConfigLookup<'a> {
-        ConfigLookup {
-            configs: view.configs(),
-            settings: self.listener_context().settings(),
-            node: self.listener_context().node(),
-        }
+        let listener = self.listener_context();
+        ConfigLookup { configs: view.configs(), settings: listener.settings(), node: listener.node() }
     }
 
     /// Submits a command to the active controller. Waits for a controller for at most the client's timeout.

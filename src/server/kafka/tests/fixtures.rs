@@ -19,12 +19,8 @@ pub fn image() -> Image {
     for number in [1, 2] {
         let (node, epoch) = (NodeId(number), BrokerEpoch(number.into()));
         records.push(MetadataRecord::NodeIdAllocated { node, directory: DirectoryId(Uuid([number as u8; 16])) });
-        records.push(MetadataRecord::NodeRegistered {
-            node,
-            epoch,
-            at: WallMillis(0),
-            registration: registration(number),
-        });
+        let registration = registration(number);
+        records.push(MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration });
     }
     records.push(MetadataRecord::NodeUnfenced { node: NodeId(1), epoch: BrokerEpoch(1) });
     records.push(MetadataRecord::TopicCreated { topic: ORDERS, name: "orders".to_owned() });

@@ -96,8 +96,7 @@ impl ReadBuffer {
         Ok(())
     }
 
-    /// Returns the number of bytes missing from the incomplete request, or from its length prefix if that is
-    /// incomplete.
+    /// Returns how many bytes are missing from the request, or from its length prefix if that is incomplete.
     fn missing(&self) -> usize {
         let length = self.partial.first_chunk::<LENGTH_BYTES>().map_or(0, |prefix| i32::from_be_bytes(*prefix));
         (usize::try_from(length).unwrap_or(0) + LENGTH_BYTES).saturating_sub(self.partial.len())

@@ -62,10 +62,8 @@ fn member_keeps_its_session_while_its_update_cannot_be_written() {
 fn members_whose_tombstones_exceed_a_batch_are_removed() {
     let mut world = World::with_topics(&[("crows", 1)]);
     for number in 0..20 {
-        assert_eq!(
-            Consumer::new(&format!("{number:0LONG_ID_LEN$}"), &["crows"]).heartbeat(&mut world),
-            ErrorCode::None
-        );
+        let id = format!("{number:0LONG_ID_LEN$}");
+        assert_eq!(Consumer::new(&id, &["crows"]).heartbeat(&mut world), ErrorCode::None);
     }
     world.fail_over();
     world.advance(46_000);

@@ -53,15 +53,13 @@ fn expired_members_are_removed_once_the_log_is_writable() {
 #[test]
 fn static_member_keeps_its_partitions_after_rejoining() {
     let mut world = World::with_topics(&[("crows", 4)]);
-    let mut consumers = [
-        Consumer::new("ada", &["crows"]).with_instance_id("1"),
-        Consumer::new("bob", &["crows"]).with_instance_id("2"),
-    ];
+    let static_member = |id: &str, instance_id| Consumer::new(id, &["crows"]).with_instance_id(instance_id);
+    let mut consumers = [static_member("ada", "1"), static_member("bob", "2")];
     settle(&mut world, &mut consumers);
     let owned_before = consumers[0].owned.clone();
     let epoch = world.group.state.group.epoch;
 
-    let mut second = Consumer::new("ada-2", &["crows"]).with_instance_id("1");
+    let mut second = static_member("ada-2", "1");
     assert_eq!(second.heartbeat(&mut world), ErrorCode::UnreleasedInstanceId);
     assert_eq!(consumers[0].leave(&mut world, -2), ErrorCode::None);
     assert_eq!(second.heartbeat(&mut world), ErrorCode::None);
@@ -90,11 +88,8 @@ fn pattern_matches_whole_names_and_new_topics() {
     settle(&mut world, std::slice::from_mut(&mut ada));
     assert_eq!(ada.partitions(), [("crossbills".into(), 0), ("crows".into(), 0)]);
     for invalid in ["cro(", "a)(b", "(((a{99}){99}){99}){99}"] {
-        assert_eq!(
-            Consumer::with_pattern("bob", invalid).heartbeat(&mut world),
-            ErrorCode::InvalidRegularExpression,
-            "{invalid}"
-        );
+        let error = Consumer::with_pattern("bob", invalid).heartbeat(&mut world);
+        assert_eq!(error, ErrorCode::InvalidRegularExpression, "{invalid}");
     }
     ada.leave(&mut world, -1);
     assert!(world.group.state.patterns.is_empty());
@@ -233,9 +228,8 @@ fn new_pattern_is_resolved_without_resolving_existing_ones() {
     let mut world = World::with_topics(&[("crows", 1)]);
     Consumer::with_pattern("ada", "cr.*").heartbeat(&mut world);
     // The group is not notified of this topic, so only patterns that are resolved after this point match it.
-    world
-        .image
-        .apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic: topic_id("cranes"), name: "cranes".into() });
+    let created = MetadataRecord::TopicCreated { topic: topic_id("cranes"), name: "cranes".into() };
+    world.image.apply(MetadataIndex(1), &created);
     Consumer::with_pattern("bob", "c.*").heartbeat(&mut world);
     let matches = |pattern: &str| world.group.state.patterns[pattern].topics.len();
     assert_eq!((matches("cr.*"), matches("c.*")), (1, 2));

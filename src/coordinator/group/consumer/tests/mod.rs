@@ -205,11 +205,8 @@ impl Consumer {
     pub fn request(&self) -> ConsumerGroupHeartbeatRequest {
         let sent = self.sent.as_ref();
         let sent_pattern = sent.and_then(|sent| sent.pattern.as_ref());
-        let topics = group_by_topic(self.owned.iter()).into_iter().map(|(topic_id, partitions)| TopicPartitions {
-            topic_id,
-            partitions,
-            ..TopicPartitions::default()
-        });
+        let topic = |(topic_id, partitions)| TopicPartitions { topic_id, partitions, ..Default::default() };
+        let topics = group_by_topic(self.owned.iter()).into_iter().map(topic);
         ConsumerGroupHeartbeatRequest {
             group_id: "flock".into(),
             member_id: self.id.clone(),

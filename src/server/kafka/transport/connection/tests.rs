@@ -191,13 +191,8 @@ fn numbered_response(number: u8) -> Frame {
 }
 
 fn response_frame(number: u8, response: &ApiVersionsResponse) -> Frame {
-    let header = RequestHeader {
-        api: ApiKey::ApiVersions,
-        version: 0,
-        correlation_id: number.into(),
-        client_id: None,
-        tagged_fields: Default::default(),
-    };
+    let (api, correlation_id) = (ApiKey::ApiVersions, number.into());
+    let header = RequestHeader { api, version: 0, correlation_id, client_id: None, tagged_fields: Default::default() };
     Frame::response(&mut Writer::new(), &header, response).expect("it is small")
 }
 
@@ -213,6 +208,10 @@ async fn read_number(client: &mut DuplexStream) -> u8 {
     frame[3]
 }
 
+async fn is_silent_for(client: &mut DuplexStream, seconds: u64) -> bool {
+    timeout(Duration::from_secs(seconds), read_number(client)).await.is_err()
+}
+
 /// Returns the client's end of a new connection, and the future that serves it.
 fn connect(
     handler: DelayedHandler,
@@ -220,10 +219,8 @@ fn connect(
     config: ConnectionConfig,
 ) -> (DuplexStream, impl Future<Output = DisconnectReason> + use<>) {
     let (client, server) = duplex(1 << 20);
-    (
-        client,
-        serve(Box::new(Pipe(server)), handler, memory.reservation(), config, LastUse::now(), Arc::new(InlineWorker)),
-    )
+    let stream = Box::new(Pipe(server));
+    (client, serve(stream, handler, memory.reservation(), config, LastUse::now(), Arc::new(InlineWorker)))
 }
 
 #[tokio::test(start_paused = true)]
@@ -257,10 +254,7 @@ async fn responses_are_sent_in_request_order() {
             client.write_all(&request(number)).await.unwrap();
         }
         release_second.send(()).unwrap();
-        assert!(
-            timeout(Duration::from_secs(1), read_number(&mut client)).await.is_err(),
-            "the first response is still pending"
-        );
+        assert!(is_silent_for(&mut client, 1).await, "the first response is still pending");
         release_first.send(()).unwrap();
         for number in 1..=3 {
             assert_eq!(read_number(&mut client).await, number);
@@ -280,10 +274,7 @@ async fn busy_handler_receives_no_requests() {
     let serving = serve(Box::new(Pipe(server)), busy, share, CONFIG, LastUse::now(), Arc::new(InlineWorker));
     let client_task = async {
         client.write_all(&[request(1), request(2), request(3)].concat()).await.unwrap();
-        assert!(
-            timeout(Duration::from_secs(60), read_number(&mut client)).await.is_err(),
-            "the first request is still executing"
-        );
+        assert!(is_silent_for(&mut client, 60).await, "the first request is still executing");
         client.write_all(&request(4)).await.unwrap();
         release.send(()).unwrap();
         for number in 1..=4 {
@@ -304,10 +295,7 @@ async fn closing_port_disconnects_after_the_last_response() {
         (ClosingHandler(DelayedHandler([released].into())), MemoryBudget::new(1 << 20).reservation());
     let serving = serve(Box::new(Pipe(server)), closing, share, CONFIG, LastUse::now(), Arc::new(InlineWorker));
     let client_task = async {
-        assert!(
-            timeout(Duration::from_secs(1), read_number(&mut client)).await.is_err(),
-            "the response is still pending"
-        );
+        assert!(is_silent_for(&mut client, 1).await, "the response is still pending");
         client.write_all(&request(2)).await.unwrap();
         release.send(()).unwrap();
         [read_number(&mut client).await, read_number(&mut client).await]
@@ -416,21 +404,11 @@ async fn reading_stops_at_the_in_flight_limit() {
             client.write_all(&request(number as u8)).await.unwrap();
         }
         let share = MemoryBudget::new(1 << 20).reservation();
-        ClientConnection::new(
-            Box::new(Pipe(server)),
-            DelayedHandler(released),
-            share,
-            CONFIG,
-            LastUse::now(),
-            Arc::new(InlineWorker),
-        )
+        let (stream, handler) = (Box::new(Pipe(server)), DelayedHandler(released));
+        ClientConnection::new(stream, handler, share, CONFIG, LastUse::now(), Arc::new(InlineWorker))
     };
     tokio::task::yield_now().await; // reset tokio's cooperative budget, which the writes used up
-    poll_fn(|cx| {
-        assert!(connection.poll(cx).is_pending());
-        Poll::Ready(())
-    })
-    .await;
+    assert!(poll_fn(|cx| Poll::Ready(connection.poll(cx))).await.is_pending());
     assert_eq!(connection.responses.len(), MAX_IN_FLIGHT_REQUESTS);
     drop(release);
 }
@@ -443,14 +421,8 @@ async fn a_large_unread_response_closes_its_connection_only_far_above_the_budget
         others.set_response_bytes(held_by_others);
         let (_client, server) = duplex(1_000);
         let (stream, handler) = (Box::new(Pipe(server)), DelayedHandler::default());
-        let mut connection = ClientConnection::new(
-            stream,
-            handler,
-            memory.reservation(),
-            CONFIG,
-            LastUse::now(),
-            Arc::new(InlineWorker),
-        );
+        let (share, worker) = (memory.reservation(), Arc::new(InlineWorker));
+        let mut connection = ClientConnection::new(stream, handler, share, CONFIG, LastUse::now(), worker);
         let api_keys = vec![Default::default(); RESPONSE_ALLOWANCE_BYTES / 4];
         let response = response_frame(1, &ApiVersionsResponse { api_keys, ..Default::default() });
         connection.responses.add_request(0, 0, Instant::now());

@@ -24,12 +24,8 @@ struct TestFile {
 
 impl TestFile {
     fn new(length: usize) -> Arc<Self> {
-        let bytes = (0..length).map(|at| (at / 7) as u8).collect();
-        Arc::new(Self {
-            bytes: Mutex::new(bytes),
-            is_cold: AtomicBool::new(false),
-            reports_cached: AtomicBool::new(true),
-        })
+        let bytes = Mutex::new((0..length).map(|at| (at / 7) as u8).collect());
+        Arc::new(Self { bytes, is_cold: AtomicBool::new(false), reports_cached: AtomicBool::new(true) })
     }
 }
 
