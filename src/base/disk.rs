@@ -71,8 +71,8 @@ pub trait File: Send + Sync + 'static {
     /// Reads up to `buffer.len()` bytes; fewer only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
 
-    /// Reads like `read_at`, but returns `WouldBlock` instead of waiting for the device, and also if the file system
-    /// cannot detect that. The caller should then run `read_at` on a worker rather than retry.
+    /// Reads like `read_at`, but only from the page cache. Returns `WouldBlock` if the data is not cached or the file
+    /// system does not support such reads. The caller should then run `read_at` on a worker instead of retrying.
     fn read_at_cached(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
 
     /// Writes all slices in order. After an error, some of the data may have been written.
@@ -107,8 +107,8 @@ pub struct FileRange {
     pub length: usize,
 }
 
-/// The distance between the pages sampled to check whether a range is cached. Data that was written or read together
-/// enters and leaves the page cache in chunks of about this size.
+/// The number of bytes between the pages that are sampled to check whether a file range is cached. The page cache loads
+/// and evicts neighbouring data in chunks of about this size.
 const SAMPLE_STRIDE: usize = 128 * 1024;
 
 impl FileRange {

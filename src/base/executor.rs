@@ -42,7 +42,7 @@ pub trait Executor: Send + Sync + 'static {
     /// Starts a reactor.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor>;
 
-    /// Returns the signal to which panics and exits of essential tasks are reported.
+    /// Returns the signal that fires when a task panics or an essential task exits.
     fn failure(&self) -> &FailureSignal;
 }
 
@@ -128,8 +128,8 @@ impl Drop for Task {
     }
 }
 
-/// A thread with its own runtime. Its tasks never migrate, so they share state without locks and wake each other
-/// cheaply. They are dropped with the last handle to the reactor.
+/// A thread with its own async runtime. Tasks never leave the thread, so they share state without locks and wake each
+/// other cheaply. Dropping the last handle to the reactor drops its tasks.
 pub trait Reactor: Send + Sync + 'static {
     /// Starts a detached task, waiting while the reactor's queue is full.
     fn run(&self, make: LocalTaskFactory) -> BoxFuture<'_, ()>;

@@ -46,8 +46,8 @@ number! {
     PartitionEpoch(i32)
 }
 number! {
-    /// Identifies one registration of a broker: the Raft index of the registration, or the previous epoch plus one if
-    /// that is higher.
+    /// Identifies one registration of a broker. The value is the registration's Raft index, but at least the broker's
+    /// previous epoch plus one.
     BrokerEpoch(i64)
 }
 number! {
@@ -84,7 +84,7 @@ pub struct LogEnd {
 
 impl LogEnd {
     pub(crate) const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
-    /// The log end that a broker reports after a metadata recovery if it has no directory for the replica.
+    /// The log end that a broker reports, after a metadata recovery, for a replica whose directory is missing.
     pub(crate) const MISSING: Self = Self { epoch: LeaderEpoch(-2), offset: Offset(0) };
 }
 
@@ -145,7 +145,7 @@ uuid! {
 }
 
 uuid! {
-    /// Identifies one bootstrap of a cluster. The cluster id cannot do that, because operators often configure it.
+    /// Identifies one bootstrap of a cluster. Unlike the cluster id, which operators may configure, it is never reused.
     ///
     /// It is zero in clusters that were bootstrapped below feature level 3. Later bootstraps have greater ids.
     BootstrapId
@@ -168,13 +168,13 @@ number! {
 }
 
 impl RecoveryId {
-    /// The minimum difference between the leader epochs that two successive metadata recoveries set.
+    /// Each metadata recovery raises the leader epochs by at least this much.
     const EPOCH_GAP: i64 = 1 << 16;
     /// The start of 2026, in seconds since 1970.
     const CLOCK_ORIGIN: i64 = 1_767_225_600;
 
-    /// Creates the id of a metadata recovery whose epoch is above the leader epoch `highest_known`. Returns `None` if
-    /// too few leader epochs would remain for later elections.
+    /// Creates the id of a metadata recovery that raises all leader epochs above `highest_known`. Returns `None` if too
+    /// few leader epochs would remain for later elections.
     ///
     /// The epochs of the lost history are unknown, and may include other recoveries from the same backup. The new epoch
     /// is therefore at least the number of seconds since 2026.
@@ -192,13 +192,13 @@ impl RecoveryId {
         LeaderEpoch(((self.0 >> 32) as u32).cast_signed())
     }
 
-    /// Returns whether this recovery's epoch is safely above the leader epochs that were used after `earlier`.
+    /// Returns whether this metadata recovery set a leader epoch far above the one that recovery `earlier` set.
     pub(crate) fn supersedes(self, earlier: Self) -> bool {
         i64::from(self.epoch().0) - i64::from(earlier.epoch().0) >= Self::EPOCH_GAP / 2
     }
 
-    /// Returns whether a log whose last epoch is `log_epoch` was written entirely before this recovery, while its
-    /// partition's current `leader_epoch` dates from the recovery or later.
+    /// Returns whether this metadata recovery happened after a log's last write (in `log_epoch`), and no later than the
+    /// start of the partition's current `leader_epoch`.
     pub(crate) fn separates(self, log_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
         self.has_happened() && (LeaderEpoch(0)..self.epoch()).contains(&log_epoch) && leader_epoch >= self.epoch()
     }
@@ -241,7 +241,7 @@ impl ClusterIdentity {
         })
     }
 
-    /// Returns whether both identities descend from the same bootstrap, whatever recoveries followed it.
+    /// Returns whether both identities come from the same cluster bootstrap, ignoring later metadata recoveries.
     pub(crate) fn has_same_origin(self, other: Self) -> bool {
         (self.id, self.bootstrap) == (other.id, other.bootstrap)
     }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Bytes of recent records that a log without followers caches in memory. Consumers need only the last few, and the
-/// page cache holds the rest. A larger cache would make every append write to cold memory.
+/// Bytes of recent records that a log without followers caches in memory. Consumers read older records from the page
+/// cache. With a larger limit, every append would write to memory that is not in the CPU cache.
 pub(crate) const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
 
 /// Total memory for the cached tails of all logs on a node. Followers read older data from the page cache.
@@ -24,14 +24,14 @@ pub(crate) const MAX_RAFT_TAIL_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum number of entries that one read of the Raft log fetches from the store.
 pub(crate) const MAX_RAFT_READ_ENTRIES: usize = 1024;
 
-/// Size of the entries in one Raft append or metadata feed frame, although a single entry may be larger. It is small
-/// enough to cross a slow link in time, and large enough to keep a fast link busy.
+/// Maximum bytes of entries per Raft append or per metadata frame sent to a broker, unless one entry is larger. This is
+/// small enough to cross a slow link in time, and large enough to keep a fast link busy.
 pub(crate) const MAX_RAFT_APPEND_BYTES: usize = 256 * 1024;
 
 /// Raft appends of at least this size use a separate connection, so that they do not delay heartbeats.
 pub(crate) const MIN_RAFT_BULK_BYTES: usize = 32 * 1024;
 
-/// How long after its last response a peer connection is still treated as slow, not dead, when calls time out.
+/// If a call times out, the connection counts as slow rather than dead if the peer responded within this time.
 pub(crate) const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
 
 /// The lowest expected transfer rate between controllers, used to extend the timeout of large Raft requests.
@@ -77,7 +77,7 @@ pub const MAX_COMMAND_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 /// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
 pub(crate) const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
 
-/// Delay between the elections that successive voters start after the Raft leader dies: a few round trips.
+/// After the Raft leader dies, voters start elections one after another, this far apart (a few round trips).
 pub(crate) const ELECTION_STAGGER: Duration = Duration::from_millis(25);
 
 /// Backoff before reconnecting to another voter.
@@ -89,7 +89,7 @@ pub(crate) const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Leadership is not transferred to a voter that has not responded to the leader for this long.
 pub(crate) const MAX_TRANSFER_TARGET_SILENCE: Duration = Duration::from_millis(500);
 
-/// How long a Raft leader keeps reporting itself as leader to brokers after a quorum last confirmed it.
+/// How long after its last contact with a quorum a Raft leader still reports to brokers that it is the leader.
 pub(crate) const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
 
 /// A voter that has had no contact with the leader for this long counts as absent from the quorum.
@@ -98,7 +98,7 @@ pub(crate) const MAX_VOTER_SILENCE: Duration = Duration::from_secs(1);
 /// How old a controller's applied metadata may get before the controller warns brokers that it may be stale.
 pub(crate) const MAX_STALENESS: Duration = Duration::from_secs(1);
 
-/// Maximum lag, in Raft entries, for promoting a learner to voter. It catches up before its vote is needed.
+/// A learner may become a voter if it lags by at most this many Raft entries, which it can copy quickly.
 pub(crate) const MAX_LEARNER_LAG: u64 = 1_000;
 
 /// How often the active controller checks whether the voter set should change.
@@ -123,20 +123,20 @@ pub(crate) const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a stopping broker waits for the controllers to receive its shutdown notice.
 pub(crate) const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Maximum number of entries sent to a subscriber of the metadata feed at once.
+/// Maximum number of metadata log entries that a controller streams to a broker at once.
 pub(crate) const MAX_FEED_ENTRIES: u64 = 64;
 
 /// Maximum number of metadata records in one snapshot frame. A record is at most about 50 kB.
 pub(crate) const MAX_SNAPSHOT_FRAME_RECORDS: usize = 64;
 
-/// How long the metadata feed may be idle before the controller sends a keepalive.
+/// How long a controller's metadata stream to a broker may be idle before the controller sends a keepalive.
 pub(crate) const FEED_KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// Minimum time that a broker follows a possibly stale controller's metadata feed before it tries another. While no
-/// controller is active, all of them may be stale.
+/// How long a broker keeps reading metadata from a possibly stale controller before switching to another. Switching
+/// sooner may not help, because all controllers may be stale while none is active.
 pub(crate) const MIN_SUBSCRIPTION: Duration = Duration::from_secs(1);
 
-/// Capacity of the controller's queue of broker session events. Each open session reserves a slot to report its end.
+/// Capacity of the controller's queue of broker session events. Each session reserves a slot for its close event.
 pub(crate) const MAX_QUEUED_SESSION_EVENTS: usize = 16 * 1024;
 
 /// Timeout for connecting to the port of a node that may be dead.
@@ -145,8 +145,8 @@ pub(crate) const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause between two probes of a node's port, because a restarting process refuses connections for a moment.
 pub(crate) const PORT_PROBE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Delay before probing a node again if its stream broke but its port was still open. The kernel closes the sockets of
-/// a dead process one by one, and the listener may be the last.
+/// Delay before probing a node again if its connection broke but its port still accepted connections. The kernel closes
+/// the sockets of a dead process one by one, and may close the listening socket last.
 pub(crate) const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
 
 /// Timeout of a liveness probe, as a number of timer ticks. Counting ticks instead of elapsed time excludes periods in
@@ -154,14 +154,14 @@ pub(crate) const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
 pub(crate) const PROBE_TICKS: u32 = 20;
 pub(crate) const PROBE_TICK: Duration = Duration::from_millis(20);
 
-/// Maximum number of concurrent liveness probes. If more nodes are unreachable, the fault is in this node's network.
+/// Maximum number of concurrent liveness probes. Needing more suggests that this node's own network has failed.
 pub(crate) const MAX_PROBES: usize = 16;
 
 /// Timeout for a seed node's response during cluster bootstrap.
 pub(crate) const SEED_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a cluster's only seed node waits before it bootstraps, in case it was wiped and its former cluster contacts
-/// it. Raft retries at least every 500 ms.
+/// How long a cluster's only seed node waits before bootstrapping a new cluster. If the node's disk was wiped, this
+/// gives the existing cluster time to contact the node, as Raft retries at least every 500 ms.
 pub(crate) const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
 
 /// How many ids of deleted topics (tombstones) the metadata keeps: 1.6 MB in a snapshot. Once a topic's tombstone is
@@ -181,14 +181,14 @@ pub(crate) const MAX_LOGGED_NAME_CHARS: usize = 255;
 /// Pause between two rounds of querying all seed nodes.
 pub(crate) const SEED_RETRY: Duration = Duration::from_millis(50);
 
-/// Interval for asking the seeds for the controllers' addresses while no leader is known. It is longer than an election
-/// takes when no address has changed.
+/// How often a node queries the seed nodes for the controllers' addresses while no Raft leader is known. A normal
+/// election finishes within this interval.
 pub(crate) const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long each initial voter lets the ones before it try to bootstrap the cluster. Enough if they are running.
+/// Initial voters try to bootstrap the cluster one after another, this far apart, so that they do not compete.
 pub(crate) const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
 
-/// How long a starting node keeps client connections waiting. It then closes them, so that clients try other nodes.
+/// How long a starting node keeps client connections waiting before closing them, so that clients try other nodes.
 pub(crate) const MAX_STARTUP_HOLD: Duration = Duration::from_secs(5);
 
 /// How often a node logs what it is still waiting for.
@@ -200,8 +200,8 @@ pub(crate) const MAX_INITIAL_VOTERS: usize = 15;
 /// Partitions that one request may create, as in Kafka. A larger metadata entry would delay all other entries.
 pub(crate) const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
-/// How long after a broker restarts other replicas are preferred as leaders, because clients back off from a broker
-/// that refused connections. librdkafka backs off for up to 10 s, and resets that after 10 s without a retry.
+/// How long leader elections avoid a broker that has just restarted, because clients back off from a broker that
+/// refused connections. librdkafka backs off for up to 10 s, and resets its backoff after 10 s without a retry.
 pub(crate) const RESTART_COOLDOWN: Duration = Duration::from_secs(15);
 
 /// Leader changes per step of a preferred leader election, so that brokers and clients can follow gradually.
@@ -220,14 +220,14 @@ pub(crate) const REASSIGNMENT_BATCH_SIZE: usize = 50;
 /// Pause between the steps of a preferred leader election.
 pub(crate) const REBALANCE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Maximum number of producers tracked per partition, as clients can choose any producer id. Beyond it, those idle the
-/// longest are evicted, but never one with an open transaction or an uncommitted batch.
+/// Maximum number of producers tracked per partition, as clients can choose any producer id. Above this limit, the
+/// longest-idle producers are evicted, unless they have an open transaction or an uncommitted batch.
 pub(crate) const MAX_PRODUCERS_PER_PARTITION: usize = 10_000;
 
 /// How long a producer may keep retrying a batch: the `delivery.timeout.ms` of Kafka's clients.
 pub(crate) const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
 
-/// Maximum number of partitions per connection that remember a rejected batch to stop later ones overtaking it.
+/// Maximum number of partitions for which a connection tracks a rejected batch, to keep later batches in order.
 pub(crate) const MAX_SEQUENCE_GAPS: usize = 4_096;
 
 /// Timeout for one attempt to send a command to a controller. The next attempt uses another controller.
@@ -239,7 +239,7 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff before retrying a request to a controller.
 pub(crate) const CONTROLLER_RETRY: Duration = Duration::from_millis(20);
 
-/// A broker reconnects, possibly to another controller, if its feed or session is silent for this long.
+/// A broker reconnects, possibly to another controller, if its metadata stream or session is silent for this long.
 pub(crate) const FEED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A broker prefers other controllers if one has not responded to heartbeats for this long.
@@ -267,30 +267,30 @@ pub(crate) const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
 /// How long a Metadata request waits for an update on a suspected leader. It covers an election on a busy machine.
 pub(crate) const METADATA_ELECTION_WAIT: Duration = Duration::from_millis(500);
 
-/// How long a Metadata request waits in case a leader is about to be suspected dead. A client may notice the failure
+/// How long a Metadata request is delayed in case a partition leader has just died. A client may notice the failure
 /// slightly earlier than this broker does.
 pub(crate) const METADATA_SUSPICION_WAIT: Duration = Duration::from_millis(10);
 
-/// How long a Metadata request waits while all brokers are fenced, as they are after startup. A response without
-/// brokers is useless, but a client that tries several nodes must not wait too long for any one of them.
+/// How long a Metadata request waits for an unfenced broker, for example after startup. A response without brokers is
+/// useless, but a long wait would keep the client from trying other nodes.
 pub(crate) const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long ListOffsets reuses the controller's confirmation that this broker's metadata is current. This bounds the
-/// load that clients can put on the controller, and is shorter than it takes to replace a frozen leader.
+/// How long ListOffsets reuses the controller's confirmation that this broker's metadata is current. Reuse limits the
+/// load on the controller. Replacing an unresponsive partition leader takes longer than this interval.
 pub(crate) const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 
-/// How long ListOffsets waits to confirm that the metadata is current: its added latency if no controller is active.
+/// How long ListOffsets waits for the active controller to confirm that this broker's metadata is current.
 pub(crate) const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often high watermarks and recovery points are checkpointed. Later progress is recovered from the logs.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A full log directory is usable again once this percentage of its disk, or `MIN_FREE_BYTES` if less, is free.
+/// A full log directory is usable again once this percentage of its disk is free, or `MIN_FREE_BYTES` are free.
 pub(crate) const MIN_FREE_PERCENT: u64 = 5;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Disk space that is held back so that the metadata store can open on a full disk. RocksDB then flushes up to 24 MiB
-/// of recovered writes and preallocates 4 MiB for its manifest; later it preallocates 18 MiB for a new write-ahead log.
+/// Disk space reserved so that the metadata store can open on a full disk. On opening, RocksDB flushes up to 24 MiB of
+/// recovered writes and preallocates a 4 MiB manifest. Later it preallocates an 18 MiB write-ahead log.
 pub const STORE_RESERVE_BYTES: u64 = 32 * 1024 * 1024;
 
 /// Pause between attempts to restore the metadata store's space reserve while the disk is too full.
@@ -301,7 +301,7 @@ pub(crate) const FLUSH_INTERVAL_MS: u64 = 1_000;
 
 /// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
 pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
-/// How long a broker delays publishing metadata that creates partitions, so that they are ready when clients see them.
+/// How long a broker may wait for the directories of new partitions before it shows those partitions to clients.
 pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
 /// Threads that flush logs. Concurrent flushes share one write of the file system's journal.
@@ -333,8 +333,8 @@ pub(crate) const MAX_IN_FLIGHT_BYTES: usize = 32 * 1024 * 1024;
 /// length in 16 bits, so a longer string could not be returned to other clients or written to a log.
 pub(crate) const MAX_KAFKA_STRING_BYTES: usize = i16::MAX as usize;
 
-/// Estimated memory that one array element of a request needs while it is handled, although it may take one byte on the
-/// wire.
+/// Estimated bytes of memory needed to handle one array element of a request. The encoded element may be as small as
+/// one byte.
 pub(crate) const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
 
 /// Limit on the estimated memory of a request's arrays (see `wire/reader.rs`): about 250,000 topics and partitions.
@@ -344,7 +344,7 @@ pub(crate) const MAX_DECODED_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 /// default limit on requests, and holds the metadata of more than a million partitions.
 pub(crate) const MAX_KAFKA_MESSAGE_BYTES: usize = 100 * 1024 * 1024;
 
-/// Maximum number of groups per DescribeConfigs request. Any name is valid, and each adds kilobytes to the response.
+/// Maximum number of groups per DescribeConfigs request. Even an unknown group adds kilobytes to the response.
 pub const MAX_DESCRIBED_GROUP_CONFIGS: usize = 2_000;
 
 /// Maximum number of per-record errors in a Produce response. A compressed record may take only a byte or two, but its
@@ -360,13 +360,13 @@ pub(crate) const DECOMPRESSION_THREADS: usize = 4;
 /// Request bytes that each Kafka connection may always buffer: one socket read plus a few queued requests.
 pub(crate) const REQUEST_ALLOWANCE_BYTES: usize = 192 * 1024;
 
-/// Request memory shared by all Kafka connections beyond their own allowance. Connections wait if it runs out.
+/// Memory that all Kafka connections share for requests above `REQUEST_ALLOWANCE_BYTES`. If it runs out, they wait.
 pub(crate) const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
 
 /// Response memory shared by all Kafka connections. When it is used up, each connection gets one response at a time and
 /// reads are kept small.
 pub(crate) const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
-/// Unsent response bytes that a connection may hold even when the shared response memory is far exceeded.
+/// Bytes of unsent responses that each Kafka connection may hold, even far beyond `MAX_RESPONSE_MEMORY_BYTES`.
 pub(crate) const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 
 /// How long a Kafka connection may wait for memory in the middle of a request. Waiting connections already hold memory,
@@ -399,19 +399,19 @@ pub(crate) const ALTER_CONFIGS_TIMEOUT_MS: i32 = 30_000;
 /// Maximum number of protocols that a classic group member may offer. Selecting a common one takes quadratic time.
 pub(crate) const MAX_GROUP_PROTOCOLS: usize = 64;
 
-/// Maximum size of a classic group member's metadata, which is kept until the member leaves. Much more would not fit in
-/// the coordinator's log.
+/// Maximum size of a classic group member's metadata, which is kept until the member leaves. Much larger metadata would
+/// not fit in a record of the coordinator's log.
 pub(crate) const MAX_GROUP_MEMBER_BYTES: usize = 1024 * 1024;
 
-/// Part of `dohle.group.member.memory.bytes` is reserved for ordinary consumers: requests that add at most this many
-/// bytes to a group. This is enough to subscribe to several hundred topics.
+/// A request that adds at most this many bytes to a group may use the part of `dohle.group.member.memory.bytes` that is
+/// reserved for ordinary consumers. A subscription to several hundred topics fits within this limit.
 pub(crate) const MAX_SMALL_MEMBER_BYTES: usize = 64 * 1024;
 
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
 pub(crate) const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
 
-/// Maximum number and total length of a consumer group's distinct subscription patterns. All are compiled and matched
-/// under the coordinator's lock when topics change. Members normally share one, or two during a rollout.
+/// Maximum number and total length of a consumer group's distinct subscription patterns. When topics change, the
+/// coordinator compiles and matches every pattern while holding its lock. Most groups have at most two.
 pub(crate) const MAX_GROUP_PATTERNS: usize = 16;
 pub(crate) const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
 
@@ -467,11 +467,11 @@ pub(crate) const KAFKA_AUTO_CREATE_TIMEOUT_MS: i32 = 2_000;
 /// Requests that the built-in client may queue for sending on one connection.
 pub(crate) const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
 
-/// In-flight Produce requests per connection of the built-in producer. A broker remembers this many batches per
-/// producer and partition, so it could not detect duplicates among more.
+/// Maximum in-flight Produce requests per connection of the built-in producer. A broker remembers only this many
+/// batches per producer and partition, so more requests could cause undetected duplicates.
 pub(crate) const MAX_IN_FLIGHT_PRODUCE_REQUESTS: usize = 5;
 
-/// The largest response that the built-in client accepts. It fetches far less, but always gets the first batch whole.
+/// The largest response that the built-in client accepts. One large batch can exceed the requested fetch size.
 pub(crate) const MAX_CLIENT_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 /// Capacity of the built-in producer's input queue, in records.
@@ -486,20 +486,20 @@ pub(crate) const MAX_CONSUMER_PARTITION_BYTES: i32 = 1024 * 1024;
 
 /// Fetched chunks that the built-in consumer buffers for its caller. Fetching pauses at this limit.
 pub(crate) const MAX_CONSUMER_CHUNKS: usize = 64;
-/// Bytes of records that a leader may send on one replication lane before the follower has processed them.
+/// Bytes of records that a leader may send on one replication connection before the follower has processed them.
 pub(crate) const REPLICATION_CREDIT_BYTES: u32 = 16 * 1024 * 1024;
 
-/// Bytes of records in one replication frame, unless a single batch is larger. It is large enough to make the overhead
-/// per frame negligible, and small enough for many partitions to share a lane fairly.
+/// Maximum bytes of records in one replication frame, unless a single batch is larger. This is large enough to make the
+/// overhead per frame negligible, and small enough for many partitions to share a connection fairly.
 pub(crate) const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
 /// The frame size for throttled replication. Many short bursts of work delay clients less than a few long ones.
 pub(crate) const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 
-/// HTTP/2 window sizes for replication. They are at least `REPLICATION_CREDIT_BYTES`, so that only it limits the flow.
+/// HTTP/2 window sizes for replication, large enough that `REPLICATION_CREDIT_BYTES` is the only flow limit.
 pub(crate) const REPLICATION_STREAM_WINDOW_BYTES: u32 = REPLICATION_CREDIT_BYTES;
 pub(crate) const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STREAM_WINDOW_BYTES;
 
-/// HTTP/2 frame size on a replication lane. The default of 16 KiB uses 25% more CPU.
+/// HTTP/2 frame size on a replication connection. The default of 16 KiB uses 25% more CPU.
 pub(crate) const REPLICATION_HTTP2_FRAME_BYTES: u32 = 1024 * 1024;
 
 /// A replication connection is pinged after being idle for this long.
@@ -517,7 +517,7 @@ pub(crate) const MAX_REPLICATION_BACKOFF_MS: u64 = 1_000;
 /// How long a follower keeps a connection that has no open streams.
 pub(crate) const REPLICATION_LINGER: Duration = Duration::from_secs(10);
 
-/// Maximum number of partitions whose replication streams are waiting to be opened on one lane.
+/// Maximum number of partitions that may wait to start replicating on one connection.
 pub(crate) const MAX_PENDING_STREAM_OPENS: usize = 1024;
 
 /// Maximum number of partitions in one frame of acknowledgements or high watermarks.
@@ -526,7 +526,7 @@ pub(crate) const MAX_PARTITIONS_PER_FRAME: usize = 4096;
 /// How long a high watermark update may be delayed to batch it with other updates or with records.
 pub(crate) const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
-/// Maximum number of concurrent disk reads per replication lane.
+/// Maximum number of concurrent disk reads per replication connection.
 pub(crate) const MAX_REPLICATION_COLD_READS: usize = 4;
 /// Number of recent cluster events that a node keeps for clients to read later, at about 200 bytes each.
 pub(crate) const MAX_RETAINED_EVENTS: usize = 4_096;

@@ -34,15 +34,15 @@ pub enum Mutant {
     StaleBrokerEpoch,
     /// Recovery after a machine crash skips the checksum and keeps a partially written batch.
     TornBatchAccepted,
-    /// A snapshot is stored in two steps instead of atomically, and is treated as complete after the first.
+    /// A snapshot is stored in two steps instead of atomically, and counts as complete after the first step.
     HalfSnapshotKept,
     /// A controller that lost the leadership proposes its outdated metadata records again in its next term.
     StaleProposal,
     /// A controller whose disk was wiped keeps voting under its old identity.
     WipedVoterVotes,
-    /// Compaction deletes the old segments before the cleaned ones are durable in their place.
+    /// Compaction deletes the old segments before their compacted replacements are durable.
     SwapWithoutSync,
-    /// A broker whose metadata feed has broken off does not subscribe again, and reports no error.
+    /// A broker whose metadata stream from the controller breaks does not reconnect, and reports no error.
     FeedNotResumed,
     /// A deleted topic's log keeps writing to its directory, which may now belong to a new topic of the same name.
     RemovedLogGoesOn,
@@ -96,15 +96,15 @@ pub enum Mutant {
     LearnerVotes,
     /// A broker deletes replicas of topics that the metadata does not know.
     UnknownTopicDeleted,
-    /// Clusters have no bootstrap id, so a cluster that a wiped seed node bootstraps is mistaken for the old one.
+    /// The bootstrap id is omitted, so a new cluster formed by a wiped seed node is mistaken for the original cluster.
     BootstrapIdOmitted,
     /// After a power loss, the last leader is elected without comparing the logs.
     LastLeaderElected,
     /// Raft timeouts neither adapt to latency nor back off.
     FixedRaftTimeouts,
-    /// A replaced leader returns OFFSET_OUT_OF_RANGE without confirming that it still leads.
+    /// A former leader returns OFFSET_OUT_OF_RANGE without checking whether it is still the leader.
     StaleLeaderOutOfRange,
-    /// A broker trusts an assignment from restored metadata as proof that its replica was moved to another broker.
+    /// A broker deletes a replica because metadata restored from a backup assigns the replica to another broker.
     RolledBackMoveDeleted,
 }
 

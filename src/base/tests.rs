@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Yields seeds until the rounds or the time limit are used up.
+/// Yields random seeds until the test has run all its rounds or reached its time limit.
 pub fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
     let read_var = |name| {
         std::env::var(name).ok().map(|value: String| value.parse::<u64>().expect("the variable must be a number"))

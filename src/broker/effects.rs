@@ -1,4 +1,4 @@
-//! Executes the effects that partitions emit (`PartitionEffect`): ISR proposals, timers, flushes and truncations.
+//! Performs the actions that partitions request: ISR proposals, timers, flushes and truncations.
 //!
 //! A partition's flushes and truncations never overlap, because a flush during a truncation would mark the records
 //! being removed as durable.
@@ -26,7 +26,7 @@ use crate::base::time::Millis;
 use crate::log::LogError;
 use crate::partition::{Partition, PartitionEffect, PartitionError};
 
-/// Executes partition effects for as long as the broker runs.
+/// Performs the actions that partitions request, for as long as the broker runs.
 pub(super) async fn run(broker: Broker) {
     let executor = &broker.0.context.world.executor;
     let flushers = (0..FLUSH_THREADS).map(|_| executor.worker("log-flush")).collect();
@@ -163,7 +163,7 @@ impl EffectRunner {
                         topic = %topic,
                         partition = %index,
                         %fault,
-                        "a replica hit a fault"
+                        "a replica detected an invariant violation"
                     );
                 }
                 PartitionEffect::Open(partition, after_ms) => self.broker.0.following.open(&partition, after_ms),
@@ -181,7 +181,7 @@ impl EffectRunner {
         &self.flushers[hash % self.flushers.len()]
     }
 
-    /// Flushes idle logs one at a time. There may be many, and they must not delay flushes that clients wait for.
+    /// Flushes idle logs one at a time, so that a large number of them cannot delay flushes that clients wait for.
     fn flush_sequentially(&mut self, idle: &[Arc<Partition>]) {
         let with_flusher = |partition: &Arc<Partition>| (Arc::clone(self.flusher(partition)), Arc::clone(partition));
         let idle: Vec<_> = idle.iter().map(with_flusher).collect();
@@ -268,8 +268,8 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
     }
 }
 
-/// Saves a copy of the records from offset `from` on, if they predate a metadata recovery. The new leader may have been
-/// elected without this replica, so they may be acknowledged records that exist nowhere else.
+/// Before a truncation, backs up the records from offset `from` on if they predate a metadata recovery. The new leader
+/// may have been elected without this replica, which may hold the only copy of acknowledged records.
 fn save_if_from_before_recovery(
     broker: &Broker,
     partition: &Partition,
@@ -284,13 +284,13 @@ fn save_if_from_before_recovery(
             partition = %partition.index,
             from_offset = %from,
             path = %path.display(),
-            "saved records that the leader lacks after a recovery, before truncating them"
+            "backed up records before truncating them, because the leader lacks them after a metadata recovery"
         );
     }
     Ok(())
 }
 
-/// Resetting a log of at least this size frees more disk space than the new, empty log needs.
+/// A log of at least this size may be reset on a full disk, because the reset frees more space than it uses.
 const MIN_RESET_BYTES: u64 = 64 * 1024;
 
 async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {
@@ -310,8 +310,8 @@ async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch:
     }
 }
 
-/// Handles a failed truncation or log reset. The replica contacts its leader again after a pause or, if the log
-/// directory is full, once there is free space.
+/// Handles a failed truncation or log reset. The replica reconnects to its leader after a pause. If the log directory
+/// is full, the replica waits for free space instead.
 fn on_truncation_failed(partition: &Arc<Partition>, error: &PartitionError) {
     if partition.is_removed() {
         return;

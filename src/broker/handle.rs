@@ -39,7 +39,7 @@ use crate::partition::{BrokerContext, NotLeaderReason, Partition, PartitionError
 use crate::replication::{ReplicationFollower, ReplicationLeader};
 use crate::rpc::controller::{Member, QuorumState};
 
-/// Logs are opened in parallel only if at least this many partitions changed. Fewer do not justify waking threads.
+/// Logs are opened in parallel if at least this many partitions changed. For fewer, waking threads costs too much.
 const MIN_PARALLEL_OPENS: usize = 8;
 
 /// A shared handle to this node's broker.
@@ -55,7 +55,7 @@ pub(super) struct Inner {
     pub(super) link: ControllerLink,
     /// The latest metadata that this broker has applied and published.
     pub(super) image: watch::Sender<Arc<Image>>,
-    /// The image from which the partitions got their current roles. Locked while roles change, then published.
+    /// The image that set the partitions' current leader and follower roles. The lock is held while roles change.
     pub(super) applied: Mutex<Arc<Image>>,
     /// The start time of the last completed [`Broker::refresh_metadata`], on the clock of [`BrokerContext::now`].
     pub(super) metadata_refreshed_at: AtomicU64,
@@ -120,7 +120,7 @@ impl Broker {
         self.0.image.subscribe()
     }
 
-    /// Returns the image once it lists a serving broker and no active broker is suspected dead, or after a timeout.
+    /// Returns the image, after waiting briefly until some broker serves clients and none is suspected to be dead.
     pub(crate) async fn stable_image(&self) -> Arc<Image> {
         drop(timeout(METADATA_BROKER_WAIT, self.wait_for_serving_broker()).await);
         let context = &self.0.context;
@@ -128,8 +128,8 @@ impl Broker {
         self.image()
     }
 
-    /// Waits until the image contains this process's registration, and therefore everything that was committed before
-    /// the broker started. Until then, existing topics may be missing from the image.
+    /// Waits until the image contains this process's registration, and therefore all metadata committed before the
+    /// broker started. An earlier image may lack existing topics.
     pub(crate) async fn wait_until_caught_up(&self) {
         let is_registered =
             |image: &Arc<Image>| image.nodes().get(self.node()).is_some_and(|me| self.is_this_incarnation(me));
@@ -155,7 +155,7 @@ impl Broker {
         image.nodes().get(self.node()).filter(|me| self.is_this_incarnation(me))
     }
 
-    /// Returns whether a broker is listed to clients, which is the case if it is unfenced or was fenced very recently.
+    /// Returns whether a broker is advertised to clients. Unfenced and very recently fenced brokers are advertised.
     pub(crate) fn is_advertised(&self, node: &Node) -> bool {
         self.0.recently_fenced.is_advertised(node, self.0.context.now())
     }
@@ -366,7 +366,7 @@ impl Broker {
         self.clean_log_dirs(image).await;
     }
 
-    /// Deletes the files of removed partitions and reviews the stray replicas, both in the background.
+    /// In the background, deletes the files of removed partitions and rescans the set-aside (stray) replicas.
     async fn clean_log_dirs(&self, image: Arc<Image>) {
         if self.0.log_dirs.take_stray_review(&image) {
             let log_dirs = Arc::clone(&self.0.log_dirs);
@@ -390,7 +390,7 @@ impl Broker {
             warn!(
                 event = "broker.handover_incomplete",
                 %error,
-                "controlled shutdown failed; stopping while still a leader"
+                "controlled shutdown failed; the broker is stopping without handing over its partition leaderships"
             );
         }
         let still_led = self.leader_count();
@@ -437,7 +437,7 @@ impl Broker {
         failed.into_iter().map(|(dir, _)| dir).collect()
     }
 
-    /// Fails if the partition's log directory is full. Guards work that must not stop halfway, such as a truncation.
+    /// Fails if the partition's log directory is full. Call this before work that must not fail halfway.
     pub(super) fn check_free_space(&self, partition: &Partition) -> Result<(), PartitionError> {
         match self.0.context.full_log_dirs.is_full(partition.log_dir()) {
             true => Err(PartitionError::NoSpace),
@@ -445,8 +445,8 @@ impl Broker {
         }
     }
 
-    /// Rechecks full log directories and resumes their replicas. Replicas resume even if the disk is still full,
-    /// because a follower learns only from its leader which records it may delete. Blocks on disk I/O.
+    /// Rechecks full log directories and resumes replication in them. Followers resume even if the disk is still full,
+    /// because they need the leader's log start offset to delete old records. Blocks on disk I/O.
     pub(super) fn recheck_full_dirs(&self) {
         let full_log_dirs = &self.0.context.full_log_dirs;
         for dir in &full_log_dirs.full() {
@@ -482,13 +482,13 @@ impl Broker {
         self.world().executor.failure().report(reason.to_owned());
     }
 
-    /// Records a failed log directory, so that the next start distrusts what this process wrote. Blocks on disk I/O.
+    /// Saves a disk failure marker, so that the next start recovers the logs as after a crash. Blocks on disk I/O.
     pub(super) fn mark_untrusted(&self) {
         if let Some(Err(error)) = self.epoch().map(|epoch| (self.0.join_info.mark_untrusted)(epoch)) {
             error!(
                 event = "log_dir.failure_not_recorded",
                 %error,
-                "failed to record a disk failure; the next start will miss it"
+                "failed to save the disk failure marker; the next start will not know that a disk failed"
             );
         }
     }
@@ -544,7 +544,7 @@ impl Broker {
     }
 }
 
-/// Processes the directory queue for as long as the broker runs.
+/// Creates and removes queued partition directories for as long as the broker runs.
 pub(super) async fn process_directory_queue(broker: Broker) {
     let (queue, worker) = (&broker.0.partitions.directories, broker.world().executor.worker("log-directories"));
     loop {
@@ -588,16 +588,16 @@ pub struct JoinInfo {
     pub previous_epoch: Option<BrokerEpoch>,
     /// Persists the new broker epoch. Called before anything is written in that epoch.
     pub save_epoch: EpochWriter,
-    /// Used instead of `save_epoch` if the logs may have partial writes. The next start then recovers them again,
-    /// unless this process stops cleanly.
+    /// Replaces `save_epoch` if the logs may contain partial writes. Unless this process stops cleanly, the next start
+    /// then repeats log recovery.
     pub save_unrecovered: EpochWriter,
     /// Records that this process's writes are unreliable, so that the next start recovers as after a machine crash.
     pub mark_untrusted: EpochWriter,
 }
 
 impl JoinInfo {
-    /// Adds directory ids to the registration. If one of these directories is missing at the next start, the controller
-    /// assumes that any of this node's replicas may have lost records.
+    /// Adds directory ids to the broker's registration. If one of these directories is missing at the next start, the
+    /// controller assumes that any replica on this node may have lost records.
     pub(crate) fn with_directories(mut self, ids: impl Iterator<Item = DirectoryId>) -> Self {
         let known = &mut self.registration.directories;
         for id in ids {

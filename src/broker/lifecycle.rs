@@ -33,11 +33,11 @@ pub struct BrokerIdentity {
     pub node: NodeId,
     pub cluster: ClusterIdentity,
     pub directory: DirMeta,
-    /// The directory that stores the ids of the log directories, for use when one fails to open.
+    /// The node's data directory. It stores each log directory's id, in case a log directory fails to open.
     pub data_dir: PathBuf,
     pub log_dirs: Vec<PathBuf>,
     pub last_run: LastShutdown,
-    /// The broker epoch that the log directories should show for the previous run, and whether it stopped cleanly.
+    /// The previous run's broker epoch and clean-shutdown flag, used to detect outdated log directories.
     pub expected_last_run: Option<(BrokerEpoch, bool)>,
     /// The peer addresses of the controllers that are known at startup.
     pub controllers: Vec<String>,

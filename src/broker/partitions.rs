@@ -1,4 +1,4 @@
-//! The table of this broker's partitions. New metadata opens them, makes them leader or follower, or removes them.
+//! The table of this broker's partitions. Metadata changes open and remove partitions, and set their roles.
 //!
 //! Every replica that is assigned to this broker is in the table, in the directory queue, or offline. The cost of
 //! applying metadata is proportional to the size of the change.
@@ -36,7 +36,7 @@ pub struct Partitions {
     pub(super) directories: DirectoryQueue,
     table: RwLock<BTreeMap<PartitionKey, Arc<Partition>>>,
     offline: watch::Sender<BTreeMap<PartitionKey, OfflineReplica>>,
-    /// The partitions that had no leader when their role was last applied, and whether their directory is missing.
+    /// The local partitions that have no leader. The value is true if the partition's directory is missing.
     leaderless: Mutex<BTreeMap<PartitionKey, bool>>,
     /// The traffic of removed partitions, kept so that broker-wide totals never decrease.
     traffic_of_deleted: Mutex<TrafficCounts>,
@@ -49,10 +49,10 @@ pub(super) struct OpenedLog {
     result: OpenResult,
 }
 
-/// An opened partition, or `None` if it has no directory and one must not be created yet.
+/// The result of opening a partition: `None` if its directory is missing and must not be created yet.
 type OpenResult = Result<Option<Arc<Partition>>, PartitionError>;
 
-/// An assigned replica whose log is unusable, because its disk failed or is full, or durable data is corrupt. Its files
+/// An assigned replica whose log is unusable because of a failed disk, a full disk or corrupt data. The replica's files
 /// are left untouched.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OfflineReplica {
@@ -70,7 +70,7 @@ enum OfflineCause {
     Unusable,
     /// The log is newer than the metadata. It is kept even if the metadata removes the replica.
     NewerThanMetadata,
-    /// The log failed while in use. It needs a restart, because reopening it now would skip recovery.
+    /// The log failed while in use. The broker must restart, because reopening the log now would skip recovery.
     FailedInUse,
 }
 
@@ -173,7 +173,7 @@ impl Partitions {
         new_leaders
     }
 
-    /// Deletes or sets aside replicas not assigned to this broker. Runs once at startup, after the assigned ones open.
+    /// Deletes or sets aside replicas not assigned to this broker. Runs once, after startup has opened the others.
     pub fn remove_strays(&self, image: &Image, recovery: RecoveryId) {
         // Match by topic name, because the topic id in an offline replica's directory may be damaged.
         let is_in_use = |name: &str, index| {
@@ -228,7 +228,7 @@ impl Partitions {
         }
     }
 
-    /// Opens a queued log, unless it is open already or `image` no longer assigns it to this node.
+    /// Opens a log that was queued for opening. Skips logs that are already open or no longer assigned to this node.
     pub(super) fn open_queued(&self, image: &Image, key: PartitionKey) -> Option<OpenedLog> {
         let topic = image.topics().get(key.0)?;
         topic.partition(key.1)?.position(self.context.me)?;
@@ -319,7 +319,7 @@ impl Partitions {
         }
     }
 
-    /// Takes a partition offline whose log has failed although its log directory has not. The controller is then
+    /// Takes one partition offline after its log failed in an otherwise healthy log directory. The controller is then
     /// notified and elects another leader. Blocks on disk I/O.
     pub fn fail_partition(&self, partition: &Arc<Partition>, cause: &str) {
         if !self.contains(partition) {
@@ -343,7 +343,7 @@ impl Partitions {
             %topic,
             partition = %index,
             cause,
-            "a log failed; restart to recover it"
+            "a partition's log failed; restart the broker to recover the log"
         );
     }
 
@@ -412,7 +412,7 @@ impl Partitions {
         }
     }
 
-    /// Notifies the local partitions that have a replica on `node` when its status changes, such as by fencing.
+    /// Reports a status change of broker `node`, such as fencing, to the local partitions that it also replicates.
     fn on_node_changed(&self, old: &Image, new: &Image, node: NodeId) {
         if broker_status(new, node) == broker_status(old, node) {
             return;
@@ -425,8 +425,8 @@ impl Partitions {
     }
 }
 
-/// Returns whether a log may date from before its replica was moved off this broker and later back. In between,
-/// compaction may have removed a transaction marker or a tombstone that the log lacks, so it must be copied again.
+/// Returns whether a log may be left over from an earlier assignment to this broker. Such a log must be copied again,
+/// because it may lack a transaction marker or tombstone that the leader has since compacted away.
 fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
     assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
 }
@@ -472,8 +472,8 @@ fn replicas(image: &Image, assigned: &Assigned) -> Vec<ReplicaInfo> {
         .collect()
 }
 
-/// Returns a broker's status for one partition, treating it as inactive if its replica is offline. Otherwise the leader
-/// would delay every commit for that replica, and the controller would reject every ISR change that includes it.
+/// Returns a broker's status for one partition. A broker whose replica is offline counts as inactive. Otherwise, every
+/// commit would wait for that replica, and the controller would reject any ISR that includes the replica.
 fn replica_status(image: &Image, assigned: &Assigned, node: NodeId) -> BrokerStatus {
     let is_offline = !assigned.only(node).and(assigned.state.offline).is_empty();
     let status = broker_status(image, node);

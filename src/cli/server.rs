@@ -158,7 +158,7 @@ pub(super) fn run(args: &ServerArgs, world: &World, console: &mut Console) -> Ex
     }
 }
 
-/// Runs the node and ignores SIGHUP, which log rotation and closing terminals send.
+/// Runs the node. Ignores SIGHUP, so that rotating logs or closing the terminal does not stop the node.
 async fn serve_ignoring_sighup(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::error::Error>> {
     let log = || info!(event = "process.sighup_ignored", "ignored SIGHUP; use SIGTERM to stop the node");
     tokio::select! {
@@ -190,8 +190,8 @@ async fn serve(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::er
     Ok(())
 }
 
-/// Waits until the node is ready, then logs that and notifies the service manager. Test container libraries wait for
-/// one of Kafka's two startup messages, so the log line must contain both verbatim.
+/// Waits until the node is ready, then logs a message and notifies the service manager. The message must contain both
+/// of Kafka's startup lines verbatim, because test container libraries wait for one or the other.
 async fn announce_ready<Never>(node: &RunningNode) -> Never {
     node.ready().await;
     info!(

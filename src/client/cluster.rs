@@ -10,7 +10,7 @@ use crate::base::ids::{LeaderEpoch, NodeId, Uuid};
 use crate::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use crate::wire::{Request, Text};
 
-/// The connect timeout. It is short, so that a hung broker does not delay trying the next one.
+/// The connect timeout. It is short so that the client quickly moves on from an unresponsive broker.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for requests that a broker handles from memory.
@@ -32,7 +32,7 @@ struct ClusterInner {
 #[derive(Default)]
 struct CurrentBroker {
     connection: Option<BrokerConnection>,
-    /// How many times the client has switched brokers after a failure. Used as the index of the next address to try.
+    /// The number of times that the client has switched brokers after a failure. Selects the next address to try.
     failovers: usize,
 }
 

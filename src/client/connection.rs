@@ -25,13 +25,13 @@ use crate::wire::header::ResponseHeader;
 use crate::wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
 
-/// The ApiVersions version to send, supported by every broker since Kafka 2.4. A broker might reject a newer one, and
-/// the rejection would arrive in a different response format.
+/// The version of the ApiVersions request to send. Every broker since Kafka 2.4 supports this version. A broker that
+/// does not support the requested version would respond in a different format.
 const API_VERSIONS_VERSION: i16 = 3;
 
 const RECEIVE_BYTES: usize = 64 * 1024;
 
-/// A connection to a broker, shared by its clones. Closes when it fails or the last clone is dropped.
+/// A cloneable handle to a broker connection. The connection closes on failure or when the last clone is dropped.
 #[derive(Clone)]
 pub struct BrokerConnection(Arc<ConnectionInner>);
 

@@ -141,7 +141,7 @@ impl Fetcher {
         }
     }
 
-    /// Sends a fetch to every leader with none in flight, and refreshes the metadata if a leader is unknown.
+    /// Sends a fetch to each leader that has no fetch in flight. Refreshes the metadata if a leader is unknown.
     fn step(&mut self) {
         let now = Instant::now();
         let mut requests: BTreeMap<NodeId, Vec<TopicPartition>> = BTreeMap::new();
@@ -292,7 +292,7 @@ fn partition_error(partition: &TopicPartition, code: ErrorCode) -> ClientError {
     ClientError::rejected(partition, code, None)
 }
 
-/// Decodes a partition's records, starting at `from`. The first batch may start earlier, and the last may be truncated.
+/// Decodes a partition's records from offset `from`. Allows for earlier records and a truncated last batch.
 fn decode_records(
     partition: &TopicPartition,
     from: Offset,

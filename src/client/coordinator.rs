@@ -73,7 +73,7 @@ impl KafkaCluster {
         }
     }
 
-    /// Runs `operation` on every broker and concatenates the results, since each broker knows only what it coordinates.
+    /// Runs `operation` on every broker, to reach all coordinators, and concatenates the results.
     pub(crate) async fn with_all_coordinators<T>(
         &self,
         timeout: Duration,

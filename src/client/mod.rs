@@ -16,7 +16,7 @@
 //! The producer writes each partition's records in the order they were sent, and at most once, despite any failures. An
 //! acknowledged record has been written. A failed record may or may not have been written.
 //!
-//! A [`Coordinator`] describes groups and transactions, changes committed offsets, and aborts transactions.
+//! A `Coordinator` describes groups and transactions, changes committed offsets, and aborts transactions.
 //!
 //! The client has no group membership, transactional producer, compression, TLS, SASL, metrics or partitioner (the
 //! caller picks the partition). Backoff has no jitter, because there are few clients and runs must be repeatable.

@@ -45,7 +45,7 @@ async fn offsets(deliveries: Vec<Delivery>) -> Vec<i64> {
     offsets
 }
 
-/// Returns a producer whose first record has been written, so that the leader has state for it.
+/// Returns a producer that has already written one record, so that the leader knows its sequence number.
 async fn known_producer(brokers: &MockBrokers) -> Producer {
     let producer = producer(brokers);
     assert_eq!(send(&producer, "hello").await, Ok(Offset(0)));

@@ -12,7 +12,7 @@ const DURABILITY: &str = "dohle.durability";
 pub(crate) const CLUSTER_SETTING_KEYS: [&str; 3] =
     ["min.insync.replicas", "unclean.leader.election.enable", DURABILITY];
 
-/// Returns the cluster settings that this node's startup configuration sets, as key-value pairs.
+/// Returns the values that this node's startup configuration gives to the keys in `CLUSTER_SETTING_KEYS`.
 pub(crate) fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {
     let value = |key| match key {
         // Kafka users get fsync durability by setting log.flush.interval.messages=1, so treat that as `fsync`.

@@ -18,14 +18,14 @@ pub(super) fn rule_for_key(name: &str) -> Option<&'static IgnoreRule> {
     find_rule(name).or_else(|| table::strip_listener_prefix(name).find_map(find_rule))
 }
 
-/// Returns the reason why a Kafka key is ignored, or `None` if no rule matches. A topic key is ignored if the
-/// server key that it inherits from is ignored.
+/// Returns the reason why Dohle ignores a Kafka key, or `None` if no ignore rule matches. A topic key that inherits
+/// from an ignored server key is also ignored.
 pub fn ignore_reason(name: &str) -> Option<&'static str> {
     let inherited = || rule_for_key(table::topic_key(name)?.synonyms.first()?.name);
     rule_for_key(name).or_else(inherited).map(|rule| rule.reason)
 }
 
-/// Returns the ignore rule for an environment variable that configures Kafka's scripts or images, not the broker.
+/// Returns the ignore rule for an environment variable that only Kafka's scripts or container images read.
 pub(super) fn rule_for_variable(name: &str) -> Option<&'static IgnoreRule> {
     VARIABLES.iter().find(|rule| rule.matches(name))
 }

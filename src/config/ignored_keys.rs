@@ -290,7 +290,7 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("share.fetch.purgatory.purge.interval.requests", 1000)
             .doc("Number of requests between purges of completed ShareFetch requests."),
         long("socket.connection.setup.timeout.max.ms", 30_000)
-            .doc("Maximum to which the timeout for connecting to another node grows after failures."),
+            .doc("Maximum timeout for connecting to another node. The timeout grows after each failure."),
         long("socket.connection.setup.timeout.ms", 10_000).doc("Initial timeout for connecting to another node."),
         int("socket.listen.backlog.size", 50)
             .at_least(1)
@@ -311,9 +311,10 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Buffer size for loading the state of transactions."),
         boolean("transaction.two.phase.commit.enable", false)
             .doc("Whether producers may keep a prepared transaction open indefinitely (two-phase commit)."),
-        long("unclean.leader.election.interval.ms", 5 * MINUTE)
-            .at_least(1)
-            .doc("Interval between attempts at an unclean election for leaderless partitions that allow one."),
+        long("unclean.leader.election.interval.ms", 5 * MINUTE).at_least(1).doc(
+            "Interval between attempts to elect an unclean leader, for leaderless partitions that allow unclean \
+                 elections.",
+        ),
     ],
 );
 

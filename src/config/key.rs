@@ -11,7 +11,7 @@ pub(crate) const DAY: i64 = 24 * HOUR;
 pub(crate) const KIB: i64 = 1 << 10;
 pub(crate) const MIB: i64 = 1 << 20;
 pub(crate) const GIB: i64 = 1 << 30;
-/// The value that Kafka uses for "no limit" in an int key. `LONG_MAX` is the same for a long key.
+/// The value that means "no limit" for Kafka's int keys. Long keys use `LONG_MAX`.
 pub(crate) const INT_MAX: i64 = i32::MAX as i64;
 pub(crate) const LONG_MAX: i64 = i64::MAX;
 
@@ -89,7 +89,7 @@ pub enum Constraint {
     Format(&'static str, fn(&str) -> bool),
 }
 
-/// A server key that a topic or group key inherits from. Its value is multiplied by `factor` to convert the unit.
+/// A server key that provides the default for a topic or group key. Multiplying by `factor` converts the unit.
 #[derive(Clone, Copy, Debug)]
 pub struct Synonym {
     pub name: &'static str,
@@ -137,7 +137,7 @@ impl Key {
         })
     }
 
-    /// Parses a stored value. An integer is clamped to the key's range, which may have narrowed since it was set.
+    /// Parses a stored value. Clamps integers, because the key's range may have narrowed since the value was stored.
     pub(crate) fn parse_stored(&self, text: &str) -> Option<Value> {
         let (min, max) = self.bounds();
         let is_integer = matches!(self.kind, ValueType::Short | ValueType::Int | ValueType::Long);
@@ -262,7 +262,7 @@ impl Key {
         }
     }
 
-    /// Validates a string and returns its canonical spelling. The key's own allowed values, if any, override `choices`.
+    /// Validates a string and returns its canonical spelling. A `OneOf` constraint on the key overrides `choices`.
     fn parse_string(&self, text: &str, choices: &[&str]) -> Option<String> {
         let choices = if let Constraint::OneOf(choices) = self.constraint { choices } else { choices };
         let is_valid = match self.constraint {

@@ -30,7 +30,7 @@ use std::marker::PhantomData;
 use super::key::{Key, ValueType};
 use super::{group, table, topic};
 
-/// Creates a [`KeyName`](crate::config::KeyName). Compilation fails if the key is unknown or has another type.
+/// Creates a [`KeyName`]. Compilation fails if the key is unknown or has another type.
 #[macro_export]
 macro_rules! config_key {
     ($name:expr) => {
@@ -44,7 +44,7 @@ const SERVER: u8 = 0;
 const TOPIC: u8 = 1;
 const GROUP: u8 = 2;
 
-/// The name of a declared key whose values have the type `T`. By default, it is a server key.
+/// The name of a declared key with values of type `T`. `NAMESPACE` defaults to the server keys.
 pub struct KeyName<T, const NAMESPACE: u8 = SERVER>(&'static str, PhantomData<T>);
 
 /// The name of a declared topic key whose values have the type `T`.
@@ -106,7 +106,7 @@ impl<T, const NAMESPACE: u8> fmt::Display for KeyName<T, NAMESPACE> {
 
 /// A Rust type that a key's value can be read as.
 pub trait KeyType {
-    /// The declared key type that this Rust type reads. `Long` covers all integer types, and `Text` all string types.
+    /// The type that a key must have to be read as `Self`. `Long` matches any integer key, and `Text` any string key.
     const KIND: ValueType;
 }
 

@@ -39,7 +39,7 @@ pub struct Setting {
 #[derive(Clone, Debug)]
 pub struct ResolvedConfig {
     settings: BTreeMap<String, Setting>,
-    /// Where `zookeeper.connect` was set, if at all. Its presence helps detect a cluster that lacks `dohle.seeds`.
+    /// Where `zookeeper.connect` was set, if at all. Used to detect ZooKeeper-based configs that lack `dohle.seeds`.
     pub(super) zookeeper: Option<Origin>,
 }
 
@@ -100,7 +100,9 @@ pub(super) fn variable_names(key: &Key) -> [String; 2] {
 impl RawSetting {
     /// Creates a setting from a `dohle server` flag, such as `--node-id 3`.
     pub fn flag(flag: &str, value: &str) -> Self {
-        let key = table::server().find(|key| key.flag == Some(flag)).expect("every flag has a declared key");
+        let key = table::server()
+            .find(|key| key.flag == Some(flag))
+            .expect("every server flag should map to a declared configuration key");
         Self { key: key.name.to_owned(), value: value.to_owned(), origin: Origin::Flag(flag.to_owned()) }
     }
 
@@ -131,8 +133,8 @@ impl Loader {
         }
     }
 
-    /// Applies a `KAFKA_` variable. As in Kafka's image, `_` is a dot, `__` an underscore and `___` a dash.
-    /// Other programs use this prefix too, so an unknown key is only a warning.
+    /// Applies a `KAFKA_` variable. As in Kafka's image, `_` in the name means a dot, `__` an underscore and `___` a
+    /// dash. An unknown key only causes a warning, because other programs also use the `KAFKA_` prefix.
     fn load_kafka_variable(&mut self, name: &str, value: &str) {
         let origin = Origin::Variable(name.to_owned());
         if let Some(rule) = ignore_reasons::rule_for_variable(name) {
@@ -161,7 +163,7 @@ impl Loader {
         }
     }
 
-    /// Derives `listeners` from the ports in `KAFKA_ADVERTISED_LISTENERS` if it is unset, as Kafka's images do.
+    /// Sets `listeners`, if unset, from the ports in `KAFKA_ADVERTISED_LISTENERS`, as Kafka's container images do.
     fn derive_listeners(&mut self) {
         const LISTENERS: KeyName<Vec<String>> = key!("listeners");
         const ADVERTISED: KeyName<Vec<String>> = key!("advertised.listeners");

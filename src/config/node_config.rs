@@ -47,11 +47,11 @@ pub struct NodeConfig {
     pub seeds: SeedConfig,
     /// The directory for the node's identity and the cluster metadata.
     pub data_dir: PathBuf,
-    /// The former default data directory, which may still hold data. Set only if `data_dir` comes from a Kafka key.
+    /// The former default, `./dohle-data`, which may still hold data. Set only if a Kafka key determines `data_dir`.
     pub legacy_data_dir: Option<PathBuf>,
     /// The directories that store partitions. Never empty.
     pub log_dirs: Vec<PathBuf>,
-    /// The machine's host name, if it was looked up. It is advertised for listeners that bind all interfaces.
+    /// The machine's host name, if known. Listeners that bind all interfaces advertise this name.
     pub hostname: Option<String>,
     /// All settings, by key name.
     pub settings: ResolvedConfig,
@@ -106,7 +106,9 @@ impl NodeConfig {
         validator.problems.extend(unsupported_security::validate(&settings));
         let problems = validator.problems;
         let id = settings.optional_number(key!("node.id"));
-        let node_id = id.map(|id| NodeId(i32::try_from(id).expect("node.id is declared as an int")));
+        let node_id = id.map(|id| {
+            NodeId(i32::try_from(id).expect("node.id should fit in an i32, because it is declared as an int key"))
+        });
         let node = Self {
             node_id,
             roles,
@@ -179,7 +181,7 @@ impl<'a> Validator<'a> {
         roles
     }
 
-    /// Returns the peer listen address. By default it binds all interfaces only if a client listener does.
+    /// Returns the peer listen address. The default binds all interfaces only if a client listener binds them too.
     fn peer_listen(&self, roles: Roles, listeners: &[ListenerConfig], seeds: &SeedConfig) -> Address {
         if let Some(named) = self.explicit_peer_listen() {
             return named;
@@ -194,14 +196,17 @@ impl<'a> Validator<'a> {
     /// Returns the configured peer listen address: `dohle.peer.listen`, or else the controller listener.
     fn explicit_peer_listen(&self) -> Option<Address> {
         let explicit = self.settings.optional_text(PEER_LISTEN);
-        let explicit = explicit.map(|text| Address::parse(text, PEER_PORT).expect("the address was validated on load"));
+        let explicit = explicit.map(|text| {
+            Address::parse(text, PEER_PORT)
+                .expect("dohle.peer.listen should have been validated when the configuration was loaded")
+        });
         let reserved = self.controller_listeners();
         let named = || self.settings.list(LISTENERS).iter().filter_map(|text| parse_listener(text, "PLAINTEXT"));
         explicit.or_else(|| named().find(|(name, _)| reserved.contains(name)).map(|(_, address)| address))
     }
 
-    /// Returns `dohle.peer.advertised`, or else the advertised controller listener. The latter is skipped if it is
-    /// `localhost`, which is common in copied files but unreachable for other nodes.
+    /// Returns `dohle.peer.advertised`, or else the advertised address of the controller listener. Skips a controller
+    /// listener on `localhost`, which is common in copied config files but unreachable from other nodes.
     fn peer_advertised(&self) -> Option<Address> {
         if let Some(explicit) = self.settings.optional_text(PEER_ADVERTISED) {
             return Address::parse(explicit, PEER_PORT);
@@ -216,7 +221,8 @@ impl<'a> Validator<'a> {
     /// Returns the admin listen address. If a listener uses the default admin port, the next free port is chosen.
     fn admin_listen(&mut self, listeners: &[ListenerConfig], peer: &Address) -> Address {
         if let Some(text) = self.settings.optional_text(ADMIN_LISTEN) {
-            return Address::parse(text, ADMIN_PORT).expect("the address was validated on load");
+            return Address::parse(text, ADMIN_PORT)
+                .expect("the admin address should have been validated when the configuration was loaded");
         }
         let preferred = Address { host: self.listener_host(), port: ADMIN_PORT };
         let taken: Vec<&Address> = listeners.iter().map(|listener| &listener.bind).chain([peer]).collect();
@@ -412,7 +418,7 @@ impl<'a> Validator<'a> {
         SeedConfig::Peers(self.parse_peers(SEEDS, entries.iter().map(String::as_str)))
     }
 
-    /// Rejects a multi-broker ZooKeeper config without seeds, in which each broker would silently form its own cluster.
+    /// Rejects a multi-broker ZooKeeper config that has no seeds, because each broker would form a separate cluster.
     fn check_zookeeper_config(&mut self, seeds: &SeedConfig) {
         let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == SeedConfig::Alone) else { return };
         let implies_cluster = |key: &KeyName<i64>| {
@@ -463,7 +469,7 @@ impl<'a> Validator<'a> {
         peers
     }
 
-    /// Rejects a default loopback peer address if a seed is remote, because the nodes would wait for each other.
+    /// Reports an error if the peer address defaults to loopback, where a seed on another machine cannot reach it.
     fn check_peer_reachable(&mut self, peer: &Address, seeds: &SeedConfig) {
         let SeedConfig::Peers(seeds) = seeds else { return };
         let is_set = self.settings.optional_text(PEER_LISTEN).is_some();
@@ -479,7 +485,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Warns if a seed uses one of this node's client ports, since most clusters use the same ports on all nodes.
+    /// Warns if a seed's port is one of this node's client ports, and so is probably not the seed's peer port.
     fn check_seed_ports(&mut self, peer: &Address, listeners: &[ListenerConfig], seeds: &SeedConfig) {
         let SeedConfig::Peers(seeds) = seeds else { return };
         let is_for_clients = |port: u16| port != peer.port && listeners.iter().any(|it| it.bind.port == port);

@@ -245,6 +245,6 @@ fn pluralize(count: usize, noun: &str) -> String {
 }
 
 fn to_json<T: Serialize>(value: &T) -> String {
-    let text = serde_json::to_string_pretty(value).expect("reports always serialize to JSON");
+    let text = serde_json::to_string_pretty(value).expect("the report should serialize to JSON");
     format!("{text}\n")
 }

@@ -8,7 +8,7 @@ use super::key::{Key, Value};
 use super::load::ResolvedConfig;
 use super::problem::Problem;
 
-/// Unsupported keys, each with the values that disable the feature and the reason for rejecting other values.
+/// The keys of unsupported security features. Each entry has the values that mean "off" and a rejection message.
 const UNSUPPORTED: &[(&str, &[&str], &str)] = &[
     ("authorizer.class.name", &[], "authorization is not supported yet, so every client has full access"),
     ("super.users", &[], "authorization is not supported yet, so every client is a super user"),

@@ -13,8 +13,8 @@ pub struct CreateCluster {
     pub cluster: ClusterIdentity,
     /// The initial voters. Their node ids are reserved so that no other node is assigned one of them.
     pub initial_voters: Vec<(NodeId, DirectoryId)>,
-    /// Cluster-wide settings that override each node's configuration file. The most important is `min.insync.replicas`,
-    /// because partition leaders and the controller must use the same value (R7).
+    /// Cluster-wide settings that override each node's configuration file. In particular, partition leaders and the
+    /// controller must agree on `min.insync.replicas` (R7).
     pub configs: Vec<(String, String)>,
 }
 

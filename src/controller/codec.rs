@@ -39,11 +39,10 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
             previous_epoch: it.previous_epoch.map(|epoch| epoch.0),
             registration: Some(encode_registration(it.node, BrokerEpoch(0), &it.registration)),
         }),
-        Command::Unfence(it) => Request::Unfence(proto::Unfence {
-            node_id: it.node.0,
-            broker_epoch: it.epoch.0,
-            applied_index: it.applied.0,
-        }),
+        Command::Unfence(it) => {
+            let (node_id, broker_epoch, applied_index) = (it.node.0, it.epoch.0, it.applied.0);
+            Request::Unfence(proto::Unfence { node_id, broker_epoch, applied_index })
+        }
         Command::ShutDown { node, epoch } => {
             Request::ShutDown(proto::ShutDown { node_id: node.0, broker_epoch: epoch.0 })
         }
@@ -100,7 +99,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
     })
 }
 
-/// Decodes a command that was encoded by [`encode_command`].
+/// Decodes a command that was encoded by `encode_command`.
 pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedRecord> {
     Ok(match command.ok_or(MalformedRecord::UnknownKind)? {
         Request::AllocateNodeId(it) => Command::AllocateNodeId { directory: directory_id(&it.directory_id)? },
@@ -207,8 +206,8 @@ pub fn encode_reply(reply: &Reply) -> Kind {
     }
 }
 
-/// Decodes the controller's reply or rejection. The caller must handle `NotActive` and `UnknownOutcome` first, because
-/// they do not contain the result of the command.
+/// Decodes the controller's reply or rejection. Fails on `NotActive` and `UnknownOutcome`, which carry no command
+/// result, so the caller must handle those two variants first.
 pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejection>, MalformedRecord> {
     Ok(Ok(match reply.ok_or(MalformedRecord::UnknownKind)? {
         Kind::Rejection(error) => return decode_rejection(error).map(Err),

@@ -173,7 +173,7 @@ fn split_list(list: &str) -> Vec<String> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
-/// Validates one key. As in Kafka, a bad value is INVALID_CONFIG for topics and groups, INVALID_REQUEST for brokers.
+/// Validates one key. As in Kafka, the error is INVALID_REQUEST for a broker key and INVALID_CONFIG otherwise.
 fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&str>) -> Result<(), Rejection> {
     let means_fsync = key == "log.flush.interval.messages" && value.map(str::trim) == Some("1");
     if (ELECTION_KEYS.contains(&key) || means_fsync) && value.is_some() && matches!(scope, ConfigScope::Node(_)) {
@@ -194,7 +194,7 @@ fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&st
     (draft.env.check_config)(scope, key, value).map_err(|reason| code.because(reason))
 }
 
-/// Applies a changed configuration to the affected partitions, in the same batch.
+/// Updates the partitions that a configuration change affects, in the same batch of records as the change.
 ///
 /// If the ISR meets the new min ISR, the ELR is cleared, because the leader can now commit records that ELR members
 /// lack. Likewise, without `fsync` durability, ISR members no longer count as flushed.

@@ -1,5 +1,5 @@
-//! Defines the controller's inputs ([`Env`]) and the [`Draft`], which collects the metadata records of a command in
-//! progress and applies them to a private copy of the image.
+//! Defines [`Env`], the inputs to a controller decision, and [`Draft`], which collects a command's metadata records and
+//! applies them to a private copy of the metadata image.
 
 use super::{Rejection, RejectionCode};
 use crate::base::clock::WallMillis;
@@ -26,7 +26,7 @@ impl<'a> Draft<'a> {
         Self { env, image: image.clone(), records: Vec::new(), id_rngs }
     }
 
-    /// Returns the image with all of this draft's records applied.
+    /// Returns the metadata image, including the effect of the records collected so far.
     pub fn image(&self) -> &Image {
         &self.image
     }
@@ -126,8 +126,8 @@ impl Changes {
 
 /// The inputs to a controller decision other than the command and the metadata image.
 pub struct Env<'a> {
-    /// The metadata log index at which the command's records are expected to be appended. Epochs are derived from this
-    /// index, and stay unique and increasing even if the records are appended at a higher one.
+    /// The expected metadata log index of the command's records. New epochs are derived from this index. They remain
+    /// unique and increasing even if the records end up at a higher index.
     pub index: MetadataIndex,
     /// The current wall-clock time. It only affects preferences, such as the choice among equally safe leaders.
     pub now: WallMillis,
@@ -136,9 +136,9 @@ pub struct Env<'a> {
     pub defaults: Defaults,
     /// The id of the most recent metadata recovery.
     pub recovery: RecoveryId,
-    /// The quorum members. Controller-only nodes do not register, so they are only listed here.
+    /// The members of the controller quorum. Includes controller-only nodes, which never register in the image.
     pub controllers: &'a [ControllerLevel],
-    /// Returns whether this controller is in contact with the node's registered incarnation, even if it is fenced.
+    /// Returns whether the node's registered process is connected to this controller. A fenced node may be connected.
     pub is_connected: &'a dyn Fn(&Node) -> bool,
     /// Validates the value of one configuration key.
     pub check_config: &'a dyn Fn(&ConfigScope, &str, &str) -> Result<(), String>,

@@ -47,7 +47,7 @@ pub(super) struct ChangePlan {
     pub isr: ReplicaSet,
     /// Replicas that may have lost committed records. They are removed from the ELR.
     pub lost: ReplicaSet,
-    /// Whether the `lost` replicas may have lost their entire log. If so, they cannot remain the last known leader.
+    /// Whether the `lost` replicas may have lost their entire log, which disqualifies them as last known leader.
     pub wiped: bool,
     pub offline: ReplicaSet,
     pub recovery: LeaderRecovery,
@@ -159,7 +159,7 @@ impl<'a> Elector<'a> {
         Some(new)
     }
 
-    /// Elects a leader from the planned state in `new`. Returns `false` if that leader may lack committed records.
+    /// Elects a leader for the partition state `new`. Returns `false` if the leader may lack committed records.
     fn elect(
         &self,
         index: PartitionIndex,
@@ -192,7 +192,7 @@ impl<'a> Elector<'a> {
         false
     }
 
-    /// Picks a leader when ISR and ELR offer no candidate. That leader may lack committed records.
+    /// Picks a leader, which may lack committed records, when no ISR or ELR member can lead.
     fn pick_unclean(
         &self,
         index: PartitionIndex,
@@ -231,8 +231,8 @@ impl<'a> Elector<'a> {
         existing.or_else(|| self.pick(partition, usable.active, usable))
     }
 
-    /// Picks the first leader after a metadata recovery. Requires a log on a replica that the recovered metadata lists
-    /// as complete; without one, the records are on a lost disk or on a broker that has not registered yet.
+    /// Picks a partition's first leader after a metadata recovery. Waits until a replica recorded as complete reports a
+    /// log. Otherwise the records may be on a lost disk or on a broker that has not registered yet.
     fn pick_after_recovery(
         &self,
         index: PartitionIndex,
@@ -296,13 +296,13 @@ impl<'a> Elector<'a> {
         .or_else(|| self.pick(partition, new.isr, usable))
     }
 
-    /// Picks a leader from `set`: a favored replica if there is one, otherwise an active one.
+    /// Picks an active replica from `set` as leader. Prefers nodes that have free disk space and are not draining.
     fn pick(&self, partition: &Partition, set: ReplicaSet, usable: &Suitability) -> Option<usize> {
         let pick_among = |usable| self.pick_stable(partition, set.and(usable));
         pick_among(usable.favored).or_else(|| pick_among(usable.active))
     }
 
-    /// Picks the first replica in `set` whose node did not register recently, or else the one that registered first.
+    /// Picks the first replica in `set` whose node did not register recently. Falls back to the oldest registration.
     fn pick_stable(&self, partition: &Partition, set: ReplicaSet) -> Option<usize> {
         let candidates = || partition.members(set).filter_map(|node| self.image.nodes().get(node));
         let is_stable = |node: &&Node| !registered_recently(node, self.now);
@@ -330,7 +330,7 @@ impl<'a> Elector<'a> {
     }
 }
 
-/// Returns whether the node registered so recently that clients may still be backing off from it.
+/// Returns whether the node registered so recently that clients may still be waiting to reconnect to it.
 pub(super) fn registered_recently(node: &Node, now: WallMillis) -> bool {
     now.abs_diff(node.registered_at) < RESTART_COOLDOWN
 }
@@ -382,7 +382,7 @@ pub(super) fn update_topic(draft: &Draft<'_>, topic: TopicId, enables_fsync: boo
     }
 }
 
-/// Records a node's log ends and runs the elections that were waiting for them.
+/// Records the log end positions that a node reported, and runs the elections that were waiting for the report.
 pub(super) fn report_log_ends(
     draft: &mut Draft<'_>,
     node: NodeId,
@@ -403,7 +403,7 @@ pub(super) fn report_log_ends(
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ElectLeaders {
     pub kind: ElectionKind,
-    /// The partitions to elect leaders for. `None` selects all that need an election, up to a limit.
+    /// The partitions to elect leaders for. `None` selects a limited number of partitions that need an election.
     pub partitions: Option<Vec<(String, PartitionIndex)>>,
 }
 
@@ -509,7 +509,7 @@ pub(crate) fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, Pa
     due.take(MAX_ELECTIONS_PER_DECISION).collect()
 }
 
-/// Returns the inactive brokers, which must be started or removed before partitions can resume after a recovery.
+/// Returns the inactive brokers. After a metadata recovery, elections wait until each is started or removed.
 pub(crate) fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
     image.nodes().iter().filter(|node| node.is_broker() && !node.is_active()).map(|node| node.id)
 }
@@ -537,8 +537,8 @@ pub(super) fn resume_after_recovery(draft: &mut Draft<'_>) {
     draft.record_changes(changes);
 }
 
-/// Adds active brokers with a stray replica of the partition to its replica list and ELR, or returns `None` if there
-/// are none. Such replicas come from reassignments that the recovered metadata has lost.
+/// Adds each active broker that stores the partition without being assigned to it to the replica list and ELR. This
+/// happens if a metadata recovery lost a reassignment. Returns `None` if there is no such broker.
 fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partition: &Partition) -> Option<Partition> {
     let holders = image.nodes().iter().filter(|node| {
         let has_stray = node.strays.get(&id).is_some_and(|stray| stray.partitions.contains_key(&index));
@@ -554,8 +554,8 @@ fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partit
     })
 }
 
-/// Starts new partitions at a leader epoch above the last metadata recovery's epoch. The metadata lost in the recovery
-/// may have had the same partitions, whose old records must not be mistaken for new ones.
+/// Starts new partitions at a leader epoch above the epoch of the last metadata recovery. The same partitions may have
+/// existed before the recovery, and their old records must not be mistaken for new records.
 pub(super) fn skip_lost_epochs(draft: &Draft<'_>, partitions: &mut [Partition]) {
     let first_epoch = draft.env.recovery.epoch().next();
     for state in partitions.iter_mut().map(|partition| &mut partition.state) {

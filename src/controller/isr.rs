@@ -39,11 +39,11 @@ pub struct AlterPartition {
     pub partition_epoch: PartitionEpoch,
     pub isr: Vec<IsrMember>,
     pub recovery: LeaderRecovery,
-    /// Whether the proposed ISR has flushed all committed records and will flush each new one before it is committed.
+    /// Whether every proposed member has flushed all committed records, and will flush new records before they commit.
     pub flushed: bool,
 }
 
-/// A proposed ISR member, with the broker epoch from its replication stream.
+/// A proposed ISR member, with the broker epoch that it reported to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IsrMember {
     pub node: NodeId,
@@ -131,7 +131,7 @@ fn validate(
     Ok(isr)
 }
 
-/// Checks that a member has the current broker epoch and is active. Existing members may also be shutting down.
+/// Checks that a proposed ISR member is active and its broker epoch is current. Current members may be shutting down.
 fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> Result<(), Rejection> {
     let IsrMember { node, epoch } = member;
     let is_new = !partition.only(node).is_subset_of(partition.state.isr);
@@ -150,7 +150,7 @@ fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> 
     Err(RejectionCode::IneligibleReplica.because(reason))
 }
 
-/// Plans the ISR change. A leader that is shutting down, draining or full hands over once another replica is in sync.
+/// Plans an ISR change. Also moves leadership, if possible, off a broker that is shutting down, draining or full.
 fn plan_change(draft: &Draft<'_>, partition: &Partition, change: &AlterPartition, isr: ReplicaSet) -> ChangePlan {
     let known = partition.state.flushed;
     let flushed = if change.flushed { known.with(isr) } else { known.without(isr.without(partition.state.isr)) };

@@ -34,10 +34,10 @@ use std::time::Duration;
 
 /// The number of times that a node's peer port must refuse a connection before the node is considered dead.
 const MIN_REFUSED_CONNECTS: u32 = 2;
-/// The number of other nodes that must report a silent node as unreachable to fence it before its session times out.
+/// How many other nodes must report a silent node as unreachable before it can be fenced ahead of its session timeout.
 const MIN_PEER_REPORTS: usize = 2;
-/// How often a quorum must confirm this controller as leader, after most nodes went silent, before they are fenced. The
-/// confirmations need not be on consecutive ticks, because ticks are more frequent than Raft heartbeats.
+/// If most nodes go silent at once, a quorum must confirm this controller as leader this many times before it fences
+/// them. Confirmations need not come on consecutive ticks, because ticks are more frequent than Raft heartbeats.
 const MIN_CONFIRMATIONS: u32 = 2;
 
 /// The timeouts of the failure detector.
@@ -45,15 +45,15 @@ const MIN_CONFIRMATIONS: u32 = 2;
 pub struct FailureDetectorConfig {
     /// How long a node may be silent before it is probed.
     pub suspect_after: Duration,
-    /// How long a node's session stream may stay broken before fencing, if another node also lost its stream to it.
+    /// How long to wait before fencing a node that has lost its streams to both the controller and another node.
     pub broken_stream: Duration,
-    /// How long a node may be silent before it is fenced, if two other nodes cannot reach it either.
+    /// How long to wait before fencing a silent node that neither the controller nor two other nodes can reach.
     pub corroborated_silence: Duration,
     /// How long a node may be silent before it is fenced without other evidence (`broker.session.timeout.ms`).
     pub session_timeout: Duration,
-    /// The interval between calls to [`Liveness::tick`].
+    /// The interval between calls to `Liveness::tick`.
     pub tick: Duration,
-    /// How late a tick may be before the detector assumes that the controller stalled, and restarts its timeouts.
+    /// The maximum delay of a tick. After a longer delay, the controller assumes it stalled and restarts all timeouts.
     pub max_tick_delay: Duration,
     /// How long a report that a node is unreachable counts as evidence of its failure.
     pub report_ttl: Duration,
@@ -129,9 +129,9 @@ pub(crate) struct Liveness {
     config: FailureDetectorConfig,
     sessions: BTreeMap<NodeId, NodeSession>,
     last_tick: Option<Millis>,
-    /// The time of the last late tick. Silence before this time is ignored.
+    /// When this controller last resumed after a stall. A node's silence before the stall ended is ignored.
     trusted_since: Millis,
-    /// How often a quorum has confirmed this controller since most nodes went silent. `None` outside such an outage.
+    /// While most nodes are silent, the number of times that a quorum has confirmed this controller as leader.
     outage: Option<u32>,
 }
 
@@ -159,7 +159,7 @@ impl Liveness {
         Self { config, sessions: BTreeMap::new(), last_tick: None, trusted_since: Millis(0), outage: None }
     }
 
-    /// Starts tracking an unfenced node, so that its failure is detected even if it never contacts this controller.
+    /// Starts tracking an unfenced node, so that a node that never contacts this controller still times out.
     pub fn track(&mut self, node: NodeId, now: Millis) {
         self.sessions.entry(node).or_insert_with(|| NodeSession::new(now));
     }
@@ -174,7 +174,7 @@ impl Liveness {
         self.sessions.insert(node, NodeSession::new(now));
     }
 
-    /// Records that the node's stream closed gracefully or broke. This also applies to a node that is not tracked yet.
+    /// Records that a node's session stream closed or broke, even if the node is not being tracked yet.
     pub fn on_stream_closed(&mut self, node: NodeId, graceful: bool, now: Millis) {
         let session = self.sessions.entry(node).or_insert_with(|| NodeSession::new(now));
         session.stream = if graceful { StreamState::Closed } else { StreamState::Broken { since: now, refused: 0 } };
@@ -208,7 +208,7 @@ impl Liveness {
         }
     }
 
-    /// Records that `reporter` has lost its stream to node `lost`, or got no response when probing it.
+    /// Records that `reporter` cannot reach node `lost`, because a stream broke or a probe failed.
     pub fn on_peer_report(&mut self, reporter: NodeId, lost: NodeId, now: Millis) {
         if reporter != lost
             && let Some(session) = self.sessions.get_mut(&lost)
@@ -271,17 +271,17 @@ impl Liveness {
             && session.count_reports(now, self.config.report_ttl.min(elapsed)) >= MIN_PEER_REPORTS
     }
 
-    /// Returns the time of the node's last heartbeat or probe response, or of the last late tick if that is later.
+    /// Returns the latest of the node's last heartbeat, its last probe response and the controller's last stall.
     fn alive_at(&self, session: &NodeSession) -> Millis {
         session.last_heartbeat.max(session.last_response).max(self.trusted_since)
     }
 
-    /// Returns the time since the node's last heartbeat, or since the last late tick if that is shorter.
+    /// Returns how long the node has sent no heartbeat. Ignores the time before the controller's last stall.
     fn silence(&self, session: &NodeSession, now: Millis) -> Duration {
         now.since(session.last_heartbeat.max(self.trusted_since))
     }
 
-    /// Detects whether most nodes went silent together, and counts the quorum confirmations since then.
+    /// Detects whether most nodes went silent together. If so, counts how often a quorum confirms this controller.
     fn detect_outage(&mut self, now: Millis, confirmed: bool) {
         let silent = self.count_silent(now);
         let too_many = silent > 1 && silent * 2 > self.sessions.len();

@@ -153,9 +153,9 @@ pub enum Reply {
     Registered {
         epoch: BrokerEpoch,
     },
-    /// Whether the node is now active. It stays fenced until it has applied its own registration record.
+    /// Whether the node is now active. A node stays fenced until it has applied its own registration record.
     Unfenced(bool),
-    /// The number of partitions that the node still leads. No other replica can lead them, so they will go offline.
+    /// The number of partitions that will go offline, because no other replica can take over from the node.
     ShuttingDown {
         still_leads: usize,
     },

@@ -22,9 +22,9 @@ use std::collections::BTreeSet;
 pub struct Register {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// The broker epoch of the previous incarnation, as stored on the node's disk. If it is not the latest epoch,
-    /// either the request is a delayed one from an older incarnation, or the disk is outdated and its record of the
-    /// last shutdown cannot be trusted.
+    /// The broker epoch of the node's previous process, as stored on the node's disk. A stale epoch means that the
+    /// request was delayed and comes from an older process, or that the disk is outdated. An outdated disk cannot be
+    /// trusted to show how the node last shut down.
     pub previous_epoch: Option<BrokerEpoch>,
     pub registration: Registration,
 }
@@ -140,8 +140,8 @@ fn validate(draft: &Draft<'_>, request: &Register) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Fails if the node's previous incarnation is still connected. A registration without that incarnation's epoch may be
-/// a delayed request from a dead process, and must not replace a live process.
+/// Fails if the node's previous process is still connected. Otherwise a delayed registration from a dead process, which
+/// lacks the current broker epoch, could replace the live process.
 fn check_disconnected(draft: &Draft<'_>, previous: &Node) -> Result<(), Rejection> {
     if !(draft.env.is_connected)(previous) {
         return Ok(());
@@ -159,8 +159,8 @@ fn is_alive(draft: &Draft<'_>, node: &Node) -> bool {
     !node.is_fenced() || (draft.env.is_connected)(node)
 }
 
-/// Fences a node's previous incarnation, and removes replicas that may have lost records from the ELR. A disk that
-/// `is_outdated` may have been restored from a backup, so even flushed records may be missing.
+/// Fences a node's previous process. Removes the node from the ELR of each partition where it may have lost records. If
+/// `is_outdated` is set, the disk may have been restored from a backup and lack even flushed records.
 fn replace_incarnation(draft: &mut Draft<'_>, before: &Node, registration: &Registration, is_outdated: bool) {
     let node = before.id;
     if !before.is_fenced() {
@@ -285,7 +285,7 @@ pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejectio
     Ok(())
 }
 
-/// The number of ids in a block, as in Kafka. Ids that are unused when the broker stops are never reused.
+/// The number of producer ids in a block, as in Kafka. When a broker stops, the rest of its block is discarded.
 const BLOCK_LEN: i64 = 1000;
 
 /// A range of `len` producer ids, starting at `first`, that is reserved for one broker.

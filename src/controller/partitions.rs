@@ -1,4 +1,4 @@
-//! Handles CreatePartitions, which adds partitions to topics. Topics never shrink, because keys would move.
+//! Handles CreatePartitions. Partitions can only be added, because removing one would remap record keys.
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};

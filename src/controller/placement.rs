@@ -80,7 +80,7 @@ impl Assignment {
         Ok(Self { partitions })
     }
 
-    /// Returns the new partitions. With `fsync` durability, their ISRs count as flushed because the logs are empty.
+    /// Returns the new partitions. In an `fsync` topic, ISR members start as flushed because their logs are empty.
     pub fn into_partitions(mut self, image: &Image, topic: TopicId) -> Vec<Partition> {
         if image.configs().commits_are_flushed(topic) {
             self.partitions.iter_mut().for_each(|partition| partition.state.flushed = partition.state.isr);
@@ -97,7 +97,7 @@ fn placement_error(replication_factor: usize, reason: &str) -> Rejection {
     RejectionCode::InvalidReplicationFactor.because(reason)
 }
 
-/// Fails if no broker is active to lead new partitions. In a cluster that is starting, a retry soon succeeds.
+/// Fails if no broker is active to lead new partitions. During cluster startup, this failure is temporary.
 pub(super) fn check_active_broker(image: &Image) -> Result<(), Rejection> {
     if image.nodes().iter().any(|node| node.is_broker() && node.is_active()) {
         return Ok(());
@@ -138,7 +138,7 @@ pub(super) fn check_replicas(image: &Image, replicas: &[NodeId], factor: usize) 
     Err(RejectionCode::InvalidReplicaAssignment.because(reason))
 }
 
-/// Creates a partition whose ISR is its active replicas, as there are no records yet. Returns `None` if none is active.
+/// Creates an empty partition with all active replicas in the ISR. Returns `None` if no replica is active.
 fn new_partition(image: &Image, replicas: &[NodeId]) -> Option<Partition> {
     let active = |slot: &usize| image.nodes().is_active(replicas[*slot]);
     let isr = (0..replicas.len()).filter(active).fold(ReplicaSet::EMPTY, |set, slot| set.with(ReplicaSet::at(slot)));
@@ -188,8 +188,8 @@ impl ReplicaPlacer {
     }
 }
 
-/// Returns how many nodes after a partition's first replica in a rack to place its replica number `lap` in that rack.
-/// Each `lap` gets a different offset, so no node is chosen twice.
+/// Returns the distance, in nodes, between a partition's first replica in a rack and its `lap`-th additional replica in
+/// the same rack. The distance differs for each `lap`, so no node is chosen twice.
 fn offset_in_rack(lap: usize, round: usize, rack_len: usize) -> usize {
     if lap == 0 { 0 } else { 1 + (lap - 1 + round) % (rack_len - 1) }
 }

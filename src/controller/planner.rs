@@ -28,8 +28,8 @@ use crate::metadata::topics::Topic;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Plans moving all replicas off the `evacuated` brokers, or a rebalance if that set is empty. Skips partitions that
-/// are already being reassigned, unless they are waiting for an unavailable broker.
+/// Plans reassignments that empty the `evacuated` brokers, or that rebalance the cluster if none are given. A
+/// reassignment in progress is left alone unless it is waiting for an unavailable broker.
 pub(crate) fn plan(image: &Image, evacuated: &BTreeSet<NodeId>) -> Vec<Reassignment> {
     plan_with_sizes(image, evacuated, &BTreeMap::new())
 }
@@ -51,7 +51,7 @@ pub(crate) fn plan_with_sizes(
     planner.into_reassignments()
 }
 
-/// Plans raising a topic's replication factor to `replicas`, limited by the number of available brokers.
+/// Plans reassignments that raise a topic's replication factor to `replicas`, as far as brokers are available.
 pub(crate) fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -> Vec<Reassignment> {
     let replicas = replicas.min(eligible_brokers(image).count());
     let mut partitions = image.topics().get(topic).into_iter().flat_map(Topic::partitions);
@@ -79,7 +79,7 @@ fn eligible_brokers(image: &Image) -> impl Iterator<Item = &Node> {
 }
 
 /// Returns the replica list to plan from, or `None` if the partition must not be moved. A reassignment in progress is
-/// only replaced if it is waiting for an unavailable replica, because it might never finish.
+/// replaced only if an unavailable replica could keep it from ever finishing.
 fn initial_replicas(
     image: &Image,
     topic: TopicId,
@@ -111,7 +111,7 @@ struct Planner<'a> {
     loads: BTreeMap<NodeId, usize>,
     /// The replica count of each broker that may receive replicas, per topic.
     topic_loads: BTreeMap<TopicId, BTreeMap<NodeId, usize>>,
-    /// The disk size of each broker in `loads`. Empty unless all of them have reported it.
+    /// The disk size of each broker in `loads`. Empty unless every such broker has reported its size.
     sizes: BTreeMap<NodeId, u64>,
     /// The number of partitions for which each broker is the preferred leader.
     leaders: BTreeMap<NodeId, usize>,
@@ -141,7 +141,7 @@ impl<'a> Planner<'a> {
         Self { image, loads, topic_loads, sizes, leaders, targets }
     }
 
-    /// Returns a broker's replica count relative to its disk size, if it had `extra` more replicas.
+    /// Returns a broker's replica count plus `extra`, relative to the broker's disk size.
     fn load(&self, node: NodeId, extra: usize) -> u128 {
         let replicas = (self.loads[&node] + extra) as u128;
         (replicas << 96) / u128::from(self.sizes.get(&node).copied().unwrap_or(1))
@@ -159,7 +159,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Moves replicas within each topic as long as that brings the topic closer to an even spread.
+    /// Moves each topic's replicas between brokers until no move would spread the topic more evenly.
     fn spread_topics(&mut self) {
         for (key, mut sources) in self.targets.clone() {
             sources.retain(|source| self.loads.contains_key(source));
@@ -187,7 +187,7 @@ impl<'a> Planner<'a> {
         change(source, -1) + change(dest, 1)
     }
 
-    /// Returns whether a move leaves the partition on at least as many racks.
+    /// Returns whether a partition would span at least as many racks after a replica move as before.
     fn keeps_racks(&self, key: PartitionKey, source: NodeId, dest: NodeId) -> bool {
         let target = &self.targets[&key];
         self.count_racks(target, Some((source, dest))) >= self.count_racks(target, None)
@@ -242,7 +242,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns two byte counts per broker: how far it is above its fair share, and how far above it is allowed to be.
+    /// Returns, for each broker, the bytes that it holds above its fair share and the excess that is tolerated.
     fn excess_bytes(&self, by_size: &[(u64, PartitionKey)]) -> BTreeMap<NodeId, (i128, i128)> {
         let mut held: BTreeMap<NodeId, i128> = self.loads.keys().map(|node| (*node, 0)).collect();
         for (bytes, key) in by_size {
@@ -259,8 +259,8 @@ impl<'a> Planner<'a> {
         held.iter().map(excess).collect()
     }
 
-    /// Finds the swap that best closes the `gap` in bytes between two brokers. Returns the size difference, the large
-    /// replica and the small replica.
+    /// Finds the replica swap that best evens out two brokers whose loads differ by `gap` bytes. Returns the size
+    /// difference between the two replicas, then the larger replica, then the smaller.
     fn best_swap(
         &self,
         by_size: &[(u64, PartitionKey)],
@@ -307,7 +307,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Picks the least loaded broker for a new replica of the partition, preferring racks that it does not use yet.
+    /// Picks the least loaded broker for a new replica, preferring racks that the partition does not use yet.
     fn pick_dest(&self, key: PartitionKey, allows: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let (target, partition) = (self.targets.get(&key)?, self.image.topics().get(key.0)?.partition(key.1)?);
         let allows = |node| allows(node) && partition.only(node).and(partition.state.offline).is_empty();

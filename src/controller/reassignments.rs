@@ -84,7 +84,7 @@ fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_fact
     Ok(())
 }
 
-/// Returns the partition with both old and target replicas, marking those to be added and removed.
+/// Returns the partition with both its old and target replicas, marking which are being added or removed.
 fn merge_replicas(partition: &Partition, original: &[NodeId], target: &[NodeId]) -> Result<Partition, Rejection> {
     let leaving = || original.iter().copied().filter(|node| !target.contains(node));
     let replicas: Vec<NodeId> = target.iter().copied().chain(leaving()).collect();

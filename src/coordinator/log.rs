@@ -7,7 +7,7 @@ use crate::base::limits::MAX_BATCH_BYTES;
 use crate::record::TransactionMarker;
 use crate::wire::{EncodeError, ErrorCode};
 
-/// The maximum number of items per append, so that a large group's tombstones are not all in memory at once.
+/// The maximum number of items per append. It bounds memory use when writing a large group's tombstones.
 const MAX_CHUNK_ITEMS: usize = 1_000;
 
 /// A record of an internal topic. A record without a value is a tombstone for its key.

@@ -54,8 +54,8 @@ pub struct DelayedReply<T> {
     pub after: Option<Offset>,
 }
 
-/// Returns the absolute value of Java's `hashCode` of the ID, modulo the partition count. This matches Kafka, so
-/// offsets and transactions copied from a Kafka cluster are found in the same partitions.
+/// Maps a group or transactional ID to a partition: the absolute value of its Java `hashCode`, modulo the partition
+/// count. Kafka does the same, so offsets and transactions copied from Kafka are found in the same partitions.
 pub(crate) fn partition_for(id: &str, partitions: usize) -> PartitionIndex {
     let hash = id.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
     let positive = hash.checked_abs().unwrap_or(0);

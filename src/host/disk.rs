@@ -120,7 +120,7 @@ struct OpenFile {
 enum ReadFallback {
     /// Do a normal read, because the file system is in memory. This can block only on swapped-out pages.
     Read,
-    /// Always return `WouldBlock`, because the file system (such as overlayfs) cannot report whether a read blocks.
+    /// Always return `WouldBlock`, because the file system (such as overlayfs) cannot predict if a read will block.
     WouldBlock,
 }
 

@@ -87,9 +87,9 @@ impl Worker for WorkerHandle {
     }
 }
 
-/// Builds the runtime of the control plane: Raft, sessions, the metadata feed and the admin API. It is separate from
-/// the reactors, so that control and data traffic cannot starve each other. It is single-threaded, because two threads
-/// would wake each other hundreds of times per second just to hand over the I/O driver.
+/// Builds the runtime for Raft, broker sessions, metadata updates and the admin API. It is separate from the data
+/// plane's runtimes, so that neither can starve the other. It is single-threaded, because two threads would wake each
+/// other hundreds of times per second just to hand over the I/O driver.
 pub(crate) fn control_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }

@@ -71,7 +71,7 @@ fn into_connection(socket: TcpStream, from: Option<SocketAddr>) -> Connection {
     Box::new(Socket(socket, from))
 }
 
-/// A TCP stream and, for an accepted connection, the peer address, saved because the kernel forgets it on a reset.
+/// A TCP stream. Accepted streams also store the peer address, which the kernel discards on a connection reset.
 struct Socket(TcpStream, Option<SocketAddr>);
 
 impl ByteStream for Socket {
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
-    /// A reset must not fail `accept`: the accept loop pauses after an error, so frequent resets would block the port.
+    /// A connection reset must not fail `accept`: the accept loop pauses after each error, which delays other clients.
     #[tokio::test]
     async fn reset_before_accept_fails_on_first_read() {
         let mut listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(server.peer_addr().unwrap(), from);
     }
 
-    /// Uses a `/proc` file, for which `sendfile` fails as it does on some file systems.
+    /// Sends a `/proc` file to simulate a file system that does not support `sendfile`.
     #[tokio::test]
     async fn falls_back_to_copying_without_sendfile() {
         let path = Path::new("/proc/self/environ");

@@ -56,8 +56,8 @@ impl Reserve {
         self.released_bytes > 0
     }
 
-    /// Takes back the released space that the store did not use, before partitions can fill it. A background thread
-    /// grows the reserve to its full size as soon as there is enough free space.
+    /// Reserves the released disk space again, minus what the metadata store used, before partitions can fill it. A
+    /// background thread grows the reserve to its full size as soon as there is enough free space.
     pub fn restore(self) -> io::Result<Refill> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
         if self.is_released() {
@@ -73,7 +73,7 @@ impl Reserve {
     }
 }
 
-/// Grows the reserve to full size unless that takes over half of the free space. Returns `false` if a retry is needed.
+/// Grows the reserve to full size if that needs at most half of the free space. Returns `false` to request a retry.
 fn try_refill(file: &File) -> bool {
     let held_bytes = file.metadata().map_or(0, |file| file.blocks() * BLOCK_BYTES);
     let missing_bytes = STORE_RESERVE_BYTES.saturating_sub(held_bytes);

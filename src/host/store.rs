@@ -15,7 +15,7 @@ use crate::base::store::{KeyValue, Store, StoreBatch, StoreChange, StoreFactory,
 
 const MIB: usize = 1024 * 1024;
 
-/// The size of the block cache that all tables share. It is small because data is read only once, at startup or for a
+/// The size of the block cache shared by all tables. It is small because data is read only at startup or to catch up a
 /// lagging voter. RocksDB's default would waste 6 MB per table.
 const CACHE_BYTES: usize = MIB;
 

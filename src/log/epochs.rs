@@ -31,11 +31,11 @@ pub struct LogEpochEnd {
 #[derive(Default)]
 pub(super) struct EpochCache {
     entries: Vec<EpochStart>,
-    /// The epochs that the leader announced for the records that it is about to send.
+    /// The leader epochs of the records still to be replicated, as announced by the leader.
     expected: Vec<EpochStart>,
     /// Whether the entries have changed since the checkpoint file was written.
     dirty: bool,
-    /// The most recently written checkpoint file, until it is known to be durable.
+    /// The most recently written checkpoint file, or `None` once that file is durable.
     unsynced: Option<Arc<dyn File>>,
 }
 
@@ -67,8 +67,8 @@ impl EpochCache {
         self.expected = epochs;
     }
 
-    /// Records the epoch of the next batch. First adds any earlier epochs that the leader announced. Those have no
-    /// batches, because they never had records or because compaction removed them.
+    /// Records the leader epoch of the next batch, after adding any earlier epochs that the leader announced. An
+    /// announced epoch can lack batches if it never had records or if compaction removed them.
     pub(super) fn advance_to_batch(&mut self, epoch: LeaderEpoch, base: Offset) {
         let last = self.last();
         let is_known = |entry: &&EpochStart| last.is_some_and(|last| entry.epoch <= last.epoch);
@@ -107,8 +107,8 @@ impl EpochCache {
         Some(self.entries.get(after.checked_sub(1)?)?.epoch)
     }
 
-    /// Removes the epochs that start at or after `end`. An epoch that starts exactly at `end` has no records in this
-    /// log, and keeping it would make a follower query its leader for that epoch forever.
+    /// Removes the epochs that start at or after `end`. An epoch that starts exactly at `end` has no records here; if
+    /// it were kept, a follower would query its leader for that epoch forever.
     pub(super) fn truncate_end(&mut self, end: Offset) {
         let kept = self.entries.partition_point(|entry| entry.start < end);
         self.dirty |= kept < self.entries.len();

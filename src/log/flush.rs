@@ -11,7 +11,7 @@ use crate::base::mutants::Mutant;
 
 /// The files and directories to sync to make a log durable up to a given offset.
 ///
-/// A worker runs the flush, then reports the result with [`super::Log::finish_flush`] or [`super::Log::fail`].
+/// A worker runs the flush, then reports the result with `Log::finish_flush` or [`super::Log::fail`].
 #[must_use = "a flush does nothing until it is run"]
 pub struct Flush {
     pub(super) dir: SegmentDir,
@@ -94,8 +94,8 @@ impl Log {
         Ok(flush)
     }
 
-    /// Returns the index of the first segment to sync. A segment that ends at the recovery point is included, because
-    /// its indexes were completed when it was sealed, possibly after its last flush.
+    /// Returns the index of the first segment to sync. A segment that ends exactly at the recovery point is included,
+    /// because sealing may have written to its indexes after the last flush.
     pub(super) fn first_unflushed(&self) -> usize {
         self.segments.partition_point(|segment| segment.base() < self.recovery_point).saturating_sub(1)
     }

@@ -119,7 +119,7 @@ impl<E: IndexEntry> Index<E> {
         Ok(())
     }
 
-    /// Starts a lookup of the last entry that matches `before`, which must hold for a prefix of the entries.
+    /// Starts a lookup of the last entry that matches `before`. All matching entries must precede all others.
     pub(super) fn floor(&mut self, dir: &SegmentDir, before: impl Fn(&E) -> bool) -> Result<IndexLookup<E>, LogError> {
         let count = self.buffered.partition_point(&before);
         if let Some(entry) = self.buffered.get(..count).and_then(<[E]>::last) {
@@ -182,7 +182,7 @@ impl<E: IndexEntry> Index<E> {
         Ok(())
     }
 
-    /// Returns all entries, as the index file (unless it is empty) and the buffered entries.
+    /// Returns all entries in two parts: the index file (`None` if empty) and the entries buffered in memory.
     pub(super) fn entries(&mut self, dir: &SegmentDir) -> Result<(Option<IndexFile>, Vec<E>), LogError> {
         let stored = match self.stored {
             0 => None,

@@ -40,7 +40,7 @@ pub(crate) enum CheckpointKind {
     HighWatermark,
     LogStart,
     Cleaned,
-    /// Stores a fingerprint of each partition's topic in place of an offset. Kafka has no such file.
+    /// A checkpoint whose values are topic fingerprints instead of offsets. Kafka has no such file.
     TopicFingerprint,
 }
 
@@ -137,8 +137,8 @@ impl LogDir {
         (!topic.is_empty() && entry.path == self.path.join(name)).then_some(entry)
     }
 
-    /// Reserves disk space for checkpoints, which must be written before anything can be deleted from a full disk. Does
-    /// nothing if the disk is already full.
+    /// Reserves disk space for checkpoint files, because deleting data from a full disk requires writing a checkpoint
+    /// first. Does nothing if the disk is already full.
     pub fn reserve_spare(&self) {
         let spare = self.disk.open(&self.path.join(SPARE_FILE), OpenMode::Create);
         drop(spare.and_then(|file| file.reserve(SPARE_BYTES)));
@@ -209,7 +209,7 @@ impl LogDir {
         self.write(LAST_RUN_FILE, text)
     }
 
-    /// Writes the clean shutdown marker, which records that the broker with this epoch closed and flushed all logs.
+    /// Writes the clean shutdown marker, which holds the broker epoch and shows that all logs were closed and flushed.
     pub fn mark_clean_shutdown(&self, epoch: BrokerEpoch) -> Result<(), LogError> {
         self.write(CLEAN_SHUTDOWN_FILE, &format!("{{\"version\":0,\"brokerEpoch\":{epoch}}}"))
     }

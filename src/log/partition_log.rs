@@ -18,7 +18,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, Offset, TopicId};
 use crate::base::mutants::Mutant;
 use crate::record::{Batch, BatchHeader};
 
-/// The number of bytes between producer snapshots in a segment. Recovery replays this much in milliseconds.
+/// The number of log bytes between producer snapshots, small enough for recovery to replay in milliseconds.
 const SNAPSHOT_INTERVAL_BYTES: u64 = if cfg!(test) { 2_000 } else { 64 << 20 };
 
 /// The result of a successful append.
@@ -60,15 +60,15 @@ pub struct Log {
     /// The number of file creations, renames and deletions in the directory, and how many of them are durable.
     pub(super) dir_changes: u64,
     pub(super) dir_changes_synced: u64,
-    /// Whether the directory and its topic id are durable. Until then, no data survives a machine crash.
+    /// Whether the partition directory and its topic id are durable. If not, no data survives a machine crash.
     pub(super) is_dir_durable: bool,
     pub(super) failed: Option<Arc<str>>,
 }
 
 impl Log {
     /// Creates the empty log of a new partition. Nothing is synced until the first flush, because an empty log has no
-    /// data to lose and many are created at once. The caller must first remove any older partition with this name from
-    /// the log directory's checkpoints.
+    /// data to lose and partitions are often created in bulk. The caller must first remove any older partition with
+    /// this name from the log directory's checkpoints.
     pub fn create(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -263,7 +263,7 @@ impl Log {
     }
 
     /// Writes buffered index entries when they are due. An error does not fail the append, because the batches are
-    /// already written. A retriable error only slows down recovery, and the next append retries.
+    /// already written. After a retriable error, the next append retries; a crash before that only slows recovery.
     fn store_indexes_if_due(&mut self) {
         let (active, dir) = self.active();
         if active.is_store_due()
@@ -274,7 +274,7 @@ impl Log {
         }
     }
 
-    /// Starts a new segment unless the active one is empty, so that retention can delete the previous one.
+    /// Starts a new segment so that retention can delete the current one. Does nothing if the current one is empty.
     pub(crate) fn roll(&mut self, now: WallMillis) -> Result<(), LogError> {
         self.check_usable()?;
         if self.active().0.size() == 0 {
@@ -304,15 +304,15 @@ impl Log {
         self.epochs.entries_from(offset).to_vec()
     }
 
-    /// Stores the leader's epochs from this log's end offset onwards, before replication starts. They replace any
-    /// epochs without records at the end of this log, because the next record may belong to an earlier epoch.
+    /// Stores the leader's epochs from this log's end offset onwards, before replication starts. Trailing local epochs
+    /// that have no records are dropped, because the next replicated record may belong to an earlier epoch.
     pub(crate) fn expect_epochs(&mut self, epochs: Vec<EpochStart>) {
         self.epochs.truncate_end(self.log_end);
         self.epochs.set_expected(epochs);
         self.epochs.advance_to_end(self.log_end);
     }
 
-    /// Starts a leader epoch at the log end, in memory only. It replaces earlier epochs that have no records.
+    /// Starts a leader epoch at the log end, in memory only. Earlier epochs that have no records are replaced.
     pub(crate) fn begin_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), LogError> {
         self.check_usable()?;
         self.check_epoch(epoch)?;
@@ -321,24 +321,24 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a new leader epoch to disk only if an election after a power loss may depend on it. That is the case if
-    /// the log has records above `high_watermark`, which the new epoch can commit, or if a truncation may have removed
-    /// the epoch that committed the last record. Idle partitions therefore write nothing in a failover.
+    /// Writes a new leader epoch to disk only if an election after a power loss may need it, so that idle partitions
+    /// write nothing in a failover. The epoch is needed if it could commit existing records above `high_watermark`, or
+    /// if a truncation may have removed the epoch that committed the last record.
     pub(crate) fn store_epochs_if_needed(&mut self, high_watermark: Offset) {
         if high_watermark < self.log_end || self.generation > 0 {
             self.store_epochs();
         }
     }
 
-    /// Writes the leader epoch checkpoint. An error fails the log, except on a full disk, where the next append or
-    /// flush retries.
+    /// Writes the leader epoch checkpoint. If the disk is full, the next append or flush retries the write. Any other
+    /// error marks the log as failed.
     fn store_epochs(&mut self) {
         if self.check_usable().is_ok() {
             drop(self.guard_write(|log| log.epochs.store(&log.dir)));
         }
     }
 
-    /// Returns the largest epoch up to `epoch` and its end offset, or `None` if `epoch` is newer than all known ones.
+    /// Returns the largest epoch up to `epoch` and its end offset, or `None` if `epoch` exceeds every known epoch.
     pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<LogEpochEnd> {
         self.epochs.end_of(epoch, self.log_end)
     }
@@ -370,7 +370,7 @@ impl Log {
         self.dir.disk.is_revoked()
     }
 
-    /// Runs a write and fails the log on a non-retriable error, because the file contents are then unknown.
+    /// Runs a write. A non-retriable error leaves the file contents unknown, so it marks the log as failed.
     pub(super) fn guard_write<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, LogError>,
@@ -382,7 +382,7 @@ impl Log {
         })
     }
 
-    /// Runs an operation that removes data. Any error fails the log, because the removal may be incomplete.
+    /// Runs an operation that removes data. Any error marks the log as failed, as the removal may be incomplete.
     pub(super) fn guard_removal<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, LogError>,
@@ -417,7 +417,7 @@ impl Log {
     }
 
     pub(super) fn active(&mut self) -> (&mut Segment, &SegmentDir) {
-        (self.segments.last_mut().expect("a log always has an active segment"), &self.dir)
+        (self.segments.last_mut().expect("a log should always have an active segment"), &self.dir)
     }
 
     /// Returns the index of the segment that contains `offset`.
@@ -448,8 +448,8 @@ impl Log {
         Ok(LogRead::File(ColdRead { view: source, request: *request }))
     }
 
-    /// Starts a read for a caller that only forwards the batches. Uses the tail cache only if the whole result is small
-    /// enough to copy.
+    /// Starts a read for a caller that forwards the batches without inspecting them. Uses the in-memory cache of recent
+    /// batches only if the whole result is small enough to copy.
     pub(crate) fn locate(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
         let capped = ReadRequest { max_bytes: request.max_bytes.min(MAX_COPY_BYTES), ..*request };
         match self.read(&capped)? {

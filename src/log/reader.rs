@@ -64,9 +64,9 @@ impl LogSlice {
     }
 }
 
-/// A read that was started under the partition mutex and is completed without it.
+/// A read that starts while the partition mutex is held and completes after the mutex is released.
 pub enum LogRead {
-    /// The batches were in the tail cache and are shared without copying.
+    /// The batches were in the cache of recent appends, and are shared without copying.
     Memory(LogSlice),
     /// The batches must be read from a segment file.
     File(ColdRead),
@@ -79,11 +79,11 @@ pub(crate) enum ReadOutcome {
     Cold(ColdRead),
 }
 
-/// The location of the requested batches, for a caller that only forwards them.
+/// The location of the requested batches, for a caller that forwards them without inspecting them.
 pub enum ReadLocation {
     /// A small result that is already in memory.
     Memory(LogSlice),
-    /// A large file range, which may not be in the page cache, and an offset that is past all records in that range.
+    /// A large file range, possibly not in the page cache, and an exclusive upper bound on its record offsets.
     File(FileRange, Offset),
     /// The index or batch headers are not in the page cache, so a worker must locate the batches.
     Cold(ColdRead),
@@ -167,7 +167,7 @@ pub(super) struct SegmentView {
 }
 
 impl SegmentView {
-    /// Reads the requested batches. The outer error reports corruption; the inner one is I/O, including `WouldBlock`.
+    /// Reads the requested batches. The outer error means corruption, and the inner an I/O error such as `WouldBlock`.
     pub(super) fn read(&self, request: &ReadRequest, wait: Wait) -> Result<io::Result<LogSlice>, LogError> {
         let (position, first) = match self.find_batch(request.from, wait)? {
             Ok(Some(found)) => found,
@@ -216,8 +216,8 @@ impl SegmentView {
         Ok(self.read(&capped, wait)?.map(ReadLocation::Memory))
     }
 
-    /// Finds where a read that starts at file position `first` ends, given `limit` and `until`. Returns that position
-    /// and an upper bound on the offsets read. At least one batch must fit. The scan is bounded, so it may stop early.
+    /// Returns the end position of a read from file position `first`, bounded by `limit` and `until`, and an upper
+    /// bound on its offsets. At least one batch must fit. The scan length is capped, so the read may end early.
     fn find_end(
         &self,
         first: u64,
@@ -254,7 +254,7 @@ impl SegmentView {
         Ok(scanned.map(|(position, found)| found.map(|header| (position, header))))
     }
 
-    /// Scans batch headers until `is_match` matches or `to` is reached. Returns the position and the match, if any.
+    /// Scans batch headers up to position `to` for the first match. Returns the stop position and the match, if any.
     fn scan_headers(
         &self,
         from: u64,
@@ -303,7 +303,7 @@ fn is_in_order(from: Option<Offset>, header: &BatchHeader) -> bool {
     from.is_none_or(|from| header.base_offset >= from) && header.last_offset() >= header.base_offset
 }
 
-/// Returns the size of the leading complete batches that end before `until`, and the offset that follows them.
+/// Returns the total size of the complete batches at the start of `bytes` that precede `until`, and their end offset.
 fn complete_prefix(bytes: &[u8], until: Offset) -> (usize, Option<Offset>) {
     let (mut size, mut next) = (0, None);
     while let Ok(header) = BatchHeader::parse(&bytes[size..]) {
@@ -331,7 +331,7 @@ impl Wait {
         }
     }
 
-    /// Returns the error for a short read: `WouldBlock` if the rest may just be uncached, otherwise `UnexpectedEof`.
+    /// Returns the error for a short read: `WouldBlock` for a page-cache-only read, otherwise `UnexpectedEof`.
     pub(super) fn short_read_error(self, message: &'static str) -> io::Error {
         match self {
             Self::No => io::ErrorKind::WouldBlock.into(),

@@ -55,7 +55,7 @@ pub struct RecoveryParams {
 
 /// A visitor that rebuilds producer state from a snapshot and the batches after it.
 pub trait ProducerVisitor {
-    /// Receives the producer state as of `offset`, which is empty if there is no snapshot. Called once, first.
+    /// Receives the producer state as of `offset` (empty if there is no snapshot). Called once, before any batch.
     fn visit_snapshot(&mut self, offset: Offset, producers: Vec<ProducerEntry>);
 
     /// Receives a batch header and its transaction marker, if any. Returns the transaction that the batch aborts.
@@ -285,8 +285,8 @@ impl<'a> Recovery<'a> {
         if header.base_offset < end { Err(offset_mismatch(header.base_offset, end)) } else { Ok(()) }
     }
 
-    /// Checks that a segment starts where the previous one ends. A gap is allowed only up to the recovery point; above
-    /// it, a gap means that a machine crash lost a segment.
+    /// Checks that a segment starts where the previous segment ends. Gaps are allowed only up to the recovery point. A
+    /// later gap means that a machine crash lost a segment.
     fn check_base_offset(&mut self, base: Offset) -> Result<(), BatchDefect> {
         let end = *self.end.get_or_insert(base);
         if base < end || (base > end && base > self.params.recovery_point) {
@@ -296,7 +296,7 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Truncates the log at a defect, or reports corruption if the last shutdown cannot explain the defect.
+    /// Truncates the log at an invalid batch, or reports corruption if a crash cannot have caused the damage.
     fn truncate(&mut self, index: usize, defect: BatchDefect) -> Result<(), LogError> {
         let segment = &self.segments[index];
         let (position, path) = (segment.size(), self.dir.file_path(segment.base(), FileKind::Log));
@@ -314,7 +314,7 @@ impl<'a> Recovery<'a> {
         let kept = if position == 0 && self.segments[index].base() != end { index } else { index + 1 };
         while self.segments.len() > kept {
             let mut later =
-                self.segments.pop().expect("there should be a segment to pop, as the loop condition checked");
+                self.segments.pop().expect("the segment list should not be empty inside the truncation loop");
             later.rewind_to_start();
             bytes += later.truncate_rest(self.dir)?;
             for kind in FileKind::SEGMENT {
@@ -405,7 +405,7 @@ fn remove_orphans(dir: &SegmentDir, files: &DirListing) -> Result<(), LogError> 
     Ok(())
 }
 
-/// Returns the header of the batch at the last offset index entry, if that entry is valid and both indexes exist.
+/// Returns the batch header that the last offset index entry points to, if it is valid and both indexes exist.
 fn last_indexed_batch(segment: &Segment, file: &Arc<dyn File>) -> io::Result<Option<BatchHeader>> {
     let Some(entry) = segment.last_index_entry() else { return Ok(None) };
     // Position 0 is never indexed. A zero entry is Kafka's file padding or the result of a crash.

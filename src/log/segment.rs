@@ -37,7 +37,7 @@ pub(super) struct Segment {
     pub(super) aborted: Option<Box<Index<AbortedTransaction>>>,
     /// The segment's largest timestamp, or `None` if the last entry of the time index already holds it.
     largest: Option<TimeEntry>,
-    /// The cached maximum timestamp of the first batch, from which the segment's age is measured.
+    /// The cached maximum timestamp of the first batch. The segment's age is measured from this timestamp.
     first_timestamp: Option<WallMillis>,
     created_at: WallMillis,
     since_entry: u64,
@@ -56,7 +56,7 @@ impl AppendSummary {
         let headers = || batches.iter().map(Batch::header);
         Self {
             bytes: batches.iter().map(|batch| batch.size() as u64).sum(),
-            last_offset: headers().last().expect("an append contains at least one batch").last_offset(),
+            last_offset: headers().last().expect("an append should contain at least one batch").last_offset(),
             max_timestamp: headers().map(|header| header.max_timestamp).max().unwrap_or(NO_TIMESTAMP),
         }
     }
@@ -213,7 +213,7 @@ impl Segment {
         self.aborted.iter_mut().for_each(|index| index.release());
     }
 
-    /// Seals and syncs a segment that may be below the recovery point, where no later flush would sync its indexes.
+    /// Seals and syncs a segment. Use this below the recovery point, where regular flushes do not sync the indexes.
     pub(super) fn seal_durably(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         self.seal(dir)?;
         for file in self.files_to_sync(dir, true)? {

@@ -117,7 +117,7 @@ impl LogDir {
         Ok(target)
     }
 
-    /// Returns the highest leader epoch in the readable epoch checkpoints of this directory's replicas.
+    /// Returns the highest leader epoch of any replica in this log directory, skipping unreadable checkpoints.
     pub fn highest_leader_epoch(&self) -> Option<LeaderEpoch> {
         let epochs = |replica: PartitionDirEntry| read_epochs(&*self.disk, &replica.path).unwrap_or_default();
         self.partitions().ok()?.into_iter().flat_map(epochs).map(|(epoch, _)| epoch).max()
@@ -158,7 +158,7 @@ impl LogDir {
         Ok(StrayOffsets { log_start: log_start.max(base(segments.first())), recovery_point })
     }
 
-    /// Returns the origin of a stray replica, if it was set aside because its log directory joined another cluster.
+    /// Returns a stray replica's original cluster, if its log directory has since joined another cluster.
     pub fn stray_origin(&self, log: &Path) -> Result<Option<StrayOrigin>, LogError> {
         let bytes = self.disk.read(&log.join(ORIGIN_FILE)).map_err(LogError::io(log))?.unwrap_or_default();
         let parse = |(bootstrap, offset): (&str, &str)| {

@@ -46,8 +46,8 @@ impl DeletedFiles {
 }
 
 impl Log {
-    /// Prepares a truncation to `offset` by lowering the recovery point, so that the log still reaches that point if
-    /// the truncation crashes. Returns the lowered offset. Blocks on the disk.
+    /// Lowers the recovery point before a truncation to `offset`, so that a crash cannot leave the log ending below its
+    /// recovery point. Returns the lowered offset. Blocks on disk I/O.
     pub(crate) fn prepare_truncation(&mut self, offset: Offset) -> Result<Offset, LogError> {
         self.check_usable()?;
         if offset < self.log_start {
@@ -81,7 +81,7 @@ impl Log {
         Ok((Some(position), base.min(offset)))
     }
 
-    /// Returns the position and header of the first batch that ends at or after `offset` in that offset's segment.
+    /// Searches the segment containing `offset` for the first batch not below it. Returns its position and header.
     fn find_batch(&mut self, offset: Offset) -> Result<Option<(u64, BatchHeader)>, LogError> {
         let view = self.view(&ReadRequest::all(offset))?;
         view.find_batch(offset, Wait::Yes)?.map_err(LogError::io(&view.path))
@@ -109,8 +109,7 @@ impl Log {
         if let Some(position) = position {
             let index = self.segment_index(offset);
             while self.segments.len() > index + 1 {
-                let segment =
-                    self.segments.pop().expect("there should be a segment to pop, as the loop condition checked");
+                let segment = self.segments.pop().expect("the log should have more than one segment");
                 self.remove_segment(&segment)?;
             }
             last = self.segments[index].truncate(&self.dir, position, end, &self.options)?;
@@ -152,8 +151,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the leader epoch of batch `last` or, if it is `None`, of the previous segment's last batch (even one
-    /// before the log start).
+    /// Returns the leader epoch of the batch `last`. If `last` is `None`, uses the last batch of the previous segment,
+    /// even if that batch is below the log start offset.
     fn last_batch_epoch(&mut self, last: Option<BatchHeader>) -> Result<LeaderEpoch, LogError> {
         let last = match last {
             None if self.segments.len() > 1 => self.find_batch(self.active_base().plus(-1))?.map(|(_, header)| header),
@@ -189,8 +188,8 @@ impl Log {
         self.sync_dir()
     }
 
-    /// Replaces the segment of an empty log with one that starts at `base`, below the log start offset. This is needed
-    /// if the first batch starts there, because a segment is named after its first batch.
+    /// Replaces the only segment of an empty log with a segment that starts at `base`. A segment is named after its
+    /// first batch, so this is needed when the first appended batch begins below the log start offset.
     pub(super) fn rebase_empty_log(&mut self, base: Offset, now: WallMillis) -> Result<(), LogError> {
         self.guard_removal(|log| {
             let empty = std::mem::replace(&mut log.segments[0], Segment::empty(base, now));
@@ -211,7 +210,7 @@ impl Log {
         Ok(())
     }
 
-    /// Removes the segments that end at or before `below`, except the active one, and returns their files for deletion.
+    /// Removes the inactive segments that end at or before `below`, and returns their files for deletion.
     ///
     /// The caller should first durably checkpoint a log start offset past these segments.
     pub(crate) fn delete_segments(&mut self, below: Offset) -> Result<DeletedFiles, LogError> {

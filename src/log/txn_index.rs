@@ -133,7 +133,7 @@ impl Segment {
         self.aborted.as_mut().map_or(Ok(()), |index| index.truncate(dir, end))
     }
 
-    /// After a machine crash, drops the entries from `from` on, which may not be durable. The replay restores them.
+    /// Drops the entries at or after `from`, which a machine crash may have damaged. Log replay rebuilds them.
     pub(super) fn recover_aborted(&mut self, dir: &SegmentDir, from: Offset) -> Result<(), LogError> {
         let Some(index) = &mut self.aborted else { return Ok(()) };
         let mut previous = Offset(-1);

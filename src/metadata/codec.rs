@@ -164,11 +164,10 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         MetadataRecord::NodeDraining { node, draining } => {
             Kind::NodeDraining(proto::NodeDraining { node_id: node.0, draining: *draining })
         }
-        MetadataRecord::NodeFull { node, epoch, log_dirs } => Kind::NodeLogDirsFull(proto::NodeLogDirsFull {
-            node_id: node.0,
-            broker_epoch: epoch.0,
-            log_dirs: log_dirs.clone(),
-        }),
+        MetadataRecord::NodeFull { node, epoch, log_dirs } => {
+            let (node_id, broker_epoch, log_dirs) = (node.0, epoch.0, log_dirs.clone());
+            Kind::NodeLogDirsFull(proto::NodeLogDirsFull { node_id, broker_epoch, log_dirs })
+        }
         MetadataRecord::NodeDiskSize { node, bytes } => {
             Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes })
         }
@@ -191,11 +190,10 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         MetadataRecord::PartitionsReassigned { topic, partitions } => {
             Kind::PartitionsReassigned(columns::encode_reassigned(id(topic.0), partitions))
         }
-        MetadataRecord::ConfigSet { scope, key, value } => Kind::ConfigSet(proto::ConfigSet {
-            scope: Some(encode_scope(scope)),
-            key: key.clone(),
-            value: value.clone(),
-        }),
+        MetadataRecord::ConfigSet { scope, key, value } => {
+            let scope = Some(encode_scope(scope));
+            Kind::ConfigSet(proto::ConfigSet { scope, key: key.clone(), value: value.clone() })
+        }
         MetadataRecord::ConfigUnset { scope, key } => {
             Kind::ConfigUnset(proto::ConfigUnset { scope: Some(encode_scope(scope)), key: key.clone() })
         }
@@ -225,11 +223,10 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
             feature: Feature::named(&it.feature).ok_or(MalformedRecord::UnknownValue("feature"))?.name,
             level: it.level.try_into().map_err(|_| MalformedRecord::OutOfRange("level"))?,
         },
-        Kind::ControllerActivated(it) => MetadataRecord::ControllerActivated {
-            node: NodeId(it.node_id),
-            epoch: ControllerEpoch(it.controller_epoch),
-            activation: Activation(it.activation_count),
-        },
+        Kind::ControllerActivated(it) => {
+            let (node, epoch) = (NodeId(it.node_id), ControllerEpoch(it.controller_epoch));
+            MetadataRecord::ControllerActivated { node, epoch, activation: Activation(it.activation_count) }
+        }
         Kind::NodeIdAllocated(it) => MetadataRecord::NodeIdAllocated {
             node: NodeId(it.node_id),
             directory: DirectoryId(uuid(&it.directory_id, "directory_id")?),
@@ -250,11 +247,9 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
             MetadataRecord::NodeShuttingDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
         }
         Kind::NodeDraining(it) => MetadataRecord::NodeDraining { node: NodeId(it.node_id), draining: it.draining },
-        Kind::NodeLogDirsFull(it) => MetadataRecord::NodeFull {
-            node: NodeId(it.node_id),
-            epoch: BrokerEpoch(it.broker_epoch),
-            log_dirs: it.log_dirs,
-        },
+        Kind::NodeLogDirsFull(proto::NodeLogDirsFull { node_id, broker_epoch, log_dirs }) => {
+            MetadataRecord::NodeFull { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), log_dirs }
+        }
         Kind::NodeDiskSize(it) => MetadataRecord::NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
         Kind::NodeStrays(it) => {
             MetadataRecord::NodeStrays { node: NodeId(it.node_id), strays: decode_strays(it.topics)?.into() }
@@ -268,11 +263,10 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::NodeRemoved(it) => MetadataRecord::NodeRemoved { node: NodeId(it.node_id) },
         Kind::TopicCreated(it) => MetadataRecord::TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
         Kind::TopicDeleted(it) => MetadataRecord::TopicDeleted { topic: topic(&it.topic_id)? },
-        Kind::PartitionsCreated(it) => MetadataRecord::PartitionsCreated {
-            topic: topic(&it.topic_id)?,
-            first: PartitionIndex(it.first_partition),
-            partitions: columns::decode_created(it)?,
-        },
+        Kind::PartitionsCreated(it) => {
+            let (topic, first) = (topic(&it.topic_id)?, PartitionIndex(it.first_partition));
+            MetadataRecord::PartitionsCreated { topic, first, partitions: columns::decode_created(it)? }
+        }
         Kind::PartitionsChanged(it) => {
             MetadataRecord::PartitionsChanged { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? }
         }
@@ -284,11 +278,10 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
             MetadataRecord::ConfigSet { scope: decode_scope(it.scope)?, key: it.key, value: it.value }
         }
         Kind::ConfigUnset(it) => MetadataRecord::ConfigUnset { scope: decode_scope(it.scope)?, key: it.key },
-        Kind::ProducerIdsAllocated(it) => MetadataRecord::ProducerIdsAllocated {
-            node: NodeId(it.node_id),
-            epoch: BrokerEpoch(it.broker_epoch),
-            next: ProducerId(it.next_producer_id),
-        },
+        Kind::ProducerIdsAllocated(it) => {
+            let (node, epoch) = (NodeId(it.node_id), BrokerEpoch(it.broker_epoch));
+            MetadataRecord::ProducerIdsAllocated { node, epoch, next: ProducerId(it.next_producer_id) }
+        }
     })
 }
 

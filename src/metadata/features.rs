@@ -2,7 +2,7 @@
 //!
 //! Brokers always support every level; the finalized level only tells clients what to use. By contrast, the feature
 //! level of the metadata log (`record.rs`) defines what nodes must support. Kafka's tools see that level as one more
-//! feature, [`DOHLE_VERSION`].
+//! feature, `DOHLE_VERSION`.
 //!
 //! A feature defaults to its highest level, and only lower levels are stored.
 
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::hash::Digest;
 
-/// The feature name under which Kafka's tools see the feature level of the metadata log.
+/// The name under which the metadata log's feature level appears in Kafka's tools.
 pub(crate) const DOHLE_VERSION: &str = "dohle.version";
 
 /// A Kafka feature and its range of supported levels.

@@ -37,11 +37,11 @@ pub struct Node {
     /// Whether the node is being drained. A draining node gets no new partitions, and leads only if no other replica
     /// can. The flag survives re-registration.
     pub draining: bool,
-    /// The log directories reported full since the node registered. If any exist, it leads only as a last resort.
+    /// The log directories reported full since registration. A node with a full directory leads only as a last resort.
     pub full_log_dirs: Vec<String>,
     /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,
-    /// The node's stray replicas, whose topics are not in the metadata. The list survives re-registration.
+    /// The replicas on the node's disks whose topics are not in the metadata. Survives re-registration.
     pub strays: Arc<Strays>,
     /// The log ends of leaderless partitions that the node has reported since it last registered.
     pub log_ends: Arc<LogEnds>,
@@ -269,7 +269,7 @@ pub struct StrayTopic {
 /// Each comes with the partition's leader epoch at the time of the report, and is valid only during that epoch.
 pub type LogEnds = BTreeMap<(TopicId, PartitionIndex), (LeaderEpoch, LogEnd)>;
 
-/// Adds a node's strays and log ends to its digest. Empty ones change nothing, so the hash matches older releases.
+/// Adds a node's stray replicas and log ends to its digest. Empty lists add nothing, to match older releases.
 fn digest_reports(mut digest: Digest, strays: &Strays, log_ends: &LogEnds) -> Digest {
     let with_end = |digest: Digest, index: &PartitionIndex, end: &LogEnd| {
         digest.pair(index.0 as u32, end.epoch.0 as u32).word(end.offset.0 as u64)

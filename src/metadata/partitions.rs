@@ -34,8 +34,8 @@ pub struct PartitionState {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     pub recovery: LeaderRecovery,
-    /// The latest leader epoch that began with an unclean election. It is never cleared, because a replica that was
-    /// down then can return at any time and must truncate the records that the elected leader lacked.
+    /// The latest leader epoch that began with an unclean election. It is never cleared: a replica that missed the
+    /// election can return at any time, and must then truncate the records that the elected leader lacked.
     pub unclean_epoch: Option<LeaderEpoch>,
     /// The ISR and ELR members that, according to the leader, have flushed all committed records and so lose none in a
     /// machine crash. `durability=fsync` alone does not guarantee this, because records committed before it was set may

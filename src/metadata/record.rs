@@ -122,14 +122,14 @@ pub struct RecordOrigin {
 /// support the new level.
 ///
 /// A format change that older releases cannot read needs a new level here, a check in
-/// [`MetadataRecord::required_level`] or in the code that writes it, and a sample data directory in `tests/releases`.
+/// `MetadataRecord::required_level` or in the code that writes it, and a sample data directory in `tests/releases`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
     /// The initial level, which every release supports.
     pub const FIRST: Self = Self(1);
-    /// The level at which brokers report their disk sizes and are assigned replicas in proportion to them.
+    /// The feature level at which brokers report their disk sizes, and larger brokers get proportionally more replicas.
     pub(crate) const DISK_SIZES: Self = Self(2);
     /// The level that adds bootstrap ids, topic tombstones, stray replicas, and elections that compare log ends.
     pub(crate) const DATA_PROTECTION: Self = Self(3);

@@ -22,7 +22,7 @@ use crate::base::network::Connection;
 /// The kind of traffic on a connection between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Lane {
-    /// Raft, sessions, the metadata feed: small messages that must never wait behind data.
+    /// Small messages that must never wait behind record data: Raft, broker sessions and metadata updates.
     Control,
     /// Replication to a partition's regular replicas.
     Live,
@@ -64,7 +64,7 @@ impl Lane {
         connection.write_u8(self.byte()).await
     }
 
-    /// Reads the lane of a new connection, and rejects unknown clients. Returns `None` after replying to a probe.
+    /// Reads a new connection's type byte and rejects unknown types. Echoes a liveness probe and returns `None`.
     pub(crate) async fn read_handshake(connection: &mut Connection) -> io::Result<Option<Self>> {
         let time_limit = LANE_HANDSHAKE_TIMEOUT;
         match timeout(time_limit, connection.read_u8()).await?? {

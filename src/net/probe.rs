@@ -79,7 +79,7 @@ impl Prober {
     }
 }
 
-/// Waits for a response for up to `PROBE_TICKS` ticks, counting only ticks in which this process ran.
+/// Waits up to `PROBE_TICKS` timer ticks for a response. Ticks missed while this process is paused do not count.
 async fn await_response(response: impl Future<Output = io::Result<u8>>) -> LivenessResult {
     let mut response = pin!(response);
     let mut failure = None;

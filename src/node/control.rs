@@ -110,8 +110,8 @@ impl Startup<'_> {
         Ok(ControlServices { bootstrap, quorum: SetOnce::default(), controller: SetOnce::default() })
     }
 
-    /// Returns the id of an unformatted data directory. Without seeds the id is not persisted yet, because no other
-    /// node can learn it before the cluster exists.
+    /// Returns the id of an unformatted data directory. If no seeds are configured, the id is not persisted yet,
+    /// because no other node can learn the id before the cluster exists.
     fn new_directory_id(&self, seeds: &[String]) -> Result<DirectoryId, StartError> {
         let generate_id = || DirectoryId(self.world.entropy.uuid());
         if seeds.is_empty() {
@@ -153,8 +153,8 @@ impl Startup<'_> {
         Ok((identity, None))
     }
 
-    /// Returns whether this data directory has been used by a controller. If so, the node starts Raft again, and learns
-    /// from the other voters if it has been removed.
+    /// Returns whether a controller has used this data directory. If so, the node starts Raft again. A node that was
+    /// removed from the quorum in the meantime finds that out from the other voters.
     fn runs_raft(&self, identity: &NodeIdentity) -> Result<bool, StartError> {
         let has_metadata = || identity.has_store(&*self.world.disk, &self.config.data_dir);
         let has_role = self.config.roles.controller;
@@ -299,8 +299,8 @@ impl Startup<'_> {
         Ok(plane)
     }
 
-    /// Initialises the Raft group if this node is an initial voter and no voter listed before it in the bootstrap plan
-    /// has done so. Then waits until Raft stops, and returns the reason.
+    /// Runs until Raft stops, and returns the reason. An initial voter first initialises the Raft group, unless a voter
+    /// listed earlier in the bootstrap plan has already done so.
     async fn run_raft(
         &self,
         identity: &NodeIdentity,

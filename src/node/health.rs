@@ -50,7 +50,7 @@ fn poll_interval(is_active: bool) -> Duration {
 /// Tracks outages of the active controller, so that each is logged only once.
 struct OutageTracker {
     health: Health,
-    /// The time since which no active controller has been reachable.
+    /// When the current outage began, or `None` if an active controller is reachable.
     down_since: Option<Instant>,
     has_warned: bool,
 }
@@ -60,7 +60,7 @@ impl OutageTracker {
         Self { health, down_since: None, has_warned: false }
     }
 
-    /// Records whether a controller is active. `unreachable` returns the controller addresses for the warning.
+    /// Records whether a controller is active. After a long outage, logs a warning with the `unreachable` addresses.
     fn update(&mut self, is_active: bool, unreachable: impl Fn() -> Vec<String>) {
         self.health.set(Condition::QuorumLeader, is_active);
         if is_active {

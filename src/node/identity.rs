@@ -55,8 +55,8 @@ struct EmptyNodeFile {
     format_version: u32,
     state: EmptyState,
     directory_id: String,
-    /// The seeds that may know `directory_id`. It is regenerated if the seeds change, so that two clusters never list
-    /// the same voter.
+    /// The seeds that may know `directory_id`. A new directory id is generated if the seeds change, so that two
+    /// clusters never list the same voter.
     seeds: Vec<String>,
 }
 
@@ -179,8 +179,8 @@ impl NodeIdentity {
         disk.replace(&data_dir.join(FILE), self.to_toml()?.as_bytes())
     }
 
-    /// Returns the directory of the metadata store. Each recovery has its own, so replacing `node.toml` switches
-    /// stores atomically and leaves the former one intact.
+    /// Returns the directory of the metadata store. Each disaster recovery creates a new directory, so replacing
+    /// `node.toml` switches stores atomically and leaves the old store intact.
     pub(crate) fn store_path(&self, data_dir: &Path) -> PathBuf {
         match self.roster.cluster.recovery {
             id if id.has_happened() => data_dir.join(format!("{RECOVERY_PREFIX}{id}")).join(METADATA_DIR),
@@ -297,8 +297,8 @@ pub(super) fn resolve_data_dir(world: &World, config: &NodeConfig) -> Result<Nod
     Ok(NodeConfig { node_id: config.node_id.or_else(|| config.log_dirs.iter().find_map(former_id)), ..config.clone() })
 }
 
-/// Fails if a node without seeds, which would bootstrap a new cluster, has an already formatted log directory. Checking
-/// only when the logs are opened would be too late, because the cluster would exist by then.
+/// Fails if the node has no seeds but one of its log directories is already formatted. Such a node would bootstrap a
+/// new cluster before it opens its logs, so checking at that point would be too late.
 fn reject_foreign_log_dirs(world: &World, config: &NodeConfig) -> Result<(), StartError> {
     if config.seeds != SeedConfig::Alone {
         return Ok(());

@@ -50,8 +50,8 @@ pub(super) fn load_membership(
     })
 }
 
-/// Keeps the broker connected to the controllers. If no known controller responds, gets new addresses from the local
-/// controller, or from the seeds if there is none.
+/// Keeps the broker connected to the controllers. If no known controller responds, gets new addresses from this node's
+/// own controller. A node that runs no controller queries its seeds instead.
 pub(super) async fn follow_controllers(world: World, bootstrap: Bootstrap, broker: Broker, quorum: SetOnce<Quorum>) {
     loop {
         if !broker.has_controller_contact() {
@@ -86,7 +86,7 @@ pub(super) async fn persist_roster(world: World, config: NodeConfig, bootstrap: 
 
 const MARKER_FILE: &str = "second-cluster.txt";
 
-/// Fails if an earlier run left the marker file, having found that it bootstrapped a second cluster by accident.
+/// Fails if a marker file shows that an earlier run of this node bootstrapped a second cluster by accident.
 pub(super) fn check_second_cluster_marker(world: &World, data_dir: &Path) -> Result<(), StartError> {
     match world.disk.read(&data_dir.join(MARKER_FILE)) {
         Ok(None) => Ok(()),
@@ -95,7 +95,7 @@ pub(super) fn check_second_cluster_marker(world: &World, data_dir: &Path) -> Res
     }
 }
 
-/// Waits for a request from a cluster that this node belonged to before, then writes a marker file and stops the node.
+/// Waits for a request from this node's former cluster, then writes a marker file and stops the node.
 ///
 /// A controller bootstraps a second cluster if it loses its data directory and has no other seed. Clients cannot
 /// distinguish the two clusters, so the node must not accept writes. The marker keeps it stopped across restarts.

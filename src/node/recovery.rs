@@ -33,7 +33,7 @@ pub use crate::quorum::Backup;
 use crate::quorum::{Bootstrap, Controller, Member, Roster, StoredMetadata, create_store, find_recovery};
 use crate::telemetry::{Condition, Health};
 
-/// The leader of a healthy quorum checks for a missed recovery once per this many rounds, instead of every round.
+/// The leader of a healthy quorum checks for a missed disaster recovery only once in this many polling rounds.
 const HEALTHY_PROBE_ROUNDS: u64 = 10;
 
 /// An error that aborted a recovery. The data directory is still usable as before.
@@ -280,8 +280,8 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
     |cause| RecoveryError::Io { path: path.to_owned(), cause }
 }
 
-/// Switches a starting node to a recovery that it has missed, if there is one. This runs before Raft starts, so that
-/// former voters do not elect a leader among themselves.
+/// Joins the recovered cluster if a disaster recovery took place without this node. This runs before Raft starts, so
+/// that the former voters do not elect a leader among themselves.
 pub(super) async fn rejoin(
     world: &World,
     data_dir: &Path,
@@ -301,7 +301,7 @@ pub(super) async fn rejoin(
     Ok(identity)
 }
 
-/// Stops a running node when it finds a recovery that it has missed.
+/// Stops a running node when it discovers that a disaster recovery took place without it.
 pub(super) async fn watch(world: World, health: Health, services: ControlServices) {
     for round in 1_u64.. {
         sleep(REDISCOVERY_INTERVAL).await;

@@ -20,7 +20,7 @@ const FILE: &str = "session.toml";
 struct SessionFile {
     broker_epoch: i64,
     incarnation_id: String,
-    /// The machine's boot id, or empty if the page cache is not trusted. If it still matches, the page cache is intact.
+    /// The machine's boot id, or empty if the page cache is not trusted. An unchanged id means the cache is intact.
     boot_id: String,
     /// Whether all data was flushed and nothing was written afterwards.
     clean: bool,

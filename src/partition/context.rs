@@ -109,8 +109,8 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Estimates the monotonic append time of a batch written by another broker or an earlier process. Timestamps can
-    /// be arbitrary, so the age is capped at `PRODUCER_RETRY_WINDOW_MS`, after which no producer retries.
+    /// Estimates when another broker or an earlier process appended a batch, on the monotonic clock. Batch timestamps
+    /// can be arbitrary, so the batch's age is capped at `PRODUCER_RETRY_WINDOW_MS`, after which no producer retries.
     pub(super) fn to_monotonic(self, timestamp: WallMillis) -> Millis {
         let age = u64::try_from(self.wall.0.saturating_sub(timestamp.0)).unwrap_or(0);
         Millis(self.now.0.saturating_sub(age.min(PRODUCER_RETRY_WINDOW_MS)))

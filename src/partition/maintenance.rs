@@ -242,8 +242,8 @@ impl Partition {
         self.with_state(|state, _| state.maintenance.compaction_stalled_at = Some(state.log.active_base()));
     }
 
-    /// Records the end of a compaction pass and schedules maintenance, since more may be left to compact. If the pass
-    /// made no progress (a transaction ends only in the active segment), suspends compaction until the next roll.
+    /// Ends a compaction pass and schedules maintenance, since more may be left to compact. If a transaction that ends
+    /// in the active segment prevented any progress, suspends compaction until the next segment roll.
     pub fn finish_compaction(self: &Arc<Self>, pass: &Compaction, cleaned_to: Offset) {
         self.with_state(|state, after| {
             if state.log.finish_compaction(pass, cleaned_to) {
@@ -369,8 +369,8 @@ impl PartitionInner {
             || matches!(&self.role, Role::Following(follower) if follower.core.must_flush())
     }
 
-    /// If `must_flush` is true, flushes everything that is not durable yet, including what an earlier process left in
-    /// the page cache. Nothing else would flush that data, and the replica cannot join the ISR until it is flushed.
+    /// Requests a flush of all unflushed records if `must_flush` is true. This covers records that an earlier process
+    /// left in the page cache. Nothing else flushes those records, and they keep the replica out of the ISR.
     pub(crate) fn flush_if_required(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         let is_flushed = self.log.recovery_point() >= self.log.log_end();
         if self.must_flush() && !is_flushed {

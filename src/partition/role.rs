@@ -57,8 +57,8 @@ impl Partition {
         })
     }
 
-    /// Stops all disk writes, because the replica is being deleted or its log has failed. Tasks that still hold this
-    /// partition cannot write either, since a new partition may soon reuse the directory name.
+    /// Stops all disk writes, because the replica is being deleted or its log has failed. This includes writes by tasks
+    /// that still hold this partition, since a new partition may soon reuse the directory name.
     pub(crate) fn mark_removed(&self) {
         self.lock().log.mark_removed();
     }
@@ -201,8 +201,8 @@ impl PartitionInner {
         self.fail_commit_waiters(after);
     }
 
-    /// Switches from leader to follower, and returns whether this replica was the leader. The next leader may still
-    /// commit its uncommitted records, which this replica then learns as a follower.
+    /// Switches from leader to follower, and returns whether this replica was the leader. Records that are not
+    /// committed yet may still be committed by the next leader.
     pub(super) fn step_down(&mut self, after: &mut PostUnlock) -> bool {
         if !matches!(self.role, Role::Leading(_)) {
             return false;

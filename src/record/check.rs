@@ -1,4 +1,4 @@
-//! Validates incoming batches: those that a leader receives from clients, and a follower from the leader.
+//! Validates the batches that a leader receives from clients or that a follower receives from its leader.
 //!
 //! Consumers can decode every accepted batch, unless the topic disables the validation of compressed batches. CPU time
 //! and memory are bounded by the input size and the decompression limit. Slow validation is returned as a
@@ -22,8 +22,8 @@ pub const MAX_EXPANDED_BYTES: usize = 128 << 20;
 /// lengthen timestamp deltas, which grows the smallest record from 7 to as many as 16 bytes.
 pub const MAX_STORED_EXPANDED_BYTES: usize = MAX_EXPANDED_BYTES / 7 * 16 + 16;
 
-/// The largest batch that is validated on the calling thread: its size as received, and (below) once decompressed.
-/// Validating such a batch takes about 100 µs, a few times the cost of handing it to a worker thread.
+/// Batches within these received and decompressed sizes are validated on the calling thread. That takes up to about 100
+/// µs, a few times the cost of handing the batch to a worker thread.
 const MAX_INLINE_BYTES: usize = 32 << 10;
 const MAX_INLINE_EXPANDED_BYTES: usize = 128 << 10;
 
@@ -38,7 +38,7 @@ pub struct BatchRules {
     /// Whether every record needs a key, as in a compacted topic.
     pub keys_required: bool,
     pub timestamps: TimestampType,
-    /// `compression.type`, or `None` if that is `producer`.
+    /// The topic's `compression.type`, or `None` to keep the producer's codec.
     pub compression: Option<Compression>,
     /// `compression.validation.enable`
     pub check_compressed: bool,
@@ -46,8 +46,8 @@ pub struct BatchRules {
 }
 
 impl BatchRules {
-    /// Returns whether the records must be decoded. Compressed records are decoded only to validate or recompress them,
-    /// or to check their keys or their oldest timestamp.
+    /// Returns whether the records must be decoded. Compressed records are skipped unless the topic needs them
+    /// validated or recompressed, requires keys, or limits the age of timestamps.
     fn needs_decoding(&self, codec: Codec) -> bool {
         let age = matches!(self.timestamps, TimestampType::Create { before_max_ms, .. } if before_max_ms < i64::MAX);
         codec == Codec::None || self.check_compressed || self.recompress(codec).is_some() || self.keys_required || age

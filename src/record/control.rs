@@ -28,8 +28,8 @@ pub struct AbortedTransaction {
     pub first: Offset,
     /// The offset of the abort marker.
     pub last: Offset,
-    /// The first offset of the oldest transaction that was still open at the abort, or the offset after the marker if
-    /// there was none. Transactions that are aborted later start at or after this offset.
+    /// The first offset of the oldest transaction still open at the abort or, if none was open, the offset after the
+    /// abort marker. Transactions that are aborted later start at or after this offset.
     pub last_stable: Offset,
 }
 

@@ -95,7 +95,7 @@ impl Iterator for Headers {
             return None;
         }
         let mut input = &self.rest[..];
-        let (key, value) = take_header(&mut input).expect("headers should parse, as their record was validated");
+        let (key, value) = take_header(&mut input).expect("the headers of a validated record should parse");
         let header = Header { key: self.rest.slice_ref(key), value: value.map(|value| self.rest.slice_ref(value)) };
         self.count -= 1;
         self.rest = self.rest.slice_ref(input);

@@ -61,7 +61,7 @@ pub struct OpenRequest {
     pub log_end: Offset,
     /// The epoch of the follower's last record.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Whether the follower flushes its log while a reassignment is adding it. Only older releases do not.
+    /// Whether the follower flushes its log while a reassignment is adding it. False only for older releases.
     pub flushes_while_adding: bool,
 }
 

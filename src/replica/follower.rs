@@ -1,4 +1,4 @@
-//! The follower state machine. It keeps the log a copy of the leader's and tracks how much of it is committed.
+//! The follower state machine, which copies the leader's log and tracks the high watermark.
 //!
 //! ```text
 //!   follow ──▶ Detached ──open──▶ Opening ──Ok──▶ Streaming
@@ -22,8 +22,8 @@ use crate::base::time::Millis;
 /// The output buffer for a follower's effects. The caller owns and reuses it.
 pub(crate) type FollowerEffects = Vec<FollowerEffect>;
 
-/// The initial backoff after the leader rejects an `OpenRequest`. It is short because a new leader often learns of its
-/// election only just after its followers do, and `acks=all` writes stall until the followers connect.
+/// The initial backoff after the leader rejects an `OpenRequest`. It is short because followers often learn of an
+/// election just before the new leader does, and `acks=all` writes stall until they connect.
 const MIN_OPEN_BACKOFF_MS: u64 = 2;
 const MAX_OPEN_BACKOFF_MS: u64 = 50;
 
@@ -32,7 +32,7 @@ const MAX_OPEN_BACKOFF_MS: u64 = 50;
 pub struct Leadership {
     pub leader: NodeId,
     pub leader_epoch: LeaderEpoch,
-    /// The latest epoch that began with an unclean election, which discarded any committed records its leader lacked.
+    /// The leader epoch of the latest unclean election. Such an election may discard committed records.
     pub unclean_epoch: Option<LeaderEpoch>,
     /// A reassignment is adding this replica, and it is not in the ISR yet.
     pub is_being_added: bool,
@@ -86,11 +86,11 @@ enum Phase {
     Detached,
     Opening(StreamId),
     Streaming(StreamId),
-    /// The log is about to be truncated to this offset. No stream opens until then, or its records could be lost too.
+    /// Truncation to this offset is pending. No stream may open first, or newly copied records could be truncated.
     Truncating(Offset),
     /// The log is about to be emptied and restarted at this offset.
     Restarting(Offset),
-    /// Replication stopped and the data was kept, because a truncation would have violated R3.
+    /// Replication stopped and the log was kept, because truncating it would have lost committed records (R3).
     Faulted,
 }
 
@@ -107,7 +107,7 @@ impl Follower {
         Self { matched_epoch: Some(leader_epoch), ..Self::new(log, high_watermark) }
     }
 
-    /// Marks the log to be copied again. It may be the only copy, so it is kept until a leader has the same records.
+    /// Marks the log to be copied again. It may be the only copy, so it is kept until a leader has its records too.
     pub fn require_fresh_copy(&mut self) {
         self.needs_fresh_copy = true;
     }
@@ -255,7 +255,7 @@ impl Follower {
         }
     }
 
-    /// Returns whether the log still needs truncating to `to`. False once that is done or the leader has changed.
+    /// Returns whether truncation to `to` is still pending. A leader change cancels the truncation.
     pub fn should_truncate_to(&self, to: Offset) -> bool {
         self.phase == Phase::Truncating(to)
     }
@@ -349,8 +349,8 @@ impl Follower {
         effects.push(effect);
     }
 
-    /// Returns whether an unclean election happened after this log last matched a leader's (R3). Other elections may
-    /// have followed it. A log that matched a leader of the unclean epoch or later has already been truncated.
+    /// Returns whether any unclean election happened since this log last matched a leader's log (R3). If the logs
+    /// matched in or after the unclean epoch, this log has already been truncated for that election.
     fn missed_unclean_election(&self, unclean_epoch: Option<LeaderEpoch>, epochs: &dyn EpochLookup) -> bool {
         unclean_epoch > self.matched_epoch.max(epochs.last_epoch()) && !Mutant::UncleanElectionForgotten.is_enabled()
     }
@@ -380,8 +380,8 @@ impl Follower {
     }
 }
 
-/// Returns the first offset at which this log may differ from the leader's (R2). That is the end of `theirs.epoch` in
-/// the leader's log or in this one, whichever is lower.
+/// Returns the first offset at which this log may differ from the leader's (R2): the lower of the two logs' end offsets
+/// for `theirs.epoch`.
 ///
 /// Truncating to the high watermark would be unsafe. A follower's value lags, so two failovers in a row could lose
 /// committed records (KIP-101, KIP-279).

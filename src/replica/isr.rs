@@ -7,8 +7,8 @@ use super::{Durability, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 use crate::base::time::Millis;
 
-/// How long a follower with a full disk may lag before it is removed from the ISR. It is unlikely to catch up, and
-/// blocks commits until then. The documentation of `replica.lag.time.max.ms` mentions this value.
+/// How long a follower with a full disk may lag before it is removed from the ISR. Such a follower rarely catches up,
+/// and blocks commits while in the ISR. The `replica.lag.time.max.ms` docs mention this value.
 const MAX_DISK_FULL_LAG_MS: u64 = 200;
 
 /// The metadata for one replica of a partition.
@@ -16,7 +16,7 @@ const MAX_DISK_FULL_LAG_MS: u64 = 200;
 pub struct ReplicaInfo {
     pub id: NodeId,
     pub in_isr: bool,
-    /// Whether a reassignment is still adding this replica. If so, it does not count towards the effective min ISR.
+    /// Whether a reassignment is still adding this replica. Such replicas do not raise the effective min ISR.
     pub adding: bool,
     pub status: BrokerStatus,
 }
@@ -88,7 +88,7 @@ pub(super) struct RemoteReplica {
     lag: LagClock,
     /// Whether the follower flushes its log while a reassignment is adding it, as stated in its `OpenRequest`.
     pub(super) flushes_while_adding: bool,
-    /// The offset up to which a replica being added must flush before it joins the ISR. Set while it is caught up.
+    /// The offset up to which a new replica must flush before joining the ISR. Set only while it is caught up.
     flush_target: Option<Offset>,
 }
 
@@ -118,8 +118,8 @@ impl RemoteReplica {
         self.offsets
     }
 
-    /// Updates the broker's status. If the broker registered again, its log may have lost its tail, so this discards
-    /// its acknowledgements and returns the stream to close.
+    /// Updates the broker's status. A broker that registered again may have lost the tail of its log, so its
+    /// acknowledgements are discarded and its stream is returned for the caller to close.
     pub(super) fn update_status(&mut self, status: BrokerStatus) -> Option<StreamId> {
         self.status = status;
         if self.latest_epoch >= status.broker_epoch {
@@ -149,7 +149,7 @@ impl RemoteReplica {
         self.flush_target = None;
     }
 
-    /// Closes the stream. Its acknowledgements stay valid until the broker registers again.
+    /// Closes the stream. The follower's acknowledgements stay valid until its broker registers again.
     pub(super) fn close(&mut self) {
         self.stream = None;
     }
@@ -173,15 +173,15 @@ impl RemoteReplica {
         self.lag.advance(policy.durability.durable_end(offsets.end, offsets.flushed_end), log_end, now);
     }
 
-    /// Marks a follower that has the whole log as caught up now. Call this before the log grows or the policy changes.
+    /// Marks the follower as caught up if it has the whole log. Call this before the log grows or `policy` changes.
     pub(super) fn refresh_caught_up(&mut self, log_end: Offset, now: Millis, policy: &IsrPolicy) {
         if self.has_reached(log_end, policy) {
             self.lag.caught_up_at = Some(now);
         }
     }
 
-    /// Returns whether commits wait for this follower: it is in the ISR, proposed for it, or live and in sync (R7).
-    /// Without the last case, a sole ISR member would commit at once, so no follower could join under load.
+    /// Returns whether commits wait for this follower: it is in the ISR, proposed for the ISR, or live and in sync
+    /// (R7). If a lone leader did not wait for in-sync followers, none could reach its high watermark under load.
     pub(super) fn holds_high_watermark(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.in_isr || self.proposed || (self.is_live() && self.in_sync(log_end, now, policy))
     }
@@ -192,13 +192,13 @@ impl RemoteReplica {
         self.offsets.map(|offsets| policy.durability.durable_end(offsets.end, offsets.flushed_end))
     }
 
-    /// Returns whether the follower is live, in sync and has reached `min_end` (R8). `min_end` must cover the start of
-    /// the leader epoch, because a new leader's high watermark may be below what an earlier leader committed.
+    /// Returns whether the follower is live and in sync, and has reached `min_end` (R8). `min_end` must be at least the
+    /// epoch's start offset, because a new leader's high watermark may trail its predecessor's.
     pub(super) fn may_join(&self, min_end: Offset, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.is_live() && self.acked_end(policy).is_some_and(|end| end >= min_end) && self.in_sync(log_end, now, policy)
     }
 
-    /// Sets the offset that a replica being added must flush, at the moment it catches up (R8).
+    /// Once a newly added replica catches up, sets the offset that it must flush before joining the ISR (R8).
     ///
     /// Joining the ISR completes the reassignment and deletes the old replica, so the copy must be durable first. The
     /// target does not follow the high watermark, or a flush could never reach it under load.

@@ -82,7 +82,7 @@ pub(crate) struct Leader {
     followers: Vec<RemoteReplica>,
     proposal_state: ProposalState,
     attempt: u32,
-    /// Whether an ISR proposal at this partition epoch got no response, so that the controller may still apply it.
+    /// Whether the controller may still apply an unanswered ISR proposal from this partition epoch.
     in_doubt: bool,
     wake_at: Option<Millis>,
 }
@@ -286,9 +286,9 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
-    /// Handles a proposal's outcome. Call this only after applying the metadata in which it was decided (see
-    /// `on_partition_changed`). Proposals from an earlier leader epoch are ignored, and so are late responses to
-    /// earlier attempts unless they carry a newer partition epoch.
+    /// Handles the outcome of an ISR proposal. First pass the metadata that contains the controller's decision to
+    /// `on_partition_changed`. Outcomes from earlier leader epochs are ignored. A late response to an earlier attempt
+    /// counts only if it carries a newer partition epoch.
     pub fn on_proposal_outcome(
         &mut self,
         proposal: &IsrProposal,
@@ -332,9 +332,9 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
-    /// Returns whether other replicas could replace this leader, but it has lost contact with all of them. The
-    /// candidates are the other ISR members or, if there are none, the eligible leader replicas (ELR). The leader does
-    /// not know the ELR, so it assumes that any follower may be in it while the ISR is below min ISR.
+    /// Returns whether this leader has possible successors but has lost contact with all of them. Successors are the
+    /// other ISR members or, failing that, the eligible leader replicas (ELR). The leader does not know the ELR, so it
+    /// counts every follower as eligible while the ISR is below min ISR.
     pub fn is_isolated(&self) -> bool {
         let is_alone = self.isr_len() == 1;
         let may_be_in_elr = is_alone && self.effective_min_isr() > 1;
@@ -342,7 +342,7 @@ impl Leader {
         candidates.peek().is_some() && !candidates.any(RemoteReplica::is_live)
     }
 
-    /// Returns whether a reassignment is adding the follower on `stream` and commits do not wait for it yet.
+    /// Returns whether the follower on `stream` is being added by a reassignment and does not yet delay commits.
     pub fn is_being_added(&self, stream: StreamId, now: Millis) -> bool {
         let is_awaited = |f: &RemoteReplica| f.holds_high_watermark(self.log.end, now, &self.policy);
         self.followers.iter().any(|f| f.owns_stream(stream) && f.adding && !is_awaited(f))
@@ -369,7 +369,7 @@ impl Leader {
         isr
     }
 
-    /// Returns whether every replica is in the ISR, and so has everything below the high watermark.
+    /// Returns whether every replica is in the ISR and therefore has all committed records.
     pub fn is_fully_replicated(&self) -> bool {
         self.followers.iter().all(|follower| follower.in_isr)
     }
@@ -395,7 +395,7 @@ impl Leader {
         live.map(|offsets| offsets.log_start).fold(self.log.log_start, Offset::min)
     }
 
-    /// Runs after every event. The ISR is updated first, so that a new member holds back the high watermark.
+    /// Updates the ISR after each event, and only then the high watermark, so that commits wait for new members.
     fn reevaluate(&mut self, now: Millis, effects: &mut LeaderEffects) {
         self.maybe_change_isr(now, effects);
         self.advance_high_watermark(now, effects);
@@ -420,9 +420,9 @@ impl Leader {
         }
     }
 
-    /// Returns whether the ISR has at least min ISR members. Nothing is committed while it has fewer, so the last
-    /// replica to leave it has every committed record (KIP-966). Min ISR is capped at the number of replicas, excluding
-    /// those being added; otherwise adding a replica to a single-replica topic would block writes.
+    /// Returns whether the ISR has at least min ISR members. A smaller ISR commits nothing, so the last replica to
+    /// leave the ISR has every committed record (KIP-966). Min ISR is capped at the replica count, excluding replicas
+    /// being added; otherwise adding a replica to a single-replica topic would block writes.
     fn has_enough_replicas(&self) -> bool {
         self.isr_len() >= self.effective_min_isr() || Mutant::MinIsrSkipped.is_enabled()
     }
@@ -473,8 +473,8 @@ impl Leader {
         self.high_watermark.max(self.epoch_start)
     }
 
-    /// Returns whether durability is `fsync`, and the leader and the followers that match `filter` have flushed every
-    /// record that may be committed.
+    /// Returns whether all possibly committed records are flushed on the leader and on each follower that matches
+    /// `filter`. Always false unless durability is `fsync`.
     fn is_flushed(&self, filter: impl Fn(&RemoteReplica) -> bool) -> bool {
         let committed = self.max_committed();
         self.policy.durability == Durability::Fsync
@@ -502,7 +502,7 @@ impl Leader {
         effects.push(LeaderEffect::ProposeIsr(proposal));
     }
 
-    /// Advances the partition epoch, which resolves every proposal made at an earlier one.
+    /// Advances the partition epoch. ISR proposals from earlier partition epochs can no longer be applied.
     fn advance_partition_epoch(&mut self, partition_epoch: PartitionEpoch) {
         if partition_epoch > self.partition_epoch {
             self.partition_epoch = partition_epoch;

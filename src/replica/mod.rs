@@ -106,8 +106,8 @@ impl LogOffsets {
     }
 }
 
-/// The guarantee that a record has once it is acknowledged. `interval` differs from `replicated` only in how often the
-/// log is flushed.
+/// The durability guarantee for acknowledged records. The `interval` and `replicated` modes differ only in how often
+/// the log is flushed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
     /// Written by every in-sync replica.

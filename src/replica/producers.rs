@@ -57,7 +57,7 @@ pub struct BatchInfo {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BatchCheck {
     Append,
-    /// All batches are already in the log. Respond with these values once `last_offset` is committed.
+    /// All batches are already in the log. Respond with their original offsets once `last_offset` is committed.
     Duplicate {
         base_offset: Offset,
         last_offset: Offset,
@@ -71,7 +71,7 @@ pub enum BatchCheck {
     InvalidProducerEpoch {
         current: ProducerEpoch,
     },
-    /// The partition is at its producer limit, and none of them can be evicted yet. The client should retry.
+    /// The partition is at its producer limit, and no producer can be evicted yet. The client should retry.
     TooManyProducers,
 }
 
@@ -92,7 +92,7 @@ pub(crate) enum FencedError {
 pub struct ProducerRow {
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
-    /// -1 if no batch in this epoch has a sequence. `last_offset` is then a marker's offset, or -1.
+    /// The last sequence in this epoch, or -1 if none. Without a sequence, `last_offset` is a marker's offset or -1.
     pub last_sequence: i32,
     pub last_offset: Offset,
     pub offset_delta: i32,
@@ -335,9 +335,9 @@ impl Producers {
         }
     }
 
-    /// Checks that the producer limit leaves room for a new producer, assuming that each of the `earlier` batches in
-    /// the same check adds one too. As in Kafka, a new producer may start at any sequence, because it may be an
-    /// existing producer whose state has expired or been deleted.
+    /// Checks that a new producer fits within the producer limit, assuming that each of the `earlier` batches also adds
+    /// a producer. As in Kafka, the first sequence is not checked, because the producer may only look new after its
+    /// state expired or was deleted.
     fn check_capacity(&self, earlier: usize, high_watermark: Offset) -> BatchCheck {
         let surplus = (self.by_id.len() + earlier + 1).saturating_sub(self.limit);
         let evictable = self.by_id.values().filter(|producer| !producer.is_pinned(high_watermark));
@@ -383,8 +383,8 @@ impl ProducerState {
         }
     }
 
-    /// Moves to a newer epoch and resets the sequences. An older epoch is ignored: it can only have been accepted by a
-    /// leader that had dropped this producer's state.
+    /// Moves to a newer producer epoch and resets the sequences. Ignores an older epoch, which can appear in the log
+    /// only if the leader had dropped this producer's state.
     fn advance_epoch(&mut self, epoch: ProducerEpoch) {
         if epoch > self.epoch {
             self.epoch = epoch;
@@ -474,7 +474,7 @@ impl BatchInfo {
 struct OngoingTransactions {
     /// The first offsets of transactions that have no marker yet.
     open: BTreeSet<Offset>,
-    /// The transactions whose marker is uncommitted and could be truncated, as first offset to marker offset.
+    /// Maps a transaction's first offset to its marker's offset while the marker is uncommitted.
     ending: BTreeMap<Offset, Offset>,
 }
 
@@ -501,8 +501,8 @@ impl OngoingTransactions {
         self.ending.retain(|_, marker| *marker >= high_watermark);
     }
 
-    /// Drops open transactions that start at or after `end`. Returns false if a marker was truncated, because its
-    /// transaction is open again and the producer can only be recovered from the log.
+    /// Drops open transactions that start at or after `end`. Returns false if a marker was truncated, which reopens its
+    /// transaction; the producer state must then be rebuilt from the log.
     fn truncate_to(&mut self, end: Offset) -> bool {
         self.open.retain(|first| *first < end);
         self.ending.values().all(|marker| *marker < end)
@@ -521,7 +521,7 @@ impl Sequence {
         Self(self.0.wrapping_add(count) & i32::MAX)
     }
 
-    /// Returns whether `self` precedes `other`, allowing for wraparound. Both must be recent.
+    /// Returns whether `self` precedes `other`, allowing for wraparound. The sequences must be close together.
     pub(crate) fn is_before(self, other: Self) -> bool {
         (1..i32::MAX / 2).contains(&self.distance_to(other))
     }

@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use super::producers::Sequence;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 
-/// The maximum number of verifications that a partition keeps for transactions that have not written to it yet.
+/// The maximum number of transactions per partition that are tracked between verification and first write.
 const MAX_VERIFICATIONS: usize = 1_000;
 
 /// A token that identifies one verification request to a transaction coordinator.
@@ -47,7 +47,7 @@ struct Verification {
 }
 
 impl Verifications {
-    /// Starts or joins a verification for a batch with sequence `first`. Returns `None` if it is already confirmed.
+    /// Starts or joins the verification of a producer's transaction. Returns `None` if it is already verified.
     pub fn start(
         &mut self,
         producer: ProducerId,

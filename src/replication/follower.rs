@@ -32,12 +32,12 @@ use crate::replica::effect::Ack;
 use lane::FollowerLane;
 use outbox::Outbox;
 
-/// The client that replicates this broker's follower partitions from their leaders. Dropping it stops all lanes.
+/// The client that replicates partitions from their leaders to this broker. Dropping it stops replication.
 pub struct ReplicationFollower {
     shared: Arc<FollowerShared>,
 }
 
-/// The state shared by all of a follower's replication lanes.
+/// The state shared by a follower's lanes (the tasks that each replicate from one leader).
 struct FollowerShared {
     context: Arc<BrokerContext>,
     broker_view: Arc<dyn BrokerView>,
@@ -46,7 +46,7 @@ struct FollowerShared {
     /// A signal sent whenever the metadata image changes.
     metadata: watch::Sender<()>,
     lanes: Mutex<BTreeMap<LaneKey, LaneHandle>>,
-    /// The dedicated reactor for catch-up lanes, if this node uses reactors.
+    /// The reactor reserved for replicas that are catching up, if this node uses reactors.
     catch_up: Option<Arc<dyn Reactor>>,
 }
 
@@ -74,8 +74,8 @@ impl ReplicationFollower {
         Self { shared: Arc::new(FollowerShared { context, broker_view, incarnation, metadata, lanes, catch_up }) }
     }
 
-    /// Executes a [`crate::partition::PartitionEffect::Open`]. Without reactors, a new lane runs on the caller's
-    /// runtime.
+    /// Opens a replication stream for `partition` after `after_ms` ([`crate::partition::PartitionEffect::Open`]).
+    /// Without reactors, any new replication task runs on the caller's runtime.
     pub fn open(&self, partition: &Arc<Partition>, after_ms: u64) {
         self.shared.open(partition, after_ms);
     }
@@ -91,7 +91,7 @@ impl ReplicationFollower {
         outboxes.iter().flatten().for_each(|outbox| outbox.acknowledge(ack));
     }
 
-    /// Notifies all lanes of a new metadata image, in which broker addresses and registrations may have changed.
+    /// Notifies all replication tasks that broker addresses and registrations may have changed.
     pub fn on_metadata(&self) {
         self.shared.metadata.send_replace(());
     }
@@ -109,9 +109,9 @@ impl FollowerShared {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the lane that a partition should use, or `None` if it has no leader. A replica starts following before
-    /// the image that assigns it is published, so a replica that the image does not list yet also uses the catch-up
-    /// lane.
+    /// Chooses the connection to the partition's leader: the catch-up lane for a replica that a reassignment is adding,
+    /// and otherwise the live lane. A replica also counts as being added while the published metadata image does not
+    /// list it yet. Returns `None` if there is no leader.
     fn route(&self, partition: &Partition) -> Option<LaneKey> {
         let (leader, _) = partition.leader()?;
         let image = self.broker_view.image();
@@ -135,7 +135,7 @@ impl FollowerShared {
         entry.wakeup.notify_one();
     }
 
-    /// Starts a lane, on a reactor if one is available. Received records are appended on that reactor.
+    /// Spawns the task that replicates from one leader and appends its records, on a reactor if there is one.
     fn start_lane(self: &Arc<Self>, route: LaneKey) -> LaneHandle {
         let wakeup = Arc::new(Notify::new());
         let lane = FollowerLane::new(Arc::clone(self), route, Arc::clone(&wakeup));
@@ -160,7 +160,7 @@ impl FollowerShared {
         self.lock().get_mut(&route).map(act)
     }
 
-    /// Removes the lane for `route` unless it has pending opens. Returns whether the lane is gone.
+    /// Removes the lane for `route` unless a partition is waiting to open a stream. Returns whether it is gone.
     fn remove_if_idle(&self, route: LaneKey) -> bool {
         let mut lanes = self.lock();
         let idle = lanes.get(&route).is_none_or(|entry| entry.pending_opens.is_empty());

@@ -65,7 +65,7 @@ struct StreamTable {
     rejected: VecDeque<StreamId>,
 }
 
-/// A follower's request, passed to the connection's sending half so that it stays in order with outgoing frames.
+/// A follower's request. The connection's sending half handles it, to keep it ordered with outgoing frames.
 enum StreamRequest {
     Open(proto::Open),
     Close(StreamHandle),

@@ -1,4 +1,4 @@
-//! The peer port, which accepts connections from other nodes and routes each to the server for its lane.
+//! The peer port, which accepts connections from other nodes and routes them by lane (traffic class).
 //!
 //! The control lane runs on the port's own runtime. Replication runs on the reactors, alongside the Kafka connections.
 //! Partitions are therefore accessed only from reactors, and Raft never waits behind bulk transfers.
@@ -41,7 +41,7 @@ pub struct PeerPort {
     _control: Task,
 }
 
-/// Routes each accepted connection to the server for its lane.
+/// Routes each accepted connection to the gRPC server for its lane (traffic class).
 struct LaneRouter {
     control: mpsc::Sender<Connection>,
     leader: SetOnce<Arc<ReplicationLeader>>,
@@ -104,7 +104,7 @@ async fn serve_replication(services: Router, connection: Box<dyn DetachedStream>
     }
 }
 
-/// Accepts connections forever. A bounded number of handshakes run concurrently, so a slow peer delays no other.
+/// Accepts connections forever. Handshakes run concurrently, up to a limit, so a slow peer delays no others.
 async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter) {
     let mut handshakes = FuturesUnordered::new();
     loop {

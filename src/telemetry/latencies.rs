@@ -44,7 +44,7 @@ impl Latencies {
     }
 }
 
-/// Returns the bucket for a value. Values below 64 have one bucket each, and each higher power of two has 64.
+/// Returns a value's bucket. Values below 64 get a bucket each; above that, each doubling spans 64 buckets.
 fn bucket(nanos: u64) -> usize {
     let doublings = (nanos | 1).ilog2().saturating_sub(SUB_BUCKET_BITS);
     (u64::from(doublings) * SUB_BUCKETS + (nanos >> doublings)) as usize

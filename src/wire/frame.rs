@@ -6,7 +6,7 @@ use crate::base::disk::FileRange;
 
 const LENGTH_BYTES: usize = 4;
 
-/// An outgoing frame: an encoded buffer that starts with the length, plus records spliced in without copying.
+/// An outgoing frame: a length-prefixed buffer, plus records that are inserted without copying when it is sent.
 #[derive(Clone, Debug)]
 pub struct Frame {
     buffer: Bytes,
@@ -94,7 +94,7 @@ pub enum FrameError {
 }
 
 impl FrameError {
-    /// Classifies an invalid length prefix. The first bytes of TLS and HTTP end up here, as they exceed any limit.
+    /// Classifies an invalid length prefix. TLS and HTTP traffic is detected here, as it parses as a huge length.
     fn from_prefix(prefix: [u8; LENGTH_BYTES], max_bytes: usize) -> Self {
         const TLS_HANDSHAKE: [u8; 2] = [22, 3];
         let length = i32::from_be_bytes(prefix);

@@ -9,7 +9,7 @@
 //! frame  <--Frame::response-------  header, ProduceResponse
 //! ```
 //!
-//! The records in [`compile_internal_topics`] and the payloads of the classic [`consumer_protocol`] use the same
+//! The records in [`internal_topics`] and the payloads of the classic [`consumer_protocol`] use the same
 //! encoding, but start with their own version number.
 //!
 //! The structs are generated from the schemas in `proto/kafka/`, whose language is documented in

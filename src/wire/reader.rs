@@ -19,8 +19,8 @@ use super::text::Text;
 use super::{Records, Uuid};
 use crate::base::limits::{KAFKA_REQUEST_ENTRY_BYTES, MAX_DECODED_REQUEST_BYTES, MAX_KAFKA_STRING_BYTES};
 
-/// The most memory that an array reserves based on its declared count. Beyond this, it grows as elements are decoded.
-/// Otherwise, an inflated count could cause a large allocation at every level of nesting.
+/// The most memory reserved for an array before its elements are decoded. Without this limit, a false element count
+/// could cause a large allocation at every level of nesting.
 const MAX_RESERVED_BYTES: usize = 64 * 1024;
 
 /// A cursor over the body of a message.
@@ -31,7 +31,7 @@ pub struct Reader {
     end: usize,
     flexible: bool,
     max_string_bytes: usize,
-    /// The remaining memory budget, which each decoded array element and tagged field reduces.
+    /// How many more bytes of memory may be spent on decoded array elements and tagged fields.
     budget_bytes: usize,
     /// Length of the strings read so far in the enclosing array elements. `None` outside of arrays.
     enclosing_bytes: Option<usize>,
@@ -152,7 +152,7 @@ impl Reader {
         Ok(Some(elements))
     }
 
-    /// Deducts the cost of `count` elements from the budget.
+    /// Deducts the memory cost of `count` array elements from `budget_bytes`.
     #[inline]
     fn charge(&mut self, field: &'static str, count: usize) -> Result<(), DecodeError> {
         let bytes = count.saturating_mul(KAFKA_REQUEST_ENTRY_BYTES + self.enclosing_bytes.unwrap_or(0));
@@ -204,8 +204,8 @@ impl Reader {
         }
     }
 
-    /// Reads the tagged fields at the end of a struct, in flexible versions. `known` decodes the tags that it
-    /// recognises and returns false for the others, which are returned undecoded.
+    /// Reads the tagged fields that end a struct in flexible versions, and returns the unknown fields undecoded.
+    /// `known` is called for each tag, and must either decode the field or return false.
     #[inline]
     pub fn tagged_fields(
         &mut self,

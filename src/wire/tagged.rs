@@ -31,7 +31,7 @@ impl From<Vec<TaggedField>> for TaggedFields {
     }
 }
 
-/// A bit set of the schema-defined tags to write.
+/// A bit set that selects which of the schema's tagged fields to write.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct KnownTags(u32);
 

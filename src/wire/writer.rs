@@ -22,13 +22,13 @@ use super::text::Text;
 use super::{Records, Uuid};
 use crate::base::limits::MAX_KAFKA_MESSAGE_BYTES;
 
-/// The minimum size of a value that is sent as a separate segment. Smaller values are cheaper to copy.
+/// Values of at least this size are sent from their own buffer. Smaller values are cheaper to copy into the frame.
 const MIN_SPLICE_BYTES: usize = 4 * 1024;
 
-/// The initial capacity for a frame, which fits most frames. The memory is reused once the frames have been sent.
+/// The initial buffer capacity, which is enough for most frames. The memory is reused after the frames are sent.
 const TYPICAL_FRAME_BYTES: usize = 512;
 
-/// The initial capacity for a record key or value, which fits most of them.
+/// The initial buffer capacity for encoding a record key or value, which is usually enough.
 const TYPICAL_VALUE_BYTES: usize = 128;
 
 const LENGTH_BYTES: usize = 4;
@@ -43,7 +43,7 @@ pub struct Writer {
     /// Size of the record batches in the frame, whether copied or spliced.
     record_bytes: usize,
     flexible: bool,
-    /// The nesting depth of tagged fields. Their size is measured in the buffer, so their contents are never spliced.
+    /// The nesting depth of tagged fields, which are always copied into `buffer` to measure their size.
     tag_depth: u32,
     message: (&'static str, i16),
     failure: Option<EncodeFailure>,
@@ -301,7 +301,7 @@ impl Writer {
         self.buffer[size_pos..size_pos + width].copy_from_slice(&prefix[..width]);
     }
 
-    /// Fails the frame because a field that the schema forbids omitting (`must`) is set but absent from this version.
+    /// Records an encoding error: `field` is set and must not be dropped, but does not exist in this version.
     #[cold]
     pub fn refuse(&mut self, field: &'static str) {
         self.failure.get_or_insert(EncodeFailure::NoSuchField { field });

@@ -35,7 +35,7 @@ const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const FILE_TYPES: [&str; 8] =
     ["log", "index", "timeindex", "txnindex", "snapshot", "log.swap", "txnindex.swap", EPOCHS_FILE];
 
-/// Log options under which a few batches fill several segments and indexes, and all reads go to the files.
+/// Log options that make a few batches fill several segments and indexes, and make every read use the files.
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 400,
     segment_ms: i64::MAX,

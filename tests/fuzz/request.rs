@@ -52,7 +52,7 @@ fn check<R: Request>(header: &RequestHeader, body: Bytes) {
     }
 }
 
-/// Runs `decode` and checks its allocations against the limit that `tests/it/wire_frames.rs` explains.
+/// Runs `decode` and asserts that it allocates at most 128 bytes per input byte, plus 1 KiB.
 fn with_memory_limit<T>(input_bytes: usize, decode: impl FnOnce() -> T) -> T {
     let (result, allocated) = allocated_by(decode);
     assert!(allocated <= 1024 + 128 * input_bytes, "decoding {input_bytes} bytes allocated {allocated} bytes");

@@ -40,7 +40,7 @@ pub const IDENTITY: ClusterIdentity =
     ClusterIdentity { id: CLUSTER, bootstrap: BootstrapId(Uuid::ZERO), recovery: RecoveryId(0) };
 const NODE: NodeId = NodeId(1);
 const DIRECTORY: DirectoryId = DirectoryId(Uuid([1; 16]));
-/// A session timeout that never expires during a test, so only other evidence of failure can fence a node.
+/// A session timeout that never expires during a test, so missed heartbeats cannot fence a node.
 const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A controller with a single-voter quorum.
@@ -153,7 +153,7 @@ pub fn create_topics(names: &[&str]) -> Command {
     Command::CreateTopics(CreateTopics { topics: names.iter().map(topic).collect(), validate_only: false })
 }
 
-/// Applies a feed to `image` up to the first progress frame, and returns the kinds of frames received.
+/// Applies metadata frames to `image` until the first progress frame, and returns the kind of each frame.
 async fn follow(feed: impl Stream<Item = std::io::Result<proto::FeedFrame>>, image: &mut Image) -> Vec<&'static str> {
     let mut kinds = Vec::new();
     let mut parts = Vec::new();
@@ -357,7 +357,7 @@ async fn a_node_whose_port_outlives_its_stream_is_fenced_once_the_port_closes() 
     fixture.wait_for(|image| !image.nodes().is_active(NODE)).await;
 }
 
-/// A session call that the node abandoned may reach the controller after the call that replaced it.
+/// A broker's abandoned request to open a session may reach the controller after the broker's retry.
 #[tokio::test]
 async fn a_late_abandoned_stream_does_not_replace_the_live_session() {
     let session_timeout = Duration::from_secs(1);
@@ -379,8 +379,8 @@ async fn a_late_abandoned_stream_does_not_replace_the_live_session() {
     }
 }
 
-/// If all nodes miss their heartbeats, the controller's own network may be at fault, so it fences them only while it
-/// can reach a quorum. A single controller is its own quorum.
+/// If all nodes miss their heartbeats, the controller's own network may be at fault. The controller therefore fences
+/// them only if it can reach a quorum, which a single controller always can.
 #[tokio::test]
 async fn a_single_controller_fences_nodes_that_all_time_out_together() {
     let fixture = TestController::with_session_timeout(Duration::from_millis(700)).await;

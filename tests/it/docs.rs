@@ -132,7 +132,7 @@ fn check_page(name: &str, title: &str, body: &str) {
     );
 }
 
-/// Runs the binary with an empty environment, because `--help` shows the values of variables. Returns its stdout.
+/// Runs `dohle` and returns its stdout. Clears the environment, because `--help` would print variable values.
 fn run_dohle(arguments: &[&str]) -> String {
     let output = Command::new(DOHLE).env_clear().args(arguments).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

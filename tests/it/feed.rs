@@ -41,7 +41,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::controller::{CLUSTER, IDENTITY, TestController, create_topics, registration};
 use crate::process::TIMEOUT;
 
-/// The frames that a mock controller sends on one metadata feed.
+/// The frames that a mock controller sends on one metadata stream.
 #[derive(Clone)]
 struct Script {
     frames: Vec<Frame>,
@@ -49,14 +49,14 @@ struct Script {
     disconnects: bool,
 }
 
-/// The scripts that all mock controllers share, in the order in which feeds are requested.
+/// The scripts shared by all mock controllers. Each new metadata stream plays the next script.
 type Scripts = Arc<Mutex<VecDeque<Script>>>;
 
 /// A function that produces a mock controller's reply to a command.
 type CommandHandler = Arc<dyn Fn(Command) -> BoxFuture<'static, Result<proto::SubmitReply, Status>> + Send + Sync>;
 
-/// A mock controller that serves one script per feed. A script that keeps its stream open is reused for all later
-/// feeds.
+/// A mock controller that plays one script per metadata stream. A script that never ends is replayed on all later
+/// streams.
 struct MockController {
     scripts: Scripts,
     current: Mutex<Option<Script>>,
@@ -200,7 +200,7 @@ fn identity(dir: &TempDir, controllers: Vec<String>) -> BrokerIdentity {
     }
 }
 
-/// Returns four topic creation records. Unlike idempotent records, they must not be applied twice.
+/// Returns four topic creation records. They are not idempotent, so the broker must not apply them twice.
 fn records() -> Vec<MetadataRecord> {
     let topic =
         |number: u8| MetadataRecord::TopicCreated { topic: TopicId(Uuid([number; 16])), name: format!("t{number}") };
@@ -296,7 +296,7 @@ async fn client_request_forwarded_by_an_older_release_is_rejected() {
     assert_eq!(handler.handle(forwarded).await.unwrap_err().code(), tonic::Code::Unimplemented);
 }
 
-/// The controller rejects every offline replica report from a removed broker, so retrying would never end.
+/// The controller rejects every offline replica report from a removed broker, so the broker must stop retrying.
 #[tokio::test]
 async fn a_removed_broker_stops_even_if_a_replica_is_offline() {
     let (topic, node, epoch) = (TopicId(Uuid([1; 16])), NodeId(1), BrokerEpoch(7));
@@ -357,7 +357,7 @@ async fn a_shutdown_before_the_logs_were_opened_is_not_clean() {
     assert_eq!(fixture.running.stop().await, None);
 }
 
-/// A command is resent if its response is lost. By then, a new topic may have the name of the deleted one.
+/// A deletion is resent if its response is lost. The retry must not delete a new topic that has the same name.
 #[tokio::test]
 async fn a_retried_deletion_does_not_delete_a_recreated_topic() {
     let fixture = Arc::new(TestController::new().await);

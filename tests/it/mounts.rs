@@ -54,7 +54,7 @@ fn can_mount(flags: &[&str]) -> bool {
     probe.is_ok_and(|status| status.success())
 }
 
-/// Returns whether this process can mount. If not, reruns `test` in a process that can, and the caller should return.
+/// Returns true if this process can mount. Otherwise, runs `test` in a child with that right and returns false.
 pub fn enter_namespace(test: &str) -> bool {
     let may_mount = std::env::var_os(MAY_MOUNT).is_some();
     if !may_mount {

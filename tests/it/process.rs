@@ -57,7 +57,7 @@ pub fn wait_for_count(what: &str, target: usize, count: impl FnMut() -> usize) {
     }
 }
 
-/// Returns the highest count as an error if it was not exceeded for `stall_timeout`.
+/// Waits until `count` reaches `target`. Fails with the highest count if it stops rising for `stall_timeout`.
 fn wait_while_rising(target: usize, stall_timeout: Duration, mut count: impl FnMut() -> usize) -> Result<(), usize> {
     let (mut highest, mut last_progress) = (0, Instant::now());
     loop {

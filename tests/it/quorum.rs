@@ -98,8 +98,8 @@ impl Process {
         self.quorum.leader_term().is_leader
     }
 
-    /// Waits until both peers have connected and an entry has been applied. A voter only starts an election to replace
-    /// a leader from which it has received an entry.
+    /// Waits until both peers have connected and an entry has been applied. A voter must have received an entry from
+    /// the leader before it will start an election to replace that leader.
     fn wait_until_connected(&self) {
         self.run(async {
             self.counters.accepted.subscribe().wait_for(|accepted| *accepted >= 2).await.unwrap();

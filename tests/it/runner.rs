@@ -1,4 +1,4 @@
-//! Tests of `tests/runner.sh` together with the harness: which failures are repeated, and what the summary shows.
+//! Tests of `tests/runner.sh` and the harness: which failed tests are rerun, and what the summary shows.
 //!
 //! Each test starts the runner on itself. In that child process the test fails on its first attempt and passes on later
 //! ones, so a wrong retry would turn the failure into a pass.
@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::harness;
 use crate::process::poll_until;
 
-/// Set in the child process to the file that counts the attempts.
+/// An environment variable that gives the child process the path of the file that counts test attempts.
 const ATTEMPTS_FILE: &str = "TEST_ATTEMPTS_FILE";
 
 /// Replaces `cargo test TARGET --` with this test program, because Cargo's lock may be held.
@@ -30,8 +30,8 @@ struct Outcome {
     last_50_lines: String,
 }
 
-/// Runs the current test under the runner, where it calls `fail` on its first `failing_attempts` attempts. Returns
-/// `None` in the child process.
+/// Reruns the current test in a child process under `tests/runner.sh`. The first `failing_attempts` attempts call
+/// `fail`. Returns `None` in the child process.
 fn run_failing(failing_attempts: usize, fail: fn()) -> Option<Outcome> {
     if let Some(path) = std::env::var_os(ATTEMPTS_FILE) {
         let attempts = fs::read(&path).unwrap_or_default().len() + 1;

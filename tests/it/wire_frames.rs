@@ -270,8 +270,8 @@ fn oracle_round_trip(api: ApiKey, version: i16, is_request: bool, body: &Bytes) 
     if rest.is_empty() { Ok(encoded.freeze()) } else { Err(format!("{} bytes left", rest.len())) }
 }
 
-/// How many bytes the decoder may allocate per input byte. An empty string grows from 1 byte to 32 as a `Text`, and a
-/// group without topics from 3 bytes to 88. The smaller buffers that a growing list has outgrown count too.
+/// How many bytes the decoder may allocate per input byte. For example, an empty string decodes from 1 byte to 32, and
+/// a group without topics from 3 bytes to 88. Reallocations of growing lists count too.
 const MEMORY_PER_BYTE: usize = 128;
 
 /// To fuzz for longer, run `DOHLE_FUZZ_SECONDS=600 cargo test --test it decoder_never_panics`. `DOHLE_SEED` sets the

@@ -190,8 +190,8 @@ fn seeds_belong_to_another_cluster(hosts: &mut Hosts<'_>) -> Result<(), String> 
     }
 }
 
-/// A node bootstraps its own cluster while its former peers still count it as a voter. It must stop without disrupting
-/// them.
+/// A node bootstraps its own cluster while its former peers still count it as a voter. The node must stop without
+/// disrupting those peers.
 fn voter_restarts_with_other_seeds(hosts: &mut Hosts<'_>) -> Result<(), String> {
     (0..VOTER_COUNT).for_each(|index| hosts.start(index, &format!("{SEEDS_FLAG} --node-id {}", index + 1)));
     hosts.wait_until("node 1 has stored the bootstrap plan", |all| all[0].stage().as_deref() == Some(STAGES[1]))?;

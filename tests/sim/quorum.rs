@@ -48,8 +48,8 @@ const TUNING: RaftTuning = RaftTuning {
     kept_entries: 50,
 };
 const FAULTS_END: Duration = Duration::from_secs(30);
-/// The chance of crashing a node while it persists a vote or a snapshot, which is when a crash is likeliest to lose
-/// them.
+/// The chance of crashing a node while it persists a vote or a snapshot. A crash at that moment is the most likely to
+/// lose the write.
 const WRITER_CRASH_PERCENT: u64 = 10;
 const WRITES_END: Duration = Duration::from_secs(40);
 
@@ -146,7 +146,7 @@ impl Cluster {
 struct History {
     trace: Trace,
     acknowledged: BTreeMap<u64, MetadataIndex>,
-    /// The client's number stored at each log index, as reported by the first node that applied that index.
+    /// The value that the client wrote at each log index, according to the first node that applied that index.
     applied: BTreeMap<MetadataIndex, u64>,
     /// The entries that each node has applied since its last start.
     applied_by_node: BTreeMap<usize, BTreeMap<MetadataIndex, u64>>,
@@ -498,7 +498,7 @@ fn inject_fault(sim: &mut Sim<'_>, cluster: &Cluster, rng: &SharedRng, trace: &T
     }
 }
 
-/// Gives a node 100 steps to run into its disk fault and halt, and then kills its process.
+/// Gives a node 100 simulation steps to hit an injected disk fault and halt, then kills its process.
 fn step_then_crash(sim: &mut Sim<'_>, name: &str) {
     for _ in 0..100 {
         if !matches!(sim.step(), Ok(false)) {

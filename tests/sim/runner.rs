@@ -266,7 +266,7 @@ struct SeedSet {
     suite: Suite,
     from: u64,
     count: u64,
-    /// The number of seeds, from the start of the range, that run twice.
+    /// How many of the first seeds run twice, to check that they replay exactly.
     twice: u64,
     mutant: Option<Mutant>,
 }
@@ -396,7 +396,7 @@ fn run_default_sets() -> Vec<Failure> {
     failures
 }
 
-/// Returns whether injected nondeterminism makes two traces differ. If not, comparing traces proves nothing.
+/// Returns whether comparing the traces of two runs detects the injected nondeterminism.
 fn is_detected(defect: Nondeterminism) -> bool {
     let run = || run_child(Suite::Quorum, 1, &["--plant".to_owned(), format!("{defect:?}")]).trace;
     let runs = thread::scope(|scope| {

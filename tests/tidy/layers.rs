@@ -1,4 +1,4 @@
-//! Checks the module layering: imports follow the layer table, pure modules stay pure, and only `host` does real I/O.
+//! Checks the module layering: modules import only lower layers, pure modules avoid async, and only `host` does I/O.
 
 use super::Report;
 use super::lexer::Source;

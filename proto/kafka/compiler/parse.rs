@@ -264,7 +264,7 @@ fn parse_simple_kind(word: &str, line: usize) -> Result<Kind> {
     Err((line, format!("unknown type `{word}`: expected one of {known}, a StructName, or one of these in [ ]")))
 }
 
-/// Parses a version range: `4-7`, `7`, or `4+`. A range like `4+` ends at `open`, and is invalid without it.
+/// Parses a version range: `4-7`, `7` or `4+`. The form `4+` requires `open`, which supplies its last version.
 fn range(text: &str, open: Option<i16>) -> Option<Versions> {
     let (first, last) = match text.split_once('-') {
         Some((first, last)) => (first.parse().ok()?, last.parse().ok()?),

@@ -12,8 +12,8 @@ pub struct StructGen<'a> {
     pub scope: &'a Scope,
     pub name: String,
     pub fields: &'a [Field],
-    /// The opening of the `impl` block for `read` and `write`, such as `impl Message for ProduceRequest {` and the
-    /// trait's constants.
+    /// The first lines of the `impl` block that holds `read` and `write`, such as `impl Message for ProduceRequest {`
+    /// followed by the trait's constants.
     pub head: String,
 }
 

@@ -51,7 +51,7 @@ pub(crate) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, IsrP
     }
 }
 
-/// Logs one warning per lagging follower, naming only its first partition: it may leave thousands of ISRs at once.
+/// Logs one warning per lagging follower, not per partition, as a follower may leave thousands of ISRs at once.
 fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrProposal)>) {
     let mut by_follower = BTreeMap::new();
     for (partition, proposal) in accepted {
@@ -64,13 +64,15 @@ fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrPr
     }
 }
 
-/// Submits a command and waits until this broker has applied the metadata that the reply is based on, so that the
-/// partitions it leads have the same settings that the controller used.
+/// Submits a command, then waits until this broker's metadata has caught up with the controller's reply. This ensures
+/// that the partition leaders see the same settings as the controller did.
 async fn submit(broker: &Broker, command: &Command, max_wait: Duration) -> Result<Reply, SubmitError> {
     let (reply, index) = broker.0.link.submit(command, &broker_origin("AlterPartition"), max_wait).await?;
     match timeout(max_wait, broker.wait_for_index(index)).await {
         Ok(()) => Ok(reply),
-        Err(_) => Err(SubmitError::Unknown("timed out waiting for this broker to apply the result".to_owned())),
+        Err(_) => Err(SubmitError::Unknown(
+            "timed out waiting for this broker's metadata to catch up with the controller".to_owned(),
+        )),
     }
 }
 

@@ -45,10 +45,10 @@ struct LinkState {
     /// The controller addresses, in the order in which they are tried while the active controller is unknown.
     addresses: Vec<String>,
     active: Option<String>,
-    /// Connections for commands and the metadata feed. A suspected controller's connection is closed, failing its
-    /// calls.
+    /// Connections for commands and metadata updates. If a controller misses heartbeats, its connection is closed so
+    /// that pending calls fail.
     peers: BTreeMap<String, Arc<Peer>>,
-    /// Connections for sessions. These stay open to a suspected controller, to detect when it responds again.
+    /// Connections for heartbeat sessions. They stay open while a controller is unresponsive, to detect its return.
     sessions: BTreeMap<String, Arc<Peer>>,
     cursor: usize,
 }
@@ -84,7 +84,7 @@ impl ControllerLink {
         }
     }
 
-    /// Resolves topic names to ids and deletes by id, or a retry could delete a new topic of the same name.
+    /// Deletes topics by id rather than by name, so that a retry cannot delete a new topic with the same name.
     async fn delete_topics(
         &self,
         request: &DeleteTopics,
@@ -159,7 +159,7 @@ impl ControllerLink {
         }
     }
 
-    /// Sends a command once. The outer error means that it should be retried.
+    /// Sends a command once. If the outer `Result` is an error, the caller should retry.
     async fn try_submit(
         &self,
         request: &proto::SubmitRequest,
@@ -208,7 +208,7 @@ impl ControllerLink {
         format!("{address} is not the active controller")
     }
 
-    /// Picks the active controller if it is known, or else the next one round-robin. Suspects are the last resort.
+    /// Picks the active controller if known, or else the next in turn. Unresponsive controllers are picked last.
     fn pick(&self) -> (String, Arc<Peer>) {
         self.pick_excluding(&[])
     }
@@ -224,12 +224,12 @@ impl ControllerLink {
         (address, peer)
     }
 
-    /// Returns whether any controller is neither suspected nor in `excluded`.
+    /// Returns whether there is a responsive controller that is not in `excluded`.
     pub(crate) fn has_healthy_except(&self, excluded: &[String]) -> bool {
         self.addresses().iter().any(|address| !excluded.contains(address) && !self.suspects.borrow().contains(address))
     }
 
-    /// Awaits a call to a controller. Fails early if that controller becomes a suspect and another one is available.
+    /// Awaits a call to a controller. Fails early if the controller misses heartbeats and another is available.
     pub(crate) async fn unless_suspected<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, String> {
         let mut suspects = self.suspects.subscribe();
         // The old address of a controller that has moved stays suspected forever, so only check current addresses.
@@ -370,7 +370,7 @@ impl LinkState {
         }
     }
 
-    /// Returns the next address round-robin. Suspects are used only if there are no others.
+    /// Returns the next controller address in turn. Skips unresponsive controllers unless all are unresponsive.
     fn next_address(&mut self, suspects: &BTreeSet<String>) -> String {
         let healthy: Vec<&String> = self.addresses.iter().filter(|address| !suspects.contains(*address)).collect();
         let candidates = if healthy.is_empty() { self.addresses.iter().collect() } else { healthy };

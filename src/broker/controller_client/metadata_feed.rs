@@ -33,7 +33,7 @@ use crate::metadata::{Delta, Image, MetadataRecord, StateHash, snapshot};
 use crate::net::Peer;
 use crate::rpc::controller as proto;
 
-/// Follows the metadata feed for as long as the broker runs, switching controllers when a feed ends.
+/// Streams metadata from a controller for as long as the broker runs, switching controllers when a stream ends.
 pub(crate) async fn follow(broker: Broker) {
     let (image, snapshot_records, tried) = Default::default();
     let unverified = broker.0.log_dirs.metadata_position();
@@ -85,21 +85,21 @@ impl From<MetadataError> for FeedEnd {
 
 struct MetadataSubscriber {
     broker: Broker,
-    /// All metadata applied so far. The published image may be one step behind.
+    /// All metadata applied so far. The broker's published image may not include the latest change yet.
     image: Image,
-    /// The records received so far of a snapshot on the current feed.
+    /// The metadata records of a partially received snapshot.
     snapshot_records: Vec<MetadataRecord>,
-    /// The controllers tried since the last up-to-date feed, oldest first. None is retried before all the others.
+    /// The controllers tried since one last served current metadata, oldest first. Untried controllers are preferred.
     tried: Vec<String>,
-    /// Whether applying the next metadata change may wait for partition directories to be created. It is set only when
-    /// the feed has nothing more to read, so that many such waits cannot add up and delay a failover.
+    /// Whether the next metadata change may wait for its partition directories to be created. This is true only if no
+    /// further changes are pending, so that many such waits cannot add up and delay a failover.
     may_wait: bool,
-    /// The metadata index and hash that the previous process reached. Cleared once the log is verified to match them.
+    /// The last metadata index and hash applied before the restart. Cleared once the controller's log matches them.
     unverified: Option<(MetadataIndex, StateHash)>,
 }
 
 impl MetadataSubscriber {
-    /// Follows the feed of one controller until it ends or fails.
+    /// Applies the metadata that one controller streams, until the stream ends or fails.
     async fn follow_next(&mut self) -> FeedEnd {
         self.snapshot_records.clear();
         let broker = self.broker.clone();
@@ -205,7 +205,7 @@ impl MetadataSubscriber {
         Ok(())
     }
 
-    /// Fetches the metadata hash at `index`, which the next entry stores. Returns `None` if that entry is too old.
+    /// Fetches the metadata hash at `index` from entry `index + 1`. Returns `None` if a snapshot replaced the entry.
     async fn hash_at(&self, index: MetadataIndex, peer: &Peer) -> Result<Option<StateHash>, FeedEnd> {
         let request = proto::FeedRequest { cluster_id: self.broker.0.link.cluster().encode(), next_index: index.0 + 1 };
         let first_frame = |channel| async move {
@@ -248,7 +248,7 @@ impl Broker {
         !context.lease.is_expired(context.now()) && self.sync_within(COMMAND_TIMEOUT).await
     }
 
-    /// Like `sync_metadata`, but skipped if a completed sync started less than `METADATA_REFRESH_INTERVAL_MS` ago.
+    /// Calls `sync_metadata`, unless the last completed sync began less than `METADATA_REFRESH_INTERVAL_MS` ago.
     ///
     /// This is for frequent requests that must also be served without a controller.
     pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {

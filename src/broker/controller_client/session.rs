@@ -136,8 +136,8 @@ async fn register(broker: &Broker, join_info: &JoinInfo) -> BrokerEpoch {
     }
 }
 
-/// Returns whether a rejected registration should not be retried. A duplicate node id is retried for two session
-/// timeouts, because the other node may be dead and about to be fenced.
+/// Returns whether a rejected registration is fatal. If the node id is already in use, registration is retried for two
+/// session timeouts, because the node that holds the id may be dead and about to be fenced.
 fn is_fatal(broker: &Broker, rejection: &Rejection, duplicate_since: &mut Option<Instant>) -> bool {
     match rejection.code {
         RejectionCode::NotController => false,
@@ -150,8 +150,8 @@ fn is_fatal(broker: &Broker, rejection: &Rejection, duplicate_since: &mut Option
     }
 }
 
-/// Reports the state of replicas and disks, and requests unfencing if needed. If the registration was removed or
-/// superseded, stops the node instead, because the controller would reject its reports.
+/// Reports the state of replicas and disks to the controller, and requests unfencing if needed. Stops the node instead
+/// if its registration was removed or superseded, because the controller would reject the reports.
 async fn report_and_unfence(
     broker: &Broker,
     image: &Image,
@@ -172,13 +172,13 @@ async fn report_and_unfence(
     report_log_ends(broker, image, epoch).await
 }
 
-/// Returns this process's registration, if `image` has it and the feature level allows reporting strays and log ends.
+/// Returns this process's registration from `image`, or `None` if the feature level is below `DATA_PROTECTION`.
 fn registration_for_reports<'a>(broker: &Broker, image: &'a Image, epoch: BrokerEpoch) -> Option<&'a Node> {
     let is_allowed = image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION;
     image.nodes().get(broker.node()).filter(|me| is_allowed && me.epoch == epoch)
 }
 
-/// Reports the stray replicas if they have changed. Returns false while the first scan is still running.
+/// Reports changes in the set-aside (stray) replicas. Returns false until the first scan for them has finished.
 async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<bool, SubmitError> {
     let Some(me) = registration_for_reports(broker, image, epoch) else { return Ok(true) };
     let Some(strays) = broker.0.log_dirs.watch_strays().borrow().clone() else { return Ok(false) };
@@ -258,8 +258,8 @@ async fn report_offline(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> R
     broker.submit(&request, &broker_origin("TakeOffline"), COMMAND_TIMEOUT).await.map(drop)
 }
 
-/// Requests unfencing if the broker is fenced and has applied its own registration. A broker that was unfenced before
-/// first waits for a heartbeat to succeed, because it would otherwise be fenced again immediately.
+/// Requests unfencing if the broker is fenced and has applied its own registration. If this is not the first unfencing,
+/// waits for a successful heartbeat first, to avoid being fenced again immediately.
 async fn request_unfence(
     broker: &Broker,
     image: &Image,
@@ -385,7 +385,7 @@ async fn send(sender: &mpsc::Sender<proto::SessionRequest>, message: Message) ->
     sent.map_err(|_| "the session stream was closed".to_owned())
 }
 
-/// The indirect probes that one controller has requested.
+/// Checks whether other nodes are reachable, on behalf of one controller.
 ///
 /// Each node has at most one probe in flight. Nothing is reported if the probe could not be sent.
 pub(crate) struct IndirectProber {
@@ -399,7 +399,7 @@ impl IndirectProber {
         Self { broker, probes }
     }
 
-    /// Starts probing those of the nodes whose address is in the metadata.
+    /// Starts checking whether the given nodes are reachable. Skips nodes that have no address in the metadata.
     pub(crate) fn probe(&mut self, silent: impl Iterator<Item = NodeId>) {
         let image = self.broker.image();
         for node in silent.take(MAX_PROBES).filter(|node| *node != self.broker.node()) {
@@ -429,8 +429,8 @@ impl IndirectProber {
     }
 }
 
-/// Proposes this node's local settings for keys that the cluster has no value for, and warns about those that the
-/// cluster overrides. Unclean elections are never enabled this way, as an operator may have disabled them since.
+/// Proposes this node's local settings as cluster settings where the cluster has no value, and warns about conflicts.
+/// Never enables unclean leader election, because an operator may have disabled it for the cluster.
 pub(crate) async fn sync_cluster_settings(broker: &Broker, image: &Image) -> Result<(), SubmitError> {
     let mut operations = Vec::new();
     for (key, value) in cluster_settings(broker.settings()) {

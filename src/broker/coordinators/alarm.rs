@@ -27,7 +27,7 @@ impl Alarm {
         *locked(&self.at)
     }
 
-    /// Clears the deadline. The caller must then poll every shard, so that each schedules its deadline again.
+    /// Clears the wake-up time. The caller must then poll every coordinator, so that each sets its deadline again.
     pub fn reset(&self) {
         *locked(&self.at) = None;
     }

@@ -27,9 +27,9 @@ pub(in crate::broker) async fn run(broker: Broker) {
 
 struct Driver<'a, C: ShardStateMachine> {
     coordinators: &'a Coordinators<C>,
-    /// The workers that replay logs. A shard always uses the same worker, so its replay jobs never overlap.
+    /// The workers that replay coordinator logs. Each log always uses the same worker, so its replays never overlap.
     loaders: &'a [Arc<dyn Worker>],
-    /// The worker that runs timers of loaded shards, which must not wait for other shards to load.
+    /// The worker that runs coordinator timers. It is separate so that log replays cannot delay the timers.
     ticker: &'a dyn Worker,
 }
 
@@ -45,7 +45,7 @@ impl<C: ShardStateMachine> Driver<'_, C> {
         }
     }
 
-    /// Handles new metadata, in which partitions may have been added, removed or given a new leader, or topics deleted.
+    /// Updates the coordinators after a metadata change, such as a new partition leader or a deleted topic.
     async fn on_metadata(&self) {
         let topics = Arc::new(std::mem::take(&mut *locked(&self.coordinators.topics)));
         // Use a worker, because a shard may stay locked for a while and this thread also runs the controller sessions.
@@ -74,7 +74,7 @@ impl<C: ShardStateMachine> Driver<'_, C> {
         }
     }
 
-    /// Replays standby shards periodically. Replaying on every commit would be costly, and a small lag is harmless.
+    /// Periodically replays new records on standby coordinators. Replaying on every commit would be too costly.
     async fn replay_standbys(&self) {
         loop {
             self.coordinators.updates.wait().await;
@@ -87,7 +87,7 @@ impl<C: ShardStateMachine> Driver<'_, C> {
         }
     }
 
-    /// Replays and activates a shard on a loader, so that the threads for requests and heartbeats are not blocked.
+    /// Loads and activates a coordinator on a worker thread, so that requests and heartbeats are not blocked.
     async fn advance(&self, shard: &Arc<Shard<C>>) {
         let loader = &self.loaders[shard.partition.index.0.unsigned_abs() as usize % self.loaders.len()];
         let shard = Arc::clone(shard);

@@ -1,5 +1,5 @@
-//! Creates the internal topics that store coordinator state on first use, and finds the coordinator of a group or
-//! transactional id, which is the leader of its partition.
+//! Creates the coordinators' internal topics on first use, and finds the coordinator of a group or transactional id.
+//! The coordinator is the leader of the partition that the id maps to.
 //!
 //! A topic gets one replica per broker, up to the configured replication factor, and the controller adds replicas as
 //! more brokers join. In a new cluster, creation first waits briefly for the brokers that are expected to join.
@@ -59,8 +59,8 @@ impl Broker {
         Ok(())
     }
 
-    /// Chooses the replication factor from the number of active brokers. First waits a bounded time until that number
-    /// reaches the configured factor or the expected cluster size (the number of voters or of registered brokers).
+    /// Chooses an internal topic's replication factor from the number of active brokers. First waits briefly for enough
+    /// brokers: the configured factor, capped at the cluster size (the larger of the voter and broker counts).
     async fn choose_replication_factor(&self, topic: &InternalTopic) -> Result<i16, SubmitError> {
         let configured = usize::try_from(self.settings().number(topic.replicas)).unwrap_or(1);
         let max_wait = INTERNAL_TOPIC_TIMEOUT;
@@ -74,7 +74,7 @@ impl Broker {
         Ok(i16::try_from(replicas).unwrap_or(i16::MAX))
     }
 
-    /// Returns the local shard for a group or transactional id, if this broker has a replica of its partition.
+    /// Returns the local coordinator for a group or transactional id, if this broker hosts the id's partition.
     pub fn coordinator<C: HostedCoordinator>(&self, id: &str) -> Result<Arc<Shard<C>>, ErrorCode> {
         let image = self.image();
         let topic = image.topics().named(C::TOPIC.name).ok_or(ErrorCode::CoordinatorNotAvailable)?;
@@ -82,7 +82,7 @@ impl Broker {
         C::coordinators(self).get(index).ok_or(ErrorCode::NotCoordinator)
     }
 
-    /// Returns all shards of one kind whose partitions this broker leads.
+    /// Returns the group or transaction coordinators whose partitions this broker leads.
     pub(crate) fn coordinators<C: HostedCoordinator>(&self) -> Vec<Arc<Shard<C>>> {
         C::coordinators(self).all().into_iter().filter(|shard| shard.is_leader()).collect()
     }

@@ -62,7 +62,7 @@ impl<C: ShardStateMachine> Coordinators<C> {
         Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm }
     }
 
-    /// Creates and closes shards so that each local partition has one. Must run before `image` is published.
+    /// Keeps one coordinator per local partition of the internal topic. Must run before `image` is published.
     pub(super) fn sync_shards(&self, image: &Image, partitions: &Partitions, images: &watch::Sender<Arc<Image>>) {
         let topic = image.topics().named(C::TOPIC.name);
         let all = topic.into_iter().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));

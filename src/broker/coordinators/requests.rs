@@ -45,8 +45,8 @@ enum Submission<T> {
 }
 
 impl<C: ShardStateMachine> Shard<C> {
-    /// Runs a request on the state machine immediately, or queues it if the shard is loading. The future resolves once
-    /// the state that the response reflects is committed.
+    /// Runs a request on the coordinator, or queues the request while the coordinator is loading. The future resolves
+    /// once all records that the response depends on are committed.
     pub(crate) fn submit<T, F>(self: &Arc<Self>, action: F) -> impl Future<Output = Result<T, ErrorCode>> + use<C, T, F>
     where
         T: Send + 'static,
@@ -104,8 +104,8 @@ impl<C: ShardStateMachine> Shard<C> {
         Submission::Queued(receiver)
     }
 
-    /// Waits for the result of a queued request. On a timeout, returns COORDINATOR_LOAD_IN_PROGRESS only if the shard
-    /// really is loading, because that error makes some clients (kafkajs) start over.
+    /// Waits for the result of a queued request. A timeout returns COORDINATOR_LOAD_IN_PROGRESS only if the coordinator
+    /// is still loading, because that error makes some clients (kafkajs) start over.
     async fn wait_for_result<T>(&self, submission: Submission<T>) -> Result<T, ErrorCode> {
         let result = match submission {
             Submission::Done(result) => return Ok(result),

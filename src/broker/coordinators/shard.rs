@@ -1,4 +1,4 @@
-//! Runs a coordinator state machine on one internal topic partition: replays the log, activates and appends.
+//! Runs a shard: the group or transaction coordinator for one partition of an internal topic.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
@@ -38,7 +38,7 @@ pub(super) struct ShardState<C: ShardStateMachine> {
     pub machine: C,
     /// The offset up to which (exclusive) the log has been applied to the state machine.
     replayed: Offset,
-    /// The partition's truncation count at the time of the last replay.
+    /// How many times the partition's log had been truncated when it was last replayed.
     truncations: u64,
     /// Requests that arrived before the shard was loaded.
     pub queued: Vec<QueuedRequest<C>>,
@@ -206,7 +206,7 @@ impl<C: ShardStateMachine> Shard<C> {
         true
     }
 
-    /// Applies a batch's records from offset `from` on. Skips undecodable records, or the shard could never load.
+    /// Applies a batch's records from offset `from` on. Undecodable records are skipped so that loading can finish.
     fn replay_batch(&self, machine: &mut C, batch: &Batch, from: Offset) {
         let (header, producer) = (batch.header(), batch.header().producer_id);
         if let Some(marker) = EndTxnMarker::from_batch(batch) {
@@ -248,8 +248,8 @@ impl<C: ShardStateMachine> Shard<C> {
         true
     }
 
-    /// Returns the state unless it is locked. The heartbeat thread must not wait for the lock, which can be held for a
-    /// long time, so on `None` the caller passes the check to a worker.
+    /// Locks the state, or returns `None` if another thread holds the lock. The lock can be held for a long time, and
+    /// waiting for it on the heartbeat thread would delay heartbeats. On `None`, the caller uses a worker instead.
     fn try_lock(&self) -> Option<MutexGuard<'_, ShardState<C>>> {
         match self.state.try_lock() {
             Ok(state) => Some(state),
@@ -258,7 +258,7 @@ impl<C: ShardStateMachine> Shard<C> {
         }
     }
 
-    /// Returns whether `tick` has work to do now. If not, schedules the driver for the next deadline.
+    /// Returns whether a timer of this coordinator is due. If none is, schedules a wake-up for the next deadline.
     pub(super) fn is_due(&self) -> bool {
         let Some(state) = self.try_lock() else { return true };
         let next = state.machine.next_deadline();
@@ -302,7 +302,7 @@ impl<C: ShardStateMachine> Shard<C> {
     }
 
     /// Returns whether this broker is still the leader in `epoch`. Unlike `Partition::is_leader_in`, this stays true
-    /// while the broker is cut off from the cluster, for work that must resume afterwards.
+    /// while the broker is cut off from the cluster, so that pending work can resume once the broker reconnects.
     pub(in crate::broker) fn is_leader_in(&self, epoch: LeaderEpoch) -> bool {
         self.partition.epoch_if_leader() == Some(epoch)
     }
@@ -426,7 +426,7 @@ impl CoordinatorLog for PartitionLog<'_> {
     }
 }
 
-/// Converts a partition error to an append error, as its Kafka error code would mislead a coordinator's clients.
+/// Converts a partition error to an append error. The partition's own error code would mislead coordinator clients.
 fn append_error(error: &PartitionError) -> AppendError {
     match error {
         PartitionError::Record(RecordError::TooLarge { .. }) => AppendError::TooLarge,

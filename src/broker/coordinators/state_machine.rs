@@ -1,4 +1,4 @@
-//! The trait through which a shard runs a coordinator state machine, with its implementation and settings for groups.
+//! The trait that group and transaction coordinators implement, and its implementation for groups.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -62,14 +62,14 @@ pub trait ShardStateMachine: Default + Send + 'static {
     fn on_topics_changed(&mut self, _env: &mut Self::Env<'_>, _topics: &ChangedTopics) {}
 }
 
-/// The inputs and outputs that a shard provides to its state machine for one step.
+/// The inputs and outputs of one call into a coordinator's state machine.
 pub struct StepContext<'a, C: ShardStateMachine> {
     pub broker: &'a BrokerContext,
     pub context: &'a C::Context,
     pub image: &'a Image,
     pub moment: Moment,
     pub partition: PartitionIndex,
-    /// The leader epoch in which the shard was loaded and in which it writes.
+    /// The leader epoch in which the coordinator was loaded. Its records are written in this epoch.
     pub epoch: LeaderEpoch,
     pub log: &'a mut dyn CoordinatorLog,
     pub responses: &'a mut Vec<DelayedReply<C::Response>>,
@@ -79,7 +79,7 @@ pub struct StepContext<'a, C: ShardStateMachine> {
 pub struct GroupContext {
     settings: GroupSettings,
     member_budget: MemberBudget,
-    /// The earliest time, in ms, at which to warn again that the memory for group members is exhausted.
+    /// The earliest time, in ms, to repeat the warning that the memory for group members is exhausted.
     next_warning_ms: AtomicU64,
 }
 

@@ -32,7 +32,7 @@ impl RecentlyFenced {
         fenced_at.extend(fenced.map(|node| (*node, now)));
     }
 
-    /// Returns whether a broker is listed to clients, which is the case if it is unfenced or was fenced very recently.
+    /// Returns whether a broker is advertised to clients. Unfenced and very recently fenced brokers are advertised.
     pub(crate) fn is_advertised(&self, node: &Node, now: Millis) -> bool {
         !node.is_fenced() || self.lock().get(&node.id).is_some_and(|at| is_recent(*at, now))
     }
@@ -84,7 +84,7 @@ mod tests {
         let is_listed =
             |image: &Image, at: u64| recently_fenced.is_advertised(image.nodes().get(NODE).unwrap(), Millis(at));
         assert!(is_listed(&unfenced, 0));
-        assert!(!is_listed(&fenced, 0), "a broker that was never unfenced is not advertised");
+        assert!(!is_listed(&fenced, 0), "a broker that was never unfenced should not be advertised");
         recently_fenced.on_metadata(&unfenced, &fenced, &delta, Millis(1_000));
         assert!(is_listed(&fenced, 1_000 + FENCED_ADVERTISE_MS - 1));
         assert!(!is_listed(&fenced, 1_000 + FENCED_ADVERTISE_MS));

@@ -43,7 +43,7 @@ impl CompactionQueue {
         self.queued.insert((Reverse(dirty_ppm), topic, index), Arc::downgrade(partition));
     }
 
-    /// Runs the next compaction pass. Returns the files that it replaced, each with its deletion delay.
+    /// Runs the next compaction pass. Returns the obsolete files, each with the delay before it may be deleted.
     pub(crate) async fn next(&mut self) -> Vec<(DeletedFiles, Duration)> {
         loop {
             if let Some(pass) = &mut self.current_pass {

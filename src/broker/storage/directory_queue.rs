@@ -38,13 +38,13 @@ impl Pending {
 }
 
 impl DirectoryQueue {
-    /// Queues the opening of a log. Returns false if the queue is not running, so that the caller must do it.
+    /// Queues a log to be opened. Returns false if the queue is not running; the caller must then open the log.
     pub fn push_open(&self, key: PartitionKey) -> bool {
         self.0.send_if_modified(|pending| pending.is_enabled && pending.opens.insert(key));
         self.0.borrow().is_enabled
     }
 
-    /// Queues the removal of a directory. Returns false if the queue is not running, so that the caller must do it.
+    /// Queues a directory for removal. Returns false if the queue is not running; the caller must then remove it.
     pub fn push_removal(&self, key: PartitionKey, name: &Arc<str>) -> bool {
         self.0.send_if_modified(|pending| pending.is_enabled && pending.removals.insert(key, name.clone()).is_none());
         self.0.borrow().is_enabled

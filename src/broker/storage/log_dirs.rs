@@ -41,7 +41,7 @@ pub struct LogDirs {
     last_shutdown: LastShutdown,
     /// Set once the broker has tried to open every replica that it had at startup.
     is_loaded: AtomicBool,
-    /// Set while directories await deletion. It starts as true, because the previous process may have left some.
+    /// Whether removed partitions may still have files to delete. Initially true, as a previous run may have left some.
     has_discarded: AtomicBool,
     /// The stray replicas that the last call to `review_strays` found.
     strays: watch::Sender<Option<Arc<Strays>>>,
@@ -54,15 +54,15 @@ pub struct LogDirs {
 /// The disk usage and partitions of one log directory.
 pub(crate) struct LogDirReport {
     pub path: PathBuf,
-    /// The disk space, or `None` if the directory has failed or the query did.
+    /// The free and total disk space, or `None` if the directory has failed or its space could not be read.
     pub space: Option<DiskSpace>,
     pub partitions: Vec<Arc<Partition>>,
 }
 
 impl LogDirs {
-    /// Opens or creates the log directories, at least one of which must be readable. If any lacks a clean shutdown
-    /// marker, the previous process is assumed to have ended in the way given by `crashed`. `meta` identifies the
-    /// owning node; each directory gets its own id.
+    /// Opens or creates the log directories, at least one of which must be readable. `crashed` is the kind of shutdown
+    /// to assume if a directory has no clean shutdown marker. `meta` identifies the owning node; each directory gets
+    /// its own id.
     pub fn open(world: &World, paths: &[PathBuf], meta: &DirMeta, crashed: LastShutdown) -> Result<Self, LogError> {
         let mut dirs = Vec::new();
         let mut first_failure = None;
@@ -105,8 +105,8 @@ impl LogDirs {
         }
     }
 
-    /// Restores the saved ids of directories that failed to open, so that their disks do not count as lost, and saves
-    /// all ids for the next start. Must be called before the node registers.
+    /// Looks up the saved id of each log directory that failed to open, so that its disk does not count as lost. Then
+    /// saves all ids for the next start. Must be called before the node registers.
     pub fn with_saved_ids(mut self, data_dir: &Path) -> Self {
         let disk = &*self.world.disk;
         let saved = saved_ids::read(disk, data_dir);
@@ -169,7 +169,7 @@ impl LogDirs {
         self.dir_of(partition).failure_reason()
     }
 
-    /// Records that the broker has tried to open every replica it had at startup. Any replica not found later is new.
+    /// Records that startup has tried to open every existing replica. From now on, a replica without a log is new.
     pub fn mark_loaded(&self) {
         self.is_loaded.store(true, Ordering::Release);
     }
@@ -264,8 +264,8 @@ impl LogDirs {
         Ok(Partition::new(Arc::clone(context), (topic, name, index), log, found.producers, high_watermark, settings))
     }
 
-    /// Returns the log directory that holds the partition, and true. For a new partition, returns the log directory
-    /// with the fewest partitions, preferably one that is not full, and false.
+    /// Returns the log directory for a partition, and whether the partition already exists there. A new partition goes
+    /// to the log directory with the fewest partitions, preferably one that is not full.
     fn dir_for(
         &self,
         full_log_dirs: &FullLogDirs,
@@ -282,7 +282,7 @@ impl LogDirs {
         Ok((emptiest.ok_or_else(no_dir)?, false))
     }
 
-    /// Returns the log directory that holds the partition, if any. Sets aside a same-named replica of another topic.
+    /// Returns the log directory that holds the partition, if any. Sets aside a replica with the wrong topic id.
     fn dir_for_existing(
         &self,
         topic: TopicId,
@@ -301,8 +301,8 @@ impl LogDirs {
         Ok(holder)
     }
 
-    /// Reads the topic id from a partition's directory in `dir`, if there is one. Fails if the id is missing or looks
-    /// like a corrupted `topic`, because the log would otherwise be replaced, or discarded as another topic's.
+    /// Reads the topic id from a partition's directory in `dir`, if the directory exists. Fails if the id is missing or
+    /// looks like a corrupted copy of `topic`, so that a valid log is not overwritten or discarded by mistake.
     fn read_topic_id(
         &self,
         dir: &Dir,
@@ -330,8 +330,8 @@ impl LogDirs {
         )))
     }
 
-    /// Removes directories with this partition's name from all log directories except `chosen`. They are left over from
-    /// a replica that lost its topic id in a machine crash.
+    /// Removes this partition's directory from every log directory except `chosen`. Such leftovers occur when a machine
+    /// crash loses a replica's topic id file.
     fn remove_leftovers(&self, chosen: Option<&Dir>, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         for dir in self.usable().filter(|dir| chosen.is_none_or(|chosen| !std::ptr::eq(*dir, chosen))) {
             let path = dir.files.partition_path(name, index);
@@ -349,8 +349,8 @@ impl LogDirs {
         self.dirs.iter().filter(|dir| dir.failure_reason().is_none())
     }
 
-    /// Fails if the partition may be in a failed log directory. Creating it elsewhere would give it two logs once that
-    /// directory is repaired.
+    /// Fails if the partition may be in a failed log directory. Creating the partition elsewhere would leave two logs
+    /// for it once the failed directory is repaired.
     fn check_failed_dirs(&self, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         let mut failed = self.dirs.iter().filter_map(|dir| Some((dir, dir.failure_reason()?)));
         let Some((dir, reason)) = failed.find(|(dir, _)| !self.is_loaded() || dir.entry(name, index).is_some()) else {
@@ -380,7 +380,7 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Renames a replica's directory. `remove_discarded` makes that durable, and then deletes the files.
+    /// Marks a replica's directory for deletion by renaming it. `remove_discarded` syncs the rename and deletes it.
     fn discard(&self, dir: &Dir, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         let discarded = dir.files.discard(name, index, self.world.entropy.uuid());
         self.has_discarded.store(true, Ordering::Relaxed);
@@ -442,7 +442,7 @@ impl LogDirs {
         self.dir_of(partition).files.save_records(&partition.name, partition.index, from, self.world.entropy.uuid())
     }
 
-    /// Durably lowers a partition's checkpointed offsets to `to`. Must be called before the log is truncated there.
+    /// Durably lowers a partition's checkpointed offsets to `to`. Must be called before truncating the log to `to`.
     pub fn lower_recovery_point(&self, partition: &Partition, to: Offset) -> Result<(), LogError> {
         let lower = |entry: CheckpointEntry| CheckpointEntry {
             high_watermark: entry.high_watermark.min(to),
@@ -453,7 +453,7 @@ impl LogDirs {
         self.update_entry(partition, lower).write_if_dirty()
     }
 
-    /// Durably checkpoints `start` as a partition's log start offset. Must be called before the log is reset to it.
+    /// Durably checkpoints `start` as a partition's log start offset. Must be called before resetting the log.
     pub fn reset_log_start(&self, partition: &Partition, start: Offset) -> Result<(), LogError> {
         let reset = |entry: CheckpointEntry| CheckpointEntry {
             high_watermark: entry.high_watermark.min(start),
@@ -464,8 +464,8 @@ impl LogDirs {
         self.update_entry(partition, reset).write_if_dirty()
     }
 
-    /// Updates a partition's checkpoint entry. `change` must read the partition under the entry's lock, so that stale
-    /// offsets cannot be stored after a truncation was prepared or the partition was removed.
+    /// Updates a partition's checkpoint entry. Read the partition's offsets inside `change`, which runs under a lock.
+    /// Offsets read earlier could be made stale by a concurrent truncation or removal.
     fn update_entry(&self, partition: &Partition, change: impl FnOnce(CheckpointEntry) -> CheckpointEntry) -> &Dir {
         let dir = self.dir_of(partition);
         dir.update_entry(&partition.name, partition.index, |entry| (!partition.is_removed()).then(|| change(entry)));
@@ -487,8 +487,8 @@ impl LogDirs {
     }
 }
 
-/// Builds the error for a partition found in two log directories. This happens if it was moved off a directory that was
-/// not writable and later came back to another one. The logs do not show which of them is current.
+/// Builds the error for a partition that exists in two log directories, where either log may be the current one. This
+/// happens if a replica was moved off an unwritable directory and later recreated in another directory.
 fn duplicate_log_error(dirs: [&Dir; 2], name: &str, index: PartitionIndex) -> PartitionError {
     let [first, second] = dirs.map(|dir| dir.files.partition_path(name, index).display().to_string());
     PartitionError::Storage(format!(

@@ -74,7 +74,7 @@ impl LogMaintenance {
         next_check.into_iter().chain(next_removal).min().map(|at| at.max(self.next_round))
     }
 
-    /// Starts a round that checks the partitions and deletes the files that are due.
+    /// Starts a maintenance round, which checks the partitions that are due and deletes obsolete files.
     pub(crate) fn start_round(&mut self, broker: Broker) -> impl Future<Output = MaintenanceOutcome> + use<> {
         let now = Instant::now();
         self.next_round = now + MAINTENANCE_PAUSE;

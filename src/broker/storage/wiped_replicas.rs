@@ -27,8 +27,8 @@ pub(crate) fn warn_about_wiped(image: &Image, me: NodeId, log_dirs: &LogDirs) {
     }
 }
 
-/// Fails if a replica's directory is gone while the controller still relies on that replica. An empty replacement could
-/// become leader and make the followers truncate all their records. Blocks on disk I/O.
+/// Fails if a replica's directory is gone although the replica may still be elected leader. If it were recreated empty
+/// and elected, the followers would truncate all their records. Blocks on disk I/O.
 pub(crate) fn check_not_wiped(
     topic: &Topic,
     index: PartitionIndex,
@@ -61,7 +61,7 @@ fn may_lead(partition: &Partition, me: NodeId) -> bool {
     partition.replicas.len() > 1 && (is_eligible || state.leader.is_none() && state.last_known_leader == Some(me))
 }
 
-/// Returns whether the partition has a single replica that the controller does not know to have all committed records.
+/// Returns whether the partition has only one replica, and that replica may lack committed records.
 fn is_unverified(partition: &Partition) -> bool {
     let state = &partition.state;
     let is_complete = !state.isr.with(state.elr).is_empty() && state.recovery == LeaderRecovery::Recovered;

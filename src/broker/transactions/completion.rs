@@ -44,13 +44,13 @@ struct Attempt {
     remaining: Vec<PartitionName>,
 }
 
-/// Limits on concurrent marker writes. Retries have their own limit, because each may block for seconds.
+/// Limits on concurrent transaction marker writes. Retries have a separate limit, as a retry may block for seconds.
 struct Permits {
     first: Semaphore,
     retry: Semaphore,
 }
 
-/// Completes transactions for as long as the broker runs. Uses a reactor if there is one, so as not to delay Raft.
+/// Completes transactions for as long as the broker runs. Prefers a reactor thread, to avoid delaying Raft.
 pub(in crate::broker) async fn run(broker: Broker, completions: Arc<CompletionQueue>) {
     let Some(reactor) = broker.0.context.next_reactor() else { return complete_all(&broker, &completions).await };
     // Cancelling this task drops `_running`, which stops the task that is spawned on the reactor below.
@@ -84,7 +84,7 @@ async fn complete_all(broker: &Broker, completions: &CompletionQueue) {
     }
 }
 
-/// Fetches producer ids whenever a coordinator runs out. A transaction at the maximum epoch needs a new id to end.
+/// Fetches producer ids on demand. A producer at the maximum epoch needs a new id to end a transaction.
 pub(in crate::broker) async fn refill_producer_ids(broker: Broker) {
     loop {
         broker.0.producer_ids.refill_needed.notified().await;
@@ -145,7 +145,7 @@ async fn send_markers(broker: &Broker, marker: &TransactionMarker, partitions: V
     attempt
 }
 
-/// Groups partitions by leader. An unknown partition counts as done: it existed when it was added, so it was deleted.
+/// Groups partitions by leader. A partition missing from the metadata was deleted, so it needs no marker.
 fn group_by_leader(image: &Image, partitions: Vec<PartitionName>) -> (Attempt, BTreeMap<NodeId, Vec<PartitionName>>) {
     let (mut attempt, mut by_leader) = (Attempt::default(), BTreeMap::<_, Vec<_>>::new());
     for name in partitions {
@@ -166,8 +166,8 @@ fn completed_partitions(response: &WriteTxnMarkersResponse) -> Vec<PartitionName
     done.map(|(topic, partition)| (topic.clone(), partition.partition_index)).collect()
 }
 
-/// Returns whether this error code means that the transaction has ended in a partition. A partition that has seen a
-/// newer producer epoch rejects the marker, but has no open transaction from the old epoch.
+/// Returns whether a marker write with this error code needs no retry. INVALID_PRODUCER_EPOCH counts as success,
+/// because a partition that has seen a newer producer epoch has no open transaction from the old epoch.
 fn is_completed(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::None | ErrorCode::InvalidProducerEpoch)
 }

@@ -57,8 +57,8 @@ pub(super) fn build_request(marker: &TransactionMarker, partitions: &[(Text, i32
 }
 
 impl Broker {
-    /// Writes markers to partitions that this broker leads, and waits until each has committed or failed. `client`
-    /// names the sender in log messages about rejections.
+    /// Writes transaction markers to partitions that this broker leads, and waits until each write commits or fails.
+    /// `client` identifies the sender when a rejected marker is logged.
     pub(crate) async fn write_markers(&self, request: WriteTxnMarkersRequest, client: &str) -> WriteTxnMarkersResponse {
         let markers = join_all(request.markers.into_iter().map(|marker| self.write_marker(marker, client))).await;
         WriteTxnMarkersResponse { markers, ..Default::default() }

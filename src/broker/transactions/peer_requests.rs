@@ -15,7 +15,7 @@ use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use crate::wire::messages::write_txn_markers::WriteTxnMarkersRequest;
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
 
-/// A Kafka request that brokers send to each other. A client that sends it gets the same response.
+/// A Kafka request that brokers send to each other. It is handled the same way when a client sends it.
 pub(super) trait PeerRequest: Request {
     /// The version that brokers use.
     const VERSION: i16;
@@ -24,7 +24,7 @@ pub(super) trait PeerRequest: Request {
 }
 
 impl Broker {
-    /// Sends a request to `node`, which may be this broker. Returns `None` if it times out or is fenced first.
+    /// Sends a request to `node`, which may be this broker. Returns `None` on a timeout or if `node` gets fenced.
     pub(super) async fn send_to_broker<R: PeerRequest>(&self, node: NodeId, request: R) -> Option<R::Response> {
         if node == self.node() {
             let max_wait = PEER_REQUEST_TIMEOUT;

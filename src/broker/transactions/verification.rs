@@ -25,8 +25,8 @@ use crate::wire::messages::add_partitions_to_txn::{
 use crate::wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::wire::{ErrorCode, Text};
 
-/// The maximum number of verification requests per batch. Verification must be repeated if the previous transaction's
-/// marker arrives while it is in flight, which can happen only once.
+/// Maximum number of attempts to verify that a batch belongs to an open transaction. An attempt must be repeated if the
+/// previous transaction's marker arrives during the attempt, which can happen only once.
 const MAX_ATTEMPTS: usize = 3;
 
 /// The first version of TxnOffsetCommit that supports TRANSACTION_ABORTABLE.
@@ -142,8 +142,8 @@ fn code_for(partition: &Partition, result: Option<&AddPartitionsToTxnResult>) ->
     found.map_or(ErrorCode::CoordinatorNotAvailable, |it| it.partition_error_code)
 }
 
-/// Maps a verification error to a TxnOffsetCommit error. An unreachable transaction coordinator must not make the
-/// client look for a new group coordinator.
+/// Maps a verification error to a TxnOffsetCommit error. Retriable errors become COORDINATOR_LOAD_IN_PROGRESS, so that
+/// the client retries without looking for a new group coordinator.
 fn offset_commit_error(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,

@@ -76,7 +76,7 @@ pub(super) async fn run(
     status.quorum.as_ref().map_or(Ok(()), quorum::check_leader)
 }
 
-/// Maximum number of offline replicas to list, since a failed disk would list all its replicas with the same reason.
+/// Maximum number of offline replicas to print. One failed disk can take many replicas offline for the same reason.
 const MAX_OFFLINE_SHOWN: usize = 10;
 
 pub(super) fn format_status(status: &ClusterStatus) -> String {

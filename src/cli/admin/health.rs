@@ -57,7 +57,7 @@ pub(super) fn format_not_ready(readiness: &Readiness) -> String {
 
 /// Requests `/readyz` over the existing gRPC connection. The admin port serves both gRPC and plain HTTP.
 async fn get_readiness(admin: &AdminClient) -> Result<Response<Readiness>, Status> {
-    let request = Request::get("/readyz").body(tonic::body::Body::empty()).expect("/readyz is a valid URI");
+    let request = Request::get("/readyz").body(tonic::body::Body::empty()).expect("/readyz should be a valid URI");
     let response = admin.channel().oneshot(request).await.map_err(|error| Status::from_error(Box::new(error)))?;
     let body = to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await;
     let body = body.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -223,7 +223,7 @@ async fn move_replicas(
     Err(CliError { exit: Exit::Unsafe, message })
 }
 
-/// Fails if `admin` is connected to the node being decommissioned, which stops before the command finishes.
+/// Fails if `admin` is connected to the node being decommissioned, because that node stops during the command.
 async fn ensure_other_node(admin: &AdminClient, node_id: i32) -> Result<(), CliError> {
     let status = admin.call(ClusterClient::new(admin.channel()).status(ClusterStatusRequest {})).await?;
     if status.responder_id != Some(node_id) {
@@ -236,7 +236,7 @@ async fn ensure_other_node(admin: &AdminClient, node_id: i32) -> Result<(), CliE
     Err(CliError { exit: Exit::Unsafe, message })
 }
 
-/// Removes the node from the quorum if it is a voter. Another controller replaces it if one is available.
+/// Removes the node from the quorum if it is a voter. A spare controller, if any, becomes a voter in its place.
 async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
     let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;
     if quorum.voters.iter().any(|voter| voter.node_id == node_id) {

@@ -153,7 +153,7 @@ pub(super) async fn run(
     }
 }
 
-/// Executes `first_plan`, then keeps requesting and executing new plans until one is empty.
+/// Executes `first_plan`, then requests and executes further plans until no moves remain.
 pub(super) async fn reassign(
     admin: &AdminClient,
     brokers_to_empty: &[i32],
@@ -188,7 +188,7 @@ pub(super) async fn reassign(
     }
 }
 
-/// Selects the moves to start within `limit`. A move that replaces a stuck move does not count as an extra one.
+/// Selects the reassignments to start, up to `limit`. Partitions that are already moving are always included.
 fn next_moves(plan: Vec<Reassignment>, moving: &BTreeSet<(String, i32)>, limit: MoveLimit) -> Vec<Reassignment> {
     let (mut next, new): (Vec<_>, Vec<_>) =
         plan.into_iter().partition(|m| moving.contains(&(m.topic.clone(), m.partition)));

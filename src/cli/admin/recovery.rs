@@ -129,7 +129,7 @@ pub(super) async fn recover(
     finish(&recovery, (!yes).then_some(unconfirmed), world, output, console)
 }
 
-/// Prints the recovery summary, then commits the recovery. If `unconfirmed` is set, fails with that message instead.
+/// Prints the recovery summary and commits the recovery. If `unconfirmed` holds an error message, fails instead.
 fn finish(
     recovery: &PreparedRecovery,
     unconfirmed: Option<&str>,

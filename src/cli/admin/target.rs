@@ -52,7 +52,7 @@ impl Target {
     }
 }
 
-/// Returns the admin address that `env` configures. Inside a container, the CLI has the same environment as the node.
+/// Returns the admin address configured in `env`. In a container, the CLI shares the node's environment.
 fn local_address(env: Vec<(String, String)>) -> String {
     let (NodeConfig { admin_listen, .. }, _) = NodeConfig::load(None, env, &[]);
     match admin_listen {
@@ -73,7 +73,7 @@ pub(in crate::cli) struct CliError {
 pub(super) struct AdminClient {
     address: String,
     channel: Channel,
-    /// Whether the node reported that its last response may be out of date, because it cannot reach the quorum.
+    /// Whether the node marked its last response as possibly stale, which happens when the quorum is unreachable.
     is_stale: AtomicBool,
 }
 
@@ -195,7 +195,7 @@ fn connect_error(address: &str, error: &io::Error) -> CliError {
     CliError { exit: Exit::CannotConnect, message: format!("cannot connect to {address}: {error}\nhint: {hint}") }
 }
 
-/// Returns the root cause of an error. The wrapping errors only name the layers that it passed through.
+/// Returns the innermost cause of an error, because the outer errors add only the names of library layers.
 fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     let mut cause = error;
     while let Some(source) = cause.source() {

@@ -83,7 +83,7 @@ struct TxnDetails {
 struct TxnPartition {
     topic: String,
     partition: i32,
-    /// The transaction's first offset, or `None` if it has not written to this partition or has already ended in it.
+    /// The transaction's first offset in this partition, or `None` if the transaction is not open there.
     start_offset: Option<i64>,
     /// The error that prevented looking up the start offset, if any.
     problem: Option<String>,

@@ -14,7 +14,7 @@ use crate::wire::messages::offset_commit::{
 };
 use crate::wire::{ApiKey, Frame, Message, RequestHeader, Text, Writer};
 
-/// The OffsetCommit version to send. It identifies topics by name, and all recent Kafka releases support it.
+/// The OffsetCommit version to send. This version uses topic names and works with all recent Kafka releases.
 const VERSION: i16 = 8;
 
 /// The byte position of the correlation id in a request frame, after the length, API key and version.

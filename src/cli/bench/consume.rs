@@ -1,4 +1,4 @@
-//! The benchmark's fetch workload. It reads each partition from offset 0 and starts over when it reaches the end.
+//! The benchmark's fetch workload, which repeatedly reads each partition from offset 0 to the end.
 //!
 //! Every batch must have a valid checksum and directly follow the previous batch.
 
@@ -11,7 +11,7 @@ use crate::wire::header::ResponseHeader;
 use crate::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use crate::wire::{ApiKey, Frame, Message, Records, Text, Writer};
 
-/// The Fetch version to send. It identifies topics by name, and every Kafka release in use supports it.
+/// The Fetch version to send. This version uses topic names and works with every Kafka release in use.
 const VERSION: i16 = 4;
 const MAX_FETCH_BYTES: i32 = 50 * 1024 * 1024;
 const MAX_PARTITION_BYTES: i32 = 1024 * 1024;

@@ -18,7 +18,7 @@ use crate::telemetry::Latencies;
 use crate::wire::frame::{FrameError, next_frame};
 use crate::wire::{ApiKey, DecodeError, ErrorCode, RequestHeader, Text};
 
-/// The largest accepted response. Fetch requests ask for less than this.
+/// The maximum size of a response. The benchmark's Fetch requests ask for fewer bytes than this limit.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 const RECEIVE_BYTES: usize = 1024 * 1024;
 

@@ -28,7 +28,7 @@ pub(super) struct ChaosStep {
     pub(super) action: ChaosAction,
 }
 
-/// How long to wait before the first fault, so that some records have been written by then.
+/// How long to wait before the first fault, so that the producers can write some records first.
 const WARM_UP: Duration = Duration::from_secs(1);
 
 /// The range of the random delay between two steps.

@@ -16,14 +16,14 @@ use crate::base::ids::{Offset, PartitionIndex};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct RunId(pub(super) u64);
 
-/// The stream of records from one producer to one partition. Record order is guaranteed only within such a lane.
+/// A lane: the records that one producer sends to one partition. Order is guaranteed only within a lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ProducerPartition {
     pub(super) partition: PartitionIndex,
     pub(super) producer: u32,
 }
 
-/// The position of a record within its lane, starting at 0.
+/// The position of a record among those that its producer sent to the same partition, starting at 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct SeqNo(pub(super) u64);
 
@@ -145,7 +145,7 @@ impl ReadHistory {
         }
     }
 
-    /// Records one consumed record. Returns its lane and sequence number, or `None` if it is unexpected or a duplicate.
+    /// Tracks a consumed record. Returns its origin and sequence number, or `None` if unexpected or duplicated.
     pub(super) fn on_record(
         &mut self,
         partition: PartitionIndex,
@@ -191,7 +191,7 @@ impl ReadHistory {
         self.found.contains_key(&(lane, seq))
     }
 
-    /// Compares this complete read with the acknowledged writes and with an earlier consumer's read.
+    /// Compares the records in this history with the acknowledged writes and with what an earlier consumer read.
     pub(super) fn compare(&self, writes: &WriteHistory, earlier: &Self) -> Findings {
         let is_same_run = self.run == writes.run && self.run == earlier.run;
         assert!(is_same_run, "the compared histories must belong to the same run");
@@ -243,7 +243,7 @@ pub(super) struct Findings {
     pub(super) wrong_offset: u64,
     /// Records that the two consumers read at different offsets, or whose offset is not the previous offset plus one.
     pub(super) inconsistent: u64,
-    /// Records found in a partition although this run never sent them there.
+    /// The number of records found in a partition that this lab run never sent them to.
     pub(super) unexpected: u64,
     pub(super) first_lost: Vec<LostRecord>,
 }
@@ -292,7 +292,7 @@ impl LiveChecker {
         }
     }
 
-    /// Counts the acknowledged records whose offset the consumer has passed without seeing them.
+    /// Counts the acknowledged records that are below the consumer's position but were never read.
     pub(super) fn lost(&self) -> u64 {
         let is_passed = |(partition, offset): &&(PartitionIndex, Offset)| *offset < self.reads.next_offset(*partition);
         self.unread.iter().filter(is_passed).count() as u64

@@ -22,7 +22,7 @@ pub(super) const TOPIC: Text = Text::from_static("lab-newcomers");
 /// The interval between metadata requests while waiting for new leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A client that connects through the running nodes and writes to the partitions that the paused node led.
+/// A client that avoids connecting to the paused node, and writes to the partitions which that node led.
 pub(super) struct FreshClient {
     node: NodeId,
     led: BTreeSet<PartitionIndex>,

@@ -65,7 +65,7 @@ pub(super) async fn run_interactive(
     }
 }
 
-/// Returns a channel of typed lines. The channel is closed if there is no terminal.
+/// Returns a channel of the lines that the user types. The channel is closed if there is no terminal.
 fn open_input(is_terminal: bool) -> Result<mpsc::Receiver<String>, LabError> {
     if is_terminal {
         return host::stdin_lines().map_err(|cause| LabError::Io { action: "read from the terminal", cause });

@@ -26,13 +26,13 @@ pub(super) const PARTITIONS: i32 = 12;
 pub(super) const REPLICAS: i16 = 3;
 pub(super) const MIN_ISR: u32 = 2;
 
-/// How long a producer retries a record before failing it. This is much longer than a failover should take.
+/// How long a producer retries a record before giving up. A failover should take much less time.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The interval between metadata refreshes.
 const METADATA_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long the final read of the topic may go without receiving a record before it fails.
+/// How long to wait for the next record when reading the topic back at the end of a run.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const TOPIC: Text = Text::from_static("lab");

@@ -20,7 +20,7 @@ pub(super) struct FailoverPhases {
     pub(super) new_leader_ms: Option<u64>,
     /// The time until the new leaders acknowledged a fresh client's writes, if the scenario measures this.
     pub(super) fresh_write_ms: Option<u64>,
-    /// The time until a topic could be created, if measured. This shows when the brokers reach an active controller.
+    /// The time until creating a topic succeeded, which requires a reachable active controller. `None` if unmeasured.
     pub(super) create_topic_ms: Option<u64>,
 }
 
@@ -55,8 +55,8 @@ impl FailoverPhases {
     }
 }
 
-/// Returns the milliseconds from `fault_time` to the timestamp of a log line. Returns `None` if the line is older, or
-/// too late to belong to this failover.
+/// Returns the milliseconds from `fault_time` to the timestamp of a log line. Returns `None` if the line was logged
+/// before the fault, or at least `MAX_FAILOVER_MS` after the fault.
 fn millis_since(line: &str, fault_time: WallMillis) -> Option<u64> {
     let time = line.split_once('T')?.1;
     let (clock, fraction) = (time.get(..8)?, time.get(9..12)?);

@@ -30,8 +30,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for one readiness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The timeout for the cluster to accept an admin operation or become healthy. It is generous because, on an overloaded
-/// machine, the controllers may need many elections before one stays active.
+/// How long to wait for the cluster to accept an admin operation or become healthy. The timeout is long because an
+/// overloaded machine can cause many controller elections in a row.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The number of log lines shown when a node exits unexpectedly or does not become ready.
@@ -108,7 +108,7 @@ impl LabNodes {
         Ok(())
     }
 
-    /// Deletes a stopped node's data directory. This can be slow, so it runs on a worker thread as the load continues.
+    /// Deletes a stopped node's data directory. Uses a worker thread, so that a slow deletion does not stall the load.
     pub(super) async fn wipe(&self, node: NodeId) -> Result<(), LabError> {
         let (disk, dir) = (Arc::clone(&self.world.disk), self.data_dir(node));
         let worker = self.world.executor.worker("lab.wipe");
@@ -179,7 +179,7 @@ impl LabNodes {
         result.map_err(io_error("pause or resume a node"))
     }
 
-    /// Returns the logs of all nodes, including removed ones, by reading log files from node 1 until one is missing.
+    /// Returns the logs of all nodes, including removed nodes. Stops at the first node id that has no log file.
     pub(super) fn read_logs(&self) -> Vec<String> {
         let logs = (1..).map_while(|id| self.world.disk.read(&self.log_path(NodeId(id))).ok().flatten());
         logs.map(|log| String::from_utf8_lossy(&log).into_owned()).collect()
@@ -208,7 +208,7 @@ impl LabNodes {
         LabManifest::new(&self.dir.path, self.nodes.iter().filter_map(entry).collect())
     }
 
-    /// Restarts one node, if any, that exited gracefully without the lab stopping it, and returns its id.
+    /// Restarts the first node that was stopped gracefully from outside the lab, if any, and returns its id.
     pub(super) fn supervise(&mut self) -> Result<Option<NodeId>, LabError> {
         for node in self.ids() {
             if self.has_stopped(node)? {
@@ -319,8 +319,8 @@ async fn probe(world: &World, admin: &str) -> io::Result<String> {
     Ok(response)
 }
 
-/// Finds `count` consecutive free ports below the ephemeral range. An outgoing connection could take an ephemeral port
-/// before the node binds it, and could even connect to itself while the node is down.
+/// Finds `count` consecutive free ports. Avoids ephemeral ports, because an outgoing connection could take such a port
+/// before the node binds it, or connect to itself on that port while the node is down.
 async fn find_free_addresses(world: &World, count: u16) -> io::Result<Vec<String>> {
     let mut last_error = io::Error::other("no ports were tried");
     for _ in 0..MAX_PORT_ATTEMPTS {

@@ -96,7 +96,7 @@ pub(super) enum LabEvent {
         node: NodeId,
         #[serde(rename = "gap_ms", serialize_with = "serialize_ms")]
         gap: Duration,
-        /// The time until any partition that the failed node led acknowledged a write again.
+        /// The time until the first of the failed node's partitions acknowledged a write again.
         #[serde(rename = "first_ack_ms", serialize_with = "serialize_ms")]
         first: Duration,
     },
@@ -126,7 +126,7 @@ pub(super) enum LabEvent {
     Voters {
         nodes: Vec<i32>,
     },
-    /// The end of the CPU load, with the number of fencings, probes of silent nodes and controller changes it saw.
+    /// The CPU load ended. Counts how often nodes were fenced, went silent or became the active controller.
     SaturationEnded {
         fenced: usize,
         suspected: usize,
@@ -141,7 +141,7 @@ struct Outage {
     node: NodeId,
     fault: FaultReport,
     since: Duration,
-    /// The time when the node was confirmed down. The old leader may have acknowledged records sent before then.
+    /// When the node was confirmed down. The node may still have acknowledged records that were sent earlier.
     down_at: Option<Duration>,
     /// The partitions that have not recovered yet, each with the time of its latest acknowledgement.
     waiting: BTreeMap<PartitionIndex, Duration>,
@@ -328,7 +328,7 @@ pub(super) struct ScenarioPlan {
     pub(super) rate_per_second: u32,
     pub(super) seconds: u64,
     pub(super) producers: u32,
-    /// The minimum number of faults for a conclusive run.
+    /// The minimum number of injected faults. A run with fewer faults is reported as inconclusive.
     pub(super) min_faults: u32,
     pub(super) partitions: i32,
     pub(super) replicas: i16,
@@ -356,7 +356,7 @@ pub(super) enum Verdict {
     Unknown,
 }
 
-/// The minimum number of acknowledged records for a conclusive run.
+/// The minimum number of acknowledged records. A run with fewer records is reported as inconclusive.
 const MIN_ACKED: u64 = 500;
 
 impl LabReport {

@@ -38,7 +38,7 @@ pub(super) struct ScaleScenario<'a> {
     nodes: &'a mut LabNodes,
     load: &'a Load,
     rng: Rng,
-    /// The earliest time at which the next membership change may start, to spread the changes evenly over the run.
+    /// The earliest start time of the next membership change. Changes are spread evenly over the run.
     next_start: Instant,
     interval: Duration,
 }
@@ -109,7 +109,7 @@ impl<'a> ScaleScenario<'a> {
         Ok(())
     }
 
-    /// Takes down a controller and restarts it: with an empty disk if it was killed, otherwise at a new address.
+    /// Kills a controller and restarts it with an empty disk, or stops it and restarts it at a new address.
     async fn replace(&mut self, node: NodeId, fault: FaultReport) -> Result<(), LabError> {
         let before = voter_identity(&self.wait_healthy(node, |_| None).await?, node);
         let fault_time = self.world.clock.now();

@@ -81,13 +81,13 @@ pub(super) async fn run_headless(
     Ok(exit)
 }
 
-/// Searches the logs of the nodes for a panic. A scenario that restarts the node would otherwise hide it.
+/// Returns the first panic in the nodes' logs. A crash could otherwise go unnoticed, as scenarios restart nodes.
 fn first_panic(logs: &[String]) -> Option<String> {
     let line = logs.iter().flat_map(|log| log.lines()).find(|line| line.contains(" panicked at "))?;
     Some(format!("a node crashed: {line}"))
 }
 
-/// The minimum number of faults for a conclusive `chaos` run.
+/// The minimum number of injected faults. A `chaos` run with fewer faults is reported as inconclusive.
 const MIN_CHAOS_FAULTS: u32 = 3;
 
 fn build_plan(scenario: Scenario, arguments: &LabArguments, world: &World) -> ScenarioPlan {

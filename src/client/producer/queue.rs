@@ -53,9 +53,9 @@ pub(super) struct PartitionQueue {
     next_sequence: BaseSequence,
     /// Whether the broker has acknowledged a batch in the current producer epoch.
     has_acked: bool,
-    /// Whether a batch has failed permanently, so that the producer epoch must be bumped before creating another.
+    /// Whether a batch has failed permanently. If so, the next new batch needs a higher producer epoch.
     needs_epoch_bump: bool,
-    /// Whether a batch needs a retry, which must wait until all in-flight batches have completed.
+    /// Whether a batch must be resent. Resending starts only after all in-flight batches have completed.
     is_recovering: bool,
     last_leader: Option<LeaderAndEpoch>,
     failures: u32,
@@ -281,7 +281,7 @@ impl PartitionQueue {
     }
 }
 
-/// Returns whether to retry a failed batch. `index` is the number of outstanding batches before it.
+/// Returns whether to retry a failed batch. `index` is the batch's position among the outstanding batches.
 fn should_retry(error: &ClientError, index: usize) -> bool {
     match error.code() {
         // This error is retriable only if an earlier batch is outstanding, which is resent first and fills the gap.

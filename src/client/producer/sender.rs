@@ -32,10 +32,10 @@ const TICK: Duration = Duration::from_millis(10);
 /// The minimum interval between metadata refreshes.
 const REFRESH_BACKOFF: Duration = Duration::from_millis(50);
 
-/// How long a request may go without a response before the producer suspects that the broker is no longer the leader.
+/// How long the producer waits for a response before it refreshes the metadata to look for a new leader.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How much longer than a request's `timeout_ms` the client waits, so that a live broker reports the timeout first.
+/// Extra time to wait beyond a request's `timeout_ms`, so that the broker's own timeout error can arrive first.
 const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
 const ACKS_ALL: i16 = -1;
@@ -167,7 +167,7 @@ impl Sender {
         }
     }
 
-    /// Closes the connection to an unresponsive broker if it has in-flight batches for a partition it no longer leads.
+    /// If a request has stalled, closes the connections to former leaders that still have batches in flight.
     fn close_stalled(&mut self, now: Instant) {
         if !now.checked_sub(STALL_TIMEOUT).is_some_and(|cutoff| self.pool.has_request_before(cutoff)) {
             return;

@@ -15,7 +15,7 @@ type PartitionKey = (TopicId, PartitionIndex);
 pub(crate) struct InvariantChecker {
     /// The leader of each partition in each leader epoch.
     leaders: BTreeMap<(PartitionKey, LeaderEpoch), NodeId>,
-    /// The replicas that have every committed record, assuming that leaders commit whenever they may.
+    /// The replicas that have every committed record, assuming that leaders commit as early as allowed.
     complete: BTreeMap<PartitionKey, ReplicaSet>,
     /// The replicas that have flushed every committed record, according to their leaders. Records committed without
     /// `fsync` may be in memory only, even after `fsync` is enabled.
@@ -57,7 +57,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Maps the model's replica sets to a changed replica list. Removed replicas have deleted their logs.
+    /// Updates the model after a partition's replica list changes. Removed replicas lose their logs.
     fn reassign(&mut self, key: PartitionKey, old: &Partition, new: &Partition) {
         if old.replicas == new.replicas {
             return;
@@ -73,7 +73,7 @@ impl InvariantChecker {
         self.reassignments += usize::from(added && !new.is_reassigning());
     }
 
-    /// Returns the replicas that may have lost records through this command, and marks them as incomplete.
+    /// Returns the replicas that may have lost records because of a command, and marks them as incomplete.
     fn track_loss(
         &mut self,
         before: &Image,
@@ -174,7 +174,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Marks ISR members as unflushed unless the topic uses `fsync`, and all replicas after an unclean election.
+    /// Marks replicas as unflushed: the ISR if the topic does not use `fsync`, or all after an unclean election.
     fn clear_flushed(&mut self, image: &Image, key: PartitionKey, old: &Partition, new: &Partition) {
         let on_disk = self.on_disk.entry(key).or_default();
         if !image.configs().commits_are_flushed(key.0) {

@@ -96,7 +96,7 @@ fn register(rng: &mut Rng, world: &World, node: NodeId, restarts: &mut usize) ->
     Command::Register(Register { cluster: CLUSTER, node, previous_epoch, registration })
 }
 
-/// Generates an offline report for some of a node's replicas, plus one that does not exist.
+/// Generates a report that some of a node's replicas are offline, including a nonexistent replica.
 fn take_offline(rng: &mut Rng, world: &World, node: NodeId) -> Command {
     let hosted = world.image.topics().hosted_by(node).map(|(topic, index, _)| (topic.id, index));
     let mut replicas: Vec<_> = hosted.filter(|_| rng.one_in(2)).collect();
@@ -125,7 +125,7 @@ fn grow(rng: &mut Rng) -> Command {
     Command::CreatePartitions(CreatePartitions { topics: vec![topic], validate_only: false })
 }
 
-/// Generates a reassignment that replaces one replica, picks a random replica set or cancels.
+/// Generates a request to replace one replica, move to random replicas, or cancel a reassignment.
 fn reassign(rng: &mut Rng, world: &World) -> Command {
     let Some((topic, partition, it)) = any_partition(rng, world) else { return create(rng) };
     let mut nodes: Vec<NodeId> = match rng.below(4) {

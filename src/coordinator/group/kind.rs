@@ -16,9 +16,9 @@ use crate::wire::Text;
 pub(crate) struct Group {
     pub kind: GroupKind,
     pub offsets: GroupOffsets,
-    /// The deadline under which the group is registered in the shard's timer queue.
+    /// The deadline under which the group is registered in the coordinator's timer queue.
     pub scheduled_at: Option<Millis>,
-    /// The memory charged for the group's members. Only the active coordinator sets it.
+    /// The group's share of the member memory budget. Set only while this broker is the group's coordinator.
     pub charge: Option<Charge>,
 }
 
@@ -79,7 +79,7 @@ impl Group {
         }
     }
 
-    /// Returns whether the group's subscribed topics are known, which is required to delete offsets of unused topics.
+    /// Returns whether the group's subscribed topics are known. If not, offsets of unused topics cannot be deleted.
     pub fn has_known_subscriptions(&self) -> bool {
         match &self.kind {
             GroupKind::Classic(group) => group.is_empty() || group.has_consumer_protocol(),
@@ -94,7 +94,7 @@ impl Group {
         }
     }
 
-    /// Returns when the retention period starts for an offset committed at `committed`, or `None` if it cannot expire.
+    /// Returns when retention starts for an offset committed at `committed`, or `None` if the offset cannot expire.
     pub fn retention_start(&self, committed: WallMillis) -> Option<WallMillis> {
         match &self.kind {
             GroupKind::Classic(group) => group.retention_start(committed),

@@ -80,8 +80,8 @@ impl GroupCoordinatorShard {
         self.by_id.get_mut(id).map(Box::as_mut).ok_or(ErrorCode::UnknownMemberId)
     }
 
-    /// Handles Heartbeat. An "unknown member" or "fenced" response is delayed until the records that caused it are
-    /// committed. Other responses are sent at once, or a slow log would make live members appear dead.
+    /// Handles Heartbeat. An "unknown member" or "fenced" response is delayed until the group's records are committed.
+    /// Other responses are sent at once, so that slow replication cannot make live members appear dead.
     pub(crate) fn heartbeat(&mut self, env: &mut Env<'_>, request: &HeartbeatRequest) -> Reply<HeartbeatResponse> {
         let result = match self.find_group(&request.group_id) {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.heartbeat(env.now, request),

@@ -29,7 +29,7 @@ pub struct MemberBudget {
     has_rejected: AtomicBool,
 }
 
-/// The part of the budget that one group uses. Dropping it returns the bytes.
+/// The part of the memory budget that one group uses. The bytes are released when this value is dropped.
 pub(crate) struct Charge {
     used_bytes: Arc<AtomicUsize>,
     bytes: usize,
@@ -57,7 +57,7 @@ impl MemberBudget {
         self.admit_up_to(self.limit_bytes, new_bytes.saturating_sub(old_bytes))
     }
 
-    /// Like [`Self::admit`], for a member that is already in its group. Small increases may use up to twice the budget.
+    /// Like [`Self::admit`], but for an existing member. Small increases are allowed until usage is twice the budget.
     pub(super) fn admit_existing(&self, old_bytes: usize, new_bytes: usize) -> Result<(), AppendError> {
         self.admit_up_to(self.limit_bytes.saturating_mul(2), new_bytes.saturating_sub(old_bytes))
     }

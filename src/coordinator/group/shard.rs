@@ -139,7 +139,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Updates a changed group's share of the memory budget and its timer, and removes the group if it is unused.
+    /// Updates a group's timer and memory accounting after a change, and removes the group if it is unused.
     pub(super) fn reschedule(&mut self, env: &Env<'_>, id: &Text, not_before: Millis) {
         let Some(group) = self.by_id.get_mut(id) else { return };
         let bytes = group.member_bytes(id);

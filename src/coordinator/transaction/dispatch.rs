@@ -14,7 +14,7 @@ use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::wire::{ErrorCode, Text};
 
-/// The longest wait for the previous transaction to complete. The request then fails with CONCURRENT_TRANSACTIONS.
+/// How long a request may wait for the previous transaction to end before failing with CONCURRENT_TRANSACTIONS.
 const MAX_WAIT_MS: u64 = 1_000;
 
 /// The limit on waiting requests per transactional ID. It can be low, as each producer sends one request at a time.
@@ -112,7 +112,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Fails the waiting requests whose deadline has passed with CONCURRENT_TRANSACTIONS.
+    /// Responds with CONCURRENT_TRANSACTIONS to each waiting request whose deadline has passed.
     pub(super) fn expire_waiting(&mut self, env: &mut Env<'_>, id: &Text) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
         for expired in entry.waiting.extract_if(.., |pending| pending.deadline <= env.now) {
@@ -160,7 +160,7 @@ impl TxnRequest {
         }
     }
 
-    /// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for old clients, which do not know that the former is fatal.
+    /// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for old clients, which do not treat PRODUCER_FENCED as fatal.
     fn code_for_version(&self, code: ErrorCode) -> ErrorCode {
         let (version, min_version) = match self {
             Self::InitProducerId(version, _) => (*version, 4),

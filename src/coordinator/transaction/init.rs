@@ -9,8 +9,8 @@ use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProduce
 use crate::wire::{ErrorCode, Text};
 
 impl TxnCoordinatorShard {
-    /// Handles InitProducerId. Any ongoing transaction is aborted first, using an epoch that no producer ever receives.
-    /// The old producer can therefore neither continue that transaction nor mistake the next one for its own.
+    /// Handles InitProducerId. Any ongoing transaction is first aborted with an epoch that no producer ever receives,
+    /// so the old producer can neither continue the aborted transaction nor mistake a later transaction for its own.
     pub(super) fn handle_init_producer_id(
         &mut self,
         env: &mut Env<'_>,
@@ -50,8 +50,8 @@ fn expected_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerI
     }
 }
 
-/// Checks that an epoch bump is requested by the current producer. The previous epoch is accepted as a retry after a
-/// lost response, unless a transaction is ongoing, which proves that the producer did receive the response.
+/// Checks that the current producer requested the epoch bump. A request with the previous epoch counts as a retry after
+/// a lost response, unless an ongoing transaction proves that the producer already has the new epoch.
 fn check_epoch_bump(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
     let is_retry = txn.state != TxnState::Ongoing && is_already_bumped(txn, producer);
     if producer == txn.producer || is_retry { Ok(()) } else { Err(ErrorCode::ProducerFenced) }

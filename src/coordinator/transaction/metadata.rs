@@ -18,7 +18,7 @@ const NO_TIMEOUT: i32 = i32::MAX;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TxnMetadata {
     pub producer: ProducerIdAndEpoch,
-    /// The producer ID before the last state change. It differs from the current ID only if its epochs just ran out.
+    /// The producer ID before the last state change. It differs from the current ID only after epoch exhaustion.
     pub previous_id: ProducerId,
     /// The producer ID to switch to when the transaction completes, if the current ID's epochs are exhausted.
     pub next_id: Option<ProducerId>,
@@ -71,7 +71,7 @@ impl TxnMetadata {
         self.next_id.map_or(self.producer, ProducerIdAndEpoch::first)
     }
 
-    /// Fails with CONCURRENT_TRANSACTIONS while the transaction is ending, as completing it may change the producer ID.
+    /// Fails with CONCURRENT_TRANSACTIONS if the transaction is ending, because completion may change the producer ID.
     pub fn check_not_ending(&self) -> Result<(), ErrorCode> {
         let is_ending = matches!(self.state, TxnState::Prepare(_));
         if is_ending { Err(ErrorCode::ConcurrentTransactions) } else { Ok(()) }
@@ -94,8 +94,8 @@ impl TxnMetadata {
         has_next_epoch || has_new_id && current.id != client.id && self.previous_id == client.id
     }
 
-    /// Returns whether ending the last transaction bumped `client` to the current epoch. If that transaction ended
-    /// without a bump, a request with the previous epoch comes from a fenced producer.
+    /// Returns whether the last transaction ended by bumping the epoch from `client`'s to the current epoch. Without
+    /// such a bump, a request with the previous epoch must come from a fenced producer.
     fn was_bumped_from(&self, client: ProducerIdAndEpoch) -> bool {
         self.version >= TXN_VERSION_2 && self.follows(client)
     }
@@ -250,8 +250,8 @@ pub(crate) enum TxnState {
     Complete(TxnOutcome),
 }
 
-/// Kafka's transaction states, indexed by their ID in the log. Kafka uses the last two only in memory, while it deletes
-/// a transactional ID or fences a producer. Dohle does each of those in one step.
+/// Kafka's transaction states, indexed by their ID in the log. The last two are never written: Kafka uses them in
+/// memory while deleting a transactional ID or fencing a producer, and Dohle needs no such intermediate states.
 const STATES: [(&str, Option<TxnState>); 8] = [
     ("Empty", Some(TxnState::Empty)),
     ("Ongoing", Some(TxnState::Ongoing)),

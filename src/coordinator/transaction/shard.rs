@@ -46,7 +46,7 @@ pub(super) struct TxnEntry {
     pub waiting: Vec<PendingRequest>,
     /// The time at which the transaction times out, or at which a failed attempt to end it is retried.
     due: Option<Millis>,
-    /// The deadline under which this ID is registered in the shard's timer queue.
+    /// The deadline under which this transactional ID is registered in the coordinator's timer queue.
     scheduled_at: Option<Millis>,
 }
 
@@ -204,7 +204,7 @@ impl TxnCoordinatorShard {
         self.reschedule(id, env.now);
     }
 
-    /// Records that these partitions have the marker or were deleted. Completes the transaction if none remain.
+    /// Stops waiting for partitions that have the marker or were deleted. Completes the transaction if none remain.
     pub fn on_markers_written(
         &mut self,
         env: &mut Env<'_>,

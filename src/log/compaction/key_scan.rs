@@ -25,7 +25,7 @@ pub(super) struct KeyScan {
     pub map: OffsetMap,
     pub aborted: AbortedRanges,
     cursor: ScanCursor,
-    /// The lookahead for transaction outcomes, started at the first transactional batch.
+    /// A second scan that reads ahead to find aborted transactions. It starts at the first transactional batch.
     lookahead: Option<TxnLookahead>,
     end: Option<Offset>,
 }

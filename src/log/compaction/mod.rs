@@ -71,7 +71,7 @@ pub struct DirtyRange {
 }
 
 impl DirtyRange {
-    /// Returns the dirty share of the bytes that a pass would read, in parts per million.
+    /// Returns the ratio of dirty bytes to all bytes that a compaction pass would read, in parts per million.
     pub(crate) fn dirty_ppm(&self) -> u32 {
         let total = u128::from(self.clean_bytes + self.dirty_bytes).max(1);
         (u128::from(self.dirty_bytes) * 1_000_000 / total) as u32
@@ -99,13 +99,13 @@ pub(crate) struct CleanerInput {
     pub max_map_bytes: usize,
     pub config: CleanerConfig,
     pub producers: BTreeMap<ProducerId, LastBatch>,
-    /// Whether every replica has copied the range being compacted. Until then, transaction markers are kept, because a
-    /// replica that missed a marker would commit or abort that transaction according to the producer's next marker.
+    /// Whether every replica has copied the range being compacted. If not, transaction markers are kept, because a
+    /// replica that missed a marker would wrongly end the transaction with the producer's next marker.
     pub is_fully_replicated: bool,
 }
 
 impl Log {
-    /// Returns the range to compact below `bound`, where all records must be committed and all transactions complete.
+    /// Returns the range to compact. Below `bound`, all records must be committed and all transactions complete.
     pub(crate) fn dirty_range(
         &mut self,
         config: &CleanerConfig,
@@ -162,8 +162,8 @@ impl Log {
         self.cleaning_to = self.cleaning_to.max(self.active_base());
     }
 
-    /// Records a pass whose swaps all completed, and returns whether the compacted offset advanced. Ignores the pass if
-    /// the log was truncated during it, because the scanned offsets may now hold different records.
+    /// Records a compaction pass that has swapped in all its segments, and returns whether the compacted offset
+    /// advanced. Does nothing if the log was truncated meanwhile, as the scanned offsets may now hold other records.
     pub(crate) fn finish_compaction(&mut self, pass: &Compaction, cleaned_to: Offset) -> bool {
         let has_advanced = self.generation == pass.generation && cleaned_to > self.cleaned_to;
         if has_advanced {

@@ -38,7 +38,7 @@ enum CompactionStage {
 pub enum CompactionStep {
     /// The step read and wrote `bytes` bytes, and more work remains.
     More { bytes: u64 },
-    /// A cleaned segment is ready. The caller must swap it into the log, and continue only if that succeeds.
+    /// A cleaned segment is ready. The caller must swap it into the log, and may continue only if the swap succeeds.
     Swap(Box<CleanedSegment>),
     /// The pass is complete up to `cleaned_to`, which is unchanged if the pass could not make progress.
     Done { cleaned_to: Offset },
@@ -143,7 +143,7 @@ impl SourceReader {
         Ok(BatchScanner::new(file, cursor.position, source.size))
     }
 
-    /// Calls `visit` for each batch until it returns `false`, the segment ends, or `STEP_BYTES` have been read.
+    /// Calls `visit` for each batch until `visit` returns `false`, the segment ends, or `STEP_BYTES` have been read.
     /// Advances `cursor` past each batch for which `visit` returned `true`, and returns the number of bytes advanced.
     pub(super) fn for_each_batch(
         &mut self,

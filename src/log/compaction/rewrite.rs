@@ -155,7 +155,7 @@ impl Rewrite {
         Ok(retained.or_else(|| must_keep.then(|| batch.without_records())))
     }
 
-    /// Retains a transaction marker while records of its transaction remain, and then until its delete horizon.
+    /// Keeps a transaction marker until the transaction's records are gone and the marker's delete horizon has passed.
     fn filter_marker(&mut self, marker: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
         let has_records = self.open_txns.remove(&marker.header().producer_id);
         if has_records || marker.header().count == 0 {

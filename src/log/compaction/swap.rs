@@ -46,7 +46,7 @@ impl CleanedSegment {
             .try_for_each(|kind| to.rename(&from.file_path(self.base(), kind), &to.file_path(self.base(), kind)))
     }
 
-    /// Makes the staged swap durable. Blocks on disk I/O, so call it without holding the log's mutex.
+    /// Makes the `.swap` files durable. Blocks on disk I/O, so do not call this while holding the log's mutex.
     pub fn sync(&self) -> Result<(), LogError> {
         self.dir.as_ref().map_or(Ok(()), SegmentDir::sync)
     }
@@ -74,8 +74,8 @@ impl Log {
         })
     }
 
-    /// Swaps in a staged segment and returns the replaced files for later deletion. Cancels the swap and returns `None`
-    /// if the source segments have changed.
+    /// Replaces the source segments with the `.swap` segment, and returns the replaced files for later deletion.
+    /// Cancels the swap and returns `None` if the source segments have changed.
     pub(crate) fn finish_swap(&mut self, cleaned: CleanedSegment) -> Result<Option<DeletedFiles>, LogError> {
         self.check_usable()?;
         let Some(index) = self.find_sources(&cleaned) else {
@@ -117,7 +117,7 @@ impl Log {
         (bases.eq(cleaned.bases.iter().copied()) && next == cleaned.next).then_some(index)
     }
 
-    /// Deletes all staged `.swap` files. Call this before changing the segments that they would replace.
+    /// Deletes all `.swap` files. Call this before modifying a segment that a `.swap` file would replace.
     pub(in crate::log) fn drop_staged(&mut self) -> Result<(), LogError> {
         let swaps = self.dir.with_suffix(SWAP);
         for base in std::mem::take(&mut self.staged) {

@@ -581,7 +581,7 @@ fn staged_swap_is_dropped_if_cancelled_or_the_log_changes() {
     assert_eq!(test.records(), [entry(0, "k", Some("0")), entry(1, "k", Some("1"))]);
 }
 
-/// Segments that were not swapped stay dirty, and so do records appended at offsets that the pass already scanned.
+/// After a truncation, both unswapped segments and new records at already scanned offsets must stay dirty.
 #[test]
 fn truncation_during_a_pass_discards_its_progress() {
     for swaps_before in 0..3 {

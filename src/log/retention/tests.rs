@@ -15,7 +15,7 @@ fn batch_at(timestamp: i64) -> Batch {
     BatchBuilder::new().record(WallMillis(timestamp), None, Some(&[0; 100]), &[]).build()
 }
 
-/// Creates a log with one record per segment. The newest record is one day old, the one before it two, and so on.
+/// Creates a log with one record per segment. The records are a day apart, and the newest is one day old.
 fn log_of_days(days: i64) -> (Log, WallMillis) {
     let disk = Arc::new(MemoryDisk::default());
     let options = LogOptions { segment_bytes: 100, ..LogOptions::default() };

@@ -198,7 +198,7 @@ impl SegmentDir {
         let sync = || {
             self.disk.open(&self.path.join(METADATA_FILE), OpenMode::Write)?.sync_data()?;
             self.disk.sync_dir(&self.path)?;
-            self.disk.sync_dir(self.path.parent().expect("a partition directory has a parent"))
+            self.disk.sync_dir(self.path.parent().expect("a partition directory should have a parent"))
         };
         sync().map_err(LogError::io(&self.path))
     }
@@ -224,7 +224,7 @@ pub(crate) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicI
     }
 }
 
-/// Durably deletes a directory's topic id. The other files are deleted when a partition is next created there.
+/// Durably deletes a partition directory's topic id. Its other files are deleted when the directory is reused.
 pub(crate) fn remove_topic_id(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     let removed = remove_if_exists(disk, &dir.join(METADATA_FILE)).and_then(|()| disk.sync_dir(dir));
     removed.map_err(LogError::io(dir))

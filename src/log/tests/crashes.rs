@@ -64,7 +64,7 @@ pub(crate) struct Workload {
     /// The expected log end. While an operation is in progress, the log may end anywhere in `end..=end_max`.
     end: Offset,
     max_end: Offset,
-    /// The offsets that the log directory's checkpoints would contain.
+    /// The checkpointed offsets to use when the log is reopened.
     checkpoint: RecoveryParams,
     cleaned_to: Offset,
     epoch: i32,

@@ -284,7 +284,7 @@ impl Model {
         assert_eq!(located.is_empty(), expect_empty, "the located range is wrongly empty or non-empty for {request:?}");
     }
 
-    /// Returns whether `Log::locate` copied the batches or returned a file range, and their bytes.
+    /// Calls `Log::locate`. Returns a label for the kind of result (copy or file range) and the batch bytes.
     fn locate(&mut self, request: &ReadRequest) -> (&'static str, Vec<u8>) {
         let mut located = self.log.locate(request).and_then(LogRead::try_locate).expect("offset is in range");
         if let ReadLocation::Cold(cold) = located {

@@ -193,8 +193,8 @@ impl Partition {
         Ok((latest, leader.leader_epoch()))
     }
 
-    /// Prepares a search for the first record at or after `target`, to run on a worker. Also returns the consumer's
-    /// read limit, because the search may find a record at or beyond that offset.
+    /// Prepares a search, to run on a worker, for the first record with a timestamp of at least `target`. Also returns
+    /// the offset up to which the consumer may read, because the search itself does not stop at that offset.
     pub fn search_timestamp(
         &self,
         target: WallMillis,

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::base::limits::MAX_TAIL_BYTES;
 use crate::log::Log;
 
-/// One log may use the free budget divided by this number.
+/// One log may cache at most `1 / SHARE_DIVISOR` of the unused memory budget.
 const SHARE_DIVISOR: usize = 64;
 
 /// The total bytes of tail cache used by all logs.

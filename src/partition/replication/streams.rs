@@ -23,8 +23,8 @@ pub(crate) struct OutgoingData {
     pub leader_epoch: LeaderEpoch,
     pub base_offset: Offset,
     pub marks: Watermarks,
-    /// Whole batches from `base_offset`, or empty if only the watermarks changed. If they still have to be read from
-    /// disk, the caller must call `mark_sent` afterwards.
+    /// Whole batches from `base_offset`, or empty if only the watermarks changed. If the batches still have to be read
+    /// from disk, the caller must call `mark_sent` after reading them.
     pub records: ReadOutcome,
 }
 
@@ -133,7 +133,7 @@ impl Partition {
         state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)))
     }
 
-    /// Makes this replica discard its log and replicate it again, once a leader confirms that it has a complete copy.
+    /// Makes this replica discard its log and replicate it again, once a leader confirms having a complete copy.
     pub(crate) fn require_fresh_copy(&self) {
         self.lock().follower().core.require_fresh_copy();
     }
@@ -195,8 +195,8 @@ impl Partition {
         });
     }
 
-    /// Lowers the recovery point to an offset that would survive a crash during truncation to `to`, and returns it.
-    /// Blocks on disk I/O.
+    /// Lowers the recovery point before a truncation to `to`, so that a crash cannot leave the log ending below its
+    /// recovery point. Returns the lowered offset. Blocks on disk I/O.
     pub fn prepare_truncation(&self, to: Offset) -> Result<Offset, PartitionError> {
         Ok(self.lock().log.prepare_truncation(to)?)
     }

@@ -35,7 +35,7 @@ enum LimitScope {
 
 struct RateLimit {
     bytes_per_second: u64,
-    /// The time at which the bytes sent so far no longer exceed the rate. Sending is throttled until then.
+    /// When sending may resume without exceeding the rate limit, given the bytes sent so far.
     used_until: Option<Instant>,
 }
 
@@ -51,8 +51,8 @@ impl ReassignmentThrottle {
         self.set_rates(leader_rate.into_iter().chain(follower_rates).collect());
     }
 
-    /// Sets the rate limits. Changing a rate clears the bytes charged to it, or a very low old rate could block sends
-    /// for a long time.
+    /// Sets the rate limits. A limit whose rate changes forgets the bytes already sent. Otherwise, bytes sent under a
+    /// very low old rate could block sending for a long time.
     fn set_rates(&self, rates: BTreeMap<LimitScope, u64>) {
         let mut limits = self.limits();
         limits.retain(|receiver, limit| rates.get(receiver) == Some(&limit.bytes_per_second));

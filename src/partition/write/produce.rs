@@ -64,7 +64,7 @@ impl Partition {
                     return Err(PartitionError::NotLeader { leader, reason });
                 }
                 state.parked.bytes += bytes;
-                state.parked.queue.push_back(QueuedAppend { id, batches, acks, bytes, reply: reply });
+                state.parked.queue.push_back(QueuedAppend { id, batches, acks, bytes, reply });
             }
             Ok(ParkedAppend { partition: Arc::clone(self), id, outcome })
         })
@@ -275,8 +275,8 @@ impl PartitionInner {
         self.wake_readers(after);
     }
 
-    /// Handles the result of appending `batches` to the log. `marks` holds the leader's watermarks: their values before
-    /// the append on a leader, or those received with the batches on a follower.
+    /// Handles the result of appending `batches` to the log. On a leader, `marks` holds the watermarks from before the
+    /// append. On a follower, `marks` holds the watermarks that the leader sent with the batches.
     pub(crate) fn on_appended(
         &mut self,
         partition: &Arc<Partition>,

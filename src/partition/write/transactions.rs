@@ -170,7 +170,7 @@ impl PartitionInner {
         self.write_snapshot_at(self.log.log_end());
     }
 
-    /// Writes a producer snapshot at `offset`, the first offset that `record_producers` has not seen.
+    /// Writes a producer snapshot at `offset`. The producer state must reflect exactly the batches before `offset`.
     pub(crate) fn write_snapshot_at(&mut self, offset: Offset) {
         let entries: Vec<ProducerEntry> = self.producers.export().into_iter().map(row_to_entry).collect();
         if let Err(error) = self.log.write_snapshot_at(offset, &entries)

@@ -159,7 +159,7 @@ impl DecisionLoop {
         }
     }
 
-    /// Runs the active controller for one term. On failure, drops the draft and returns `true` for a retry.
+    /// Runs the active controller for one term. On failure, discards uncommitted changes and returns `true` to retry.
     async fn lead(&mut self, leader_term: LeaderTerm) -> bool {
         match self.run_term(leader_term).await {
             Ok(is_running) => is_running,

@@ -63,7 +63,7 @@ impl LeaderBalancer {
         }
     }
 
-    /// Elects preferred leaders for a limited number of partitions. Returns `false` if there are none or on error.
+    /// Elects preferred leaders for a limited number of partitions. Returns `false` on error or if none need it.
     async fn rebalance(&self) -> bool {
         let partitions = find_imbalanced(&self.controller.image(), self.world.clock.now());
         if partitions.is_empty() {

@@ -87,7 +87,7 @@ pub(crate) enum SeedCheck {
     SameCluster(Roster),
     /// The seeds belong to another cluster. `seed` is one of them.
     OtherCluster { seed: String, cluster: ClusterIdentity },
-    /// This seed was a controller of our cluster, and has since bootstrapped another one.
+    /// `seed` was a controller of this node's cluster, but has since bootstrapped a different cluster.
     Rebootstrapped { seed: String },
     /// No seed gave a usable response.
     NoResponse,
@@ -104,9 +104,9 @@ pub(crate) struct Bootstrap {
     state: Arc<watch::Sender<BootstrapState>>,
     /// Whether this process started with an empty data directory.
     started_empty: bool,
-    /// The address of a node that contacted this one as its controller before this one had a cluster. May be empty.
+    /// The address (possibly empty) of a peer that sent a controller request before this node had a cluster.
     early_caller: Arc<Mutex<Option<String>>>,
-    /// Set to a caller's address when its request shows that an older cluster expects a controller at this address.
+    /// The address of a peer that belongs to an older cluster and still treats this node as its controller.
     older_caller: watch::Sender<Option<String>>,
 }
 
@@ -127,7 +127,7 @@ impl Bootstrap {
         ClusterIdentity { id, bootstrap, ..ClusterIdentity::default() }
     }
 
-    /// Records that a node with the encoded identity `cluster` called this node as one of its controllers.
+    /// Records a controller request from the peer at `address`. `cluster` is the peer's encoded cluster identity.
     pub fn record_call(&self, cluster: &[u8], address: &str) {
         // The identity may be empty, because older releases do not send it in Raft requests.
         let theirs = ClusterIdentity::decode(cluster);
@@ -155,11 +155,14 @@ impl Bootstrap {
         }
     }
 
-    /// Waits for a call from a cluster that had a controller at this address before this node bootstrapped its own.
-    /// Returns the caller's address, which may be empty.
+    /// Waits until a peer from an older cluster sends a controller request to this node, which has since bootstrapped a
+    /// new cluster. Returns the peer's address, which may be empty.
     pub async fn wait_for_older_cluster(&self) -> String {
         let mut callers = self.older_caller.subscribe();
-        let caller = callers.wait_for(Option::is_some).await.expect("`self` holds the sender");
+        let caller = callers
+            .wait_for(Option::is_some)
+            .await
+            .expect("the watch channel should stay open while `self` holds its sender");
         caller.clone().unwrap_or_default()
     }
 
@@ -306,7 +309,7 @@ impl Bootstrap {
         }
     }
 
-    /// Waits for calls from a cluster to which this sole seed belonged before it was wiped. Returns `None` without any.
+    /// Waits briefly for requests from a former cluster, in case this sole seed was wiped. Returns `None` if none come.
     async fn look_for_former_cluster(&self, world: &World) -> Option<RoundOutcome> {
         sleep(SOLE_SEED_WAIT).await;
         let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
@@ -374,7 +377,7 @@ impl Bootstrap {
         result
     }
 
-    /// Looks for a recovery that this node has missed, among its seeds and the controllers in `ours`.
+    /// Queries the seeds and the controllers in `ours` for a disaster recovery that this node has missed.
     pub async fn find_missed_recovery(&self, world: &World, ours: &Roster) -> Option<Roster> {
         let others = ours.controllers.iter().filter(|member| member.directory != self.me.directory);
         let addresses = others.map(|member| &member.address).chain(&self.me.seeds);
@@ -446,9 +449,9 @@ impl Bootstrap {
         }
     }
 
-    /// Returns this node's id in an existing cluster by finding the controller with this node's directory id or, after
-    /// a disk replacement, its address. The position in the seed list cannot serve as the id, because the initial
-    /// voters may have had the seeds in a different order.
+    /// Returns this node's id in an existing cluster. Looks for a controller with this node's directory id, then for a
+    /// controller with this node's address, in case the disk was replaced. The position in the seed list cannot serve
+    /// as the id, because the initial voters may have listed the seeds in a different order.
     fn node_id_in(&self, roster: &Roster, position: Option<usize>) -> Option<NodeId> {
         // A controller is known by its seed address at first, and later by the address that it advertises.
         let is_ours =
@@ -497,7 +500,7 @@ enum RoundOutcome {
     Wait(String),
 }
 
-/// Returns whether `seed` has bootstrapped the cluster `theirs` alone, at the address of one of our controllers.
+/// Returns whether `seed` has the address of a controller in `ours`, but bootstrapped a newer one-voter cluster.
 fn has_replaced_controller(ours: &Roster, theirs: &Roster, seed: &str) -> bool {
     let [voter] = &theirs.controllers[..] else { return false };
     let was_ours = ours.controllers.iter().any(|member| member.address == seed || member.address == voter.address);

@@ -37,13 +37,13 @@ const BACKUP_MAGIC: &[u8] = b"dohle metadata backup 1\n";
 pub struct StoredMetadata {
     pub image: Image,
     pub voters: Vec<Member>,
-    /// The time of the backup, or of the last change in the Raft log if the log has one.
+    /// When the backup was taken or, if the Raft log contains changes, when the last change was made.
     pub as_of: Option<WallMillis>,
 }
 
 impl StoredMetadata {
-    /// Reads a store's snapshot and applies its whole log. Entries that this node does not know to be committed are
-    /// included, because the lost majority may have committed them and the brokers may have acted on them.
+    /// Reads a store's snapshot and applies its whole log, including entries not known to be committed. The lost voters
+    /// may have committed those entries, and the brokers may have acted on them.
     pub fn read(store: &dyn Store) -> io::Result<Self> {
         let mut stored = Self::default();
         let mut next = 0;

@@ -66,7 +66,7 @@ impl SuspectProber {
     }
 }
 
-/// How many connections in a row must be refused before a process counts as dead. A restart also refuses briefly.
+/// How many refused connections in a row mark a process as dead. A single refusal may just be a restart.
 pub(crate) const PROBE_ATTEMPTS: usize = 2;
 
 /// The result of probing a port.

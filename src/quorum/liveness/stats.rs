@@ -16,7 +16,7 @@ pub(crate) struct FailoverStats(Arc<Mutex<BTreeMap<FenceReason, FailoverTimes>>>
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct FailoverTimes {
     pub count: u64,
-    /// The sum of the times from last contact with a node until the new leaders were committed.
+    /// The total duration of all failovers, each from the last contact with a node until new leaders were committed.
     pub total: Duration,
 }
 

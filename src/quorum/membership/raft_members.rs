@@ -119,8 +119,8 @@ impl Quorum {
         membership.nodes().map(progress_of).collect()
     }
 
-    /// Returns the status of each member, and records in `known_since` when each was first seen. A member that has
-    /// never responded counts as unreachable since that time.
+    /// Returns the status of each member, and records in `known_since` when each member was first seen. A member that
+    /// has never responded counts as unreachable since it was first seen.
     pub(crate) fn member_statuses(&self, known_since: &mut BTreeMap<RaftId, Instant>) -> Vec<MemberStatus> {
         let progress = self.progress();
         let since = |id| (id, known_since.get(&id).copied().unwrap_or_else(Instant::now));

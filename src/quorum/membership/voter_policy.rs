@@ -25,7 +25,7 @@ pub(crate) struct MemberStatus {
     pub silence: Duration,
 }
 
-/// A learner is removed once it has been unreachable for this many times `unresponsive_after`.
+/// How long a learner must be unreachable before it is removed, as a multiple of `unresponsive_after`.
 const LEARNER_EXPIRY_FACTOR: u32 = 10;
 
 /// The per-node setting that controls whether the node should be a voter.

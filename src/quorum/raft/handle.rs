@@ -55,7 +55,7 @@ pub struct RaftTuning {
     pub election_ms: u64,
     /// The minimum timeout of a request to another controller.
     pub request_ms: u64,
-    /// The number of new entries that triggers a snapshot.
+    /// A snapshot is taken once this many entries have been added since the previous snapshot.
     pub snapshot_after_entries: u64,
     /// How many entries to keep in the log after a snapshot covers them, so a briefly absent follower can catch up.
     pub kept_entries: u64,
@@ -163,7 +163,7 @@ impl Quorum {
         let _ = self.raft.trigger().elect(false).await;
     }
 
-    /// Returns the extra time that a deadline needs because of the observed latency.
+    /// Returns the extra time to add to timeouts to allow for recent disk and network latency.
     pub(crate) fn slack(&self) -> Duration {
         self.connections.timeouts.lock().slack(Instant::now())
     }
@@ -277,7 +277,7 @@ impl Quorum {
         }
     }
 
-    /// Returns whether the local metadata includes all but the latest commits. False if the quorum is lost.
+    /// Returns whether the local metadata is at most slightly out of date. Returns `false` if the quorum is lost.
     pub(crate) fn is_fresh(&self) -> bool {
         let window = MAX_STALENESS + self.slack();
         if self.leader_term().is_leader {
@@ -508,9 +508,9 @@ fn unavailable(error: RaftError<crate::quorum::Types>) -> tonic::Status {
 pub(crate) struct Freshness {
     /// When the last message from the leader arrived, including heartbeats.
     contact_at: Option<Instant>,
-    /// The latest time as of which the local metadata is known to include every committed entry.
+    /// The last time at which the local metadata was known to be up to date.
     fresh_at: Option<Instant>,
-    /// The arrival time and commit index of a leader message whose commit index has not been applied locally yet.
+    /// A commit index that this follower has not applied yet, and when it arrived from the leader.
     awaited: Option<(Instant, u64)>,
 }
 
@@ -532,7 +532,7 @@ impl Freshness {
         self.contact_at.is_some_and(|at| now - at < window)
     }
 
-    /// Returns whether this follower has applied everything that was committed at some time within `window`.
+    /// Returns whether this follower's metadata is at most `window` out of date.
     pub fn is_fresh_within(&self, window: Duration, now: Instant) -> bool {
         self.fresh_at.is_some_and(|at| now - at < window)
     }

@@ -109,7 +109,7 @@ impl HardState {
         self.write(AckedState { last, ..self.acked })
     }
 
-    /// Records state that the store has synced. Changes to the log end alone are written at most once per `MAX_LAG`.
+    /// Records a synced vote and log end. If only the log end changed, writes the file at most once per `MAX_LAG`.
     pub(crate) fn advance(&mut self, acked: AckedState) -> io::Result<()> {
         let is_due = || self.written_at.is_none_or(|written_at| written_at.elapsed() >= MAX_LAG);
         if acked.vote != self.acked.vote || acked.last != self.acked.last && is_due() {
@@ -129,8 +129,8 @@ impl HardState {
     }
 }
 
-/// Moves the hard state file out of the store's directory, where it used to be kept. A file found there is always the
-/// newest copy, because nothing new is recorded at `path` until the old file has been durably removed.
+/// Moves the hard state file from its old location in the store's directory to `path`. If both files exist, the old
+/// file is current, because nothing new is recorded at `path` until the old file has been durably removed.
 fn migrate_file(disk: &dyn Disk, store: &Path, path: &Path) -> io::Result<()> {
     let former = store.join(HARD_STATE_FILE);
     let Some(bytes) = disk.read(&former)? else { return Ok(()) };

@@ -58,7 +58,7 @@ struct LogInner {
     tail: LogTail,
     pending: StoreBatch,
     waiters: Vec<SyncWaiter>,
-    /// If the pending batch truncates the log, the id of the last entry that survives all of its truncations.
+    /// The id of the last entry to keep, if the pending write batch truncates the log.
     truncation: Option<Option<LogIdOf<Types>>>,
     /// Whether a job that will write the pending batch has been scheduled.
     flush_scheduled: bool,
@@ -435,7 +435,7 @@ impl LogTail {
         self.entries.range(from..until.max(from))
     }
 
-    /// Records that the entries before `end` are in the store, and evicts those that exceed the size limit.
+    /// Marks the entries before `end` as written, then evicts written entries until the cache fits its size limit.
     fn mark_written(&mut self, end: u64) {
         self.written_end = end.min(self.end);
         while self.bytes > MAX_RAFT_TAIL_BYTES && self.start() < self.written_end {

@@ -267,8 +267,8 @@ impl RaftNetworkV2<Types> for MemberClient {
     }
 }
 
-/// Returns a sender for reporting progress, and a future that completes when a snapshot transfer stalls: either no part
-/// is sent for too long, or the installation times out after the last part.
+/// Returns a sender for reporting progress, and a future that completes when a snapshot transfer stalls. A transfer
+/// stalls if sending one chunk or installing the complete snapshot takes too long.
 fn watch_for_stall(bytes: usize) -> (watch::Sender<()>, impl Future<Output = io::Error>) {
     let (progress, mut progress_rx) = watch::channel(());
     let stalled = async move {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::base::mutants::Mutant;
 
-/// A latency spike is forgotten linearly over this period.
+/// How long a latency spike extends the timeouts. Its effect fades linearly over this period.
 const LATENCY_MEMORY: Duration = Duration::from_secs(10);
 
 /// Latencies above this value are treated as failures, and do not extend the timeouts any further.

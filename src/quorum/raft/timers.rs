@@ -54,7 +54,7 @@ struct Timers {
 }
 
 impl Timers {
-    /// Sends heartbeats while a quorum acknowledges them, then steps down.
+    /// Sends heartbeats as the leader, and steps down once a quorum stops acknowledging them.
     async fn lead(&self, term: u64) {
         let (quorum, elected_at) = (&self.quorum, Instant::now());
         let mut ticks = interval(Duration::from_millis(self.tuning.heartbeat_ms));
@@ -113,7 +113,7 @@ impl Timers {
         quorum.campaign().await;
     }
 
-    /// Records a log write that is still running as a latency sample, so that timeouts grow before a slow write ends.
+    /// Records how long the current log write has taken so far, so that timeouts grow before a slow write ends.
     fn observe_disk(&self) {
         if let Some(elapsed) = self.quorum.log.pending_write() {
             self.quorum.connections.timeouts.lock().record_latency(elapsed, Instant::now());

@@ -68,7 +68,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Runs until the connection ends, becomes idle, or has stale metadata. Returns whether the connection dropped.
+    /// Serves the connection until it drops, goes idle or is outdated by new metadata. Returns whether it dropped.
     pub(super) async fn serve(mut self, lane: &mut FollowerLane, target: &ConnectTarget) -> bool {
         loop {
             let next_due = self.open_due(lane);
@@ -104,7 +104,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Moves replicas that have caught up from the catch-up lane to the live lane.
+    /// Moves replicas that have caught up from the catch-up connection to the connection for live traffic.
     fn move_synced_replicas(&mut self, lane: &FollowerLane) {
         if lane.route.kind != net::Lane::CatchUp {
             return;
@@ -117,7 +117,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Opens the streams that are due, and returns when the next one is due.
+    /// Opens the streams that are due, and returns the time at which the next stream is due.
     fn open_due(&mut self, lane: &FollowerLane) -> Option<Instant> {
         let opens_left = MAX_PENDING_STREAM_OPENS.saturating_sub(self.opens_in_flight);
         if opens_left == 0 {

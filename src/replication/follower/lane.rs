@@ -58,7 +58,7 @@ impl FollowerLane {
         Self { shared, route, wakeup, metadata }
     }
 
-    /// Runs the lane until it has had no open or pending streams for `REPLICATION_LINGER`.
+    /// Replicates from the leader until no stream has been open or pending for `REPLICATION_LINGER`.
     pub(super) async fn run(mut self) {
         let mut backoff = ReconnectBackoff::default();
         loop {
@@ -120,13 +120,13 @@ impl FollowerLane {
         })
     }
 
-    /// Drops the pending opens of partitions whose leader has changed. They are queued in the new leader's lane.
+    /// Dequeues the partitions whose leader has changed. The task for the new leader opens their streams.
     fn remove_moved(&self) {
         let is_ours = |partition: &Partition| partition.leader().is_some_and(|(node, _)| node == self.route.leader);
         self.shared.with_lane(self.route, |entry| entry.pending_opens.retain(is_ours));
     }
 
-    /// Waits for a partition to request a stream. Returns `true` if the lane timed out and was removed instead.
+    /// Waits for a partition to request a stream. Returns `true` if none did in time and this task must exit.
     async fn linger(&self) -> bool {
         tokio::select! {
             biased;

@@ -15,8 +15,8 @@ use crate::replication::frames::{self, StreamHandle};
 use crate::rpc::replication as proto;
 use crate::rpc::replication::follower_frame::Frame as FollowerMessage;
 
-/// The fewest bytes of credit worth sending in a frame. The leader's flow control window is larger, so holding back
-/// less than this cannot stall the leader.
+/// The minimum flow control credit, in bytes, that a follower returns in one frame. The leader's window is larger, so
+/// withholding smaller amounts cannot stall the leader.
 const MIN_CREDIT_GRANT_BYTES: u32 = REPLICATION_CREDIT_BYTES / 8;
 
 pub(super) struct Outbox {

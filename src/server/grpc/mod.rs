@@ -10,8 +10,8 @@ pub mod controller;
 pub mod health;
 pub mod peer;
 
-/// Returns the gRPC services of the control lane, which nodes call on each other. The services are available
-/// immediately, and return an error until the quorum or the controller has started.
+/// Returns the gRPC services for control traffic between nodes. They accept calls immediately, but return errors until
+/// the quorum or the controller has started.
 pub(crate) fn control_services(
     bootstrap: Bootstrap,
     quorum: SetOnce<Quorum>,

@@ -43,8 +43,8 @@ struct RaftService<Observer> {
     on_call: Observer,
 }
 
-/// Creates the Raft service. `on_call` gets the cluster identity and the address of each leader or candidate that
-/// calls, even before the quorum has started.
+/// Creates the Raft service. For each request from a leader or candidate, `on_call` receives the sender's cluster
+/// identity and address, even before the local quorum has started.
 pub fn raft_service(
     quorum: impl Into<SetOnce<Quorum>>,
     on_call: impl Fn(&[u8], &str) + Send + Sync + 'static,

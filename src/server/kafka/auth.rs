@@ -99,7 +99,7 @@ pub enum Resource<'a> {
 /// Proof that a request was authorized and its forbidden parts were rejected. Only this module can create one.
 pub(crate) struct Authorized(());
 
-/// A view of the cluster metadata that hides the topics on which the client lacks the request's permission.
+/// A view of the cluster metadata that shows only the topics that the client may access in this request.
 pub struct MetadataView {
     image: Arc<Image>,
     pub(crate) access: Rc<ClientAccess>,
@@ -186,8 +186,8 @@ impl MetadataView {
         Self { image, access, permission }
     }
 
-    /// Looks up a topic by name or id; an unknown name and an unknown id have different error codes. An unauthorized
-    /// name gets the same error whether or not the topic exists. Ids are not treated as secret.
+    /// Looks up a topic by name or id. An unauthorized name gets the same error whether or not the topic exists, but
+    /// ids are not treated as secret. Unknown names and unknown ids have different error codes.
     pub fn topic(&self, topic_ref: TopicRef<'_>) -> Result<&Topic, PartitionError> {
         match topic_ref {
             TopicRef::Name(name) if !self.is_visible(name) => Err(PartitionError::TopicUnauthorized),

@@ -103,7 +103,7 @@ pub(crate) struct Dispatcher {
     client: Rc<Client>,
     /// The produce requests collected for execution as one group.
     produces: Vec<(RequestContext, ProduceRequest)>,
-    /// The produce group that is being decompressed or verified. `next` holds the request that is waiting behind it.
+    /// The produce requests that are being decompressed or verified. The following request waits in `next`.
     preparing: Option<LocalBoxFuture<'static, ProduceGroup>>,
     next: Option<DecodedRequest>,
     times: ReactorTimes,
@@ -153,7 +153,7 @@ impl Dispatcher {
 }
 
 impl RequestHandler for Dispatcher {
-    /// Collects a produce request for batching. For any other request, first executes the collected produce requests.
+    /// Collects a produce request for batching. Any other request runs after the collected produce requests.
     ///
     /// Every request passes through here, so this is where SASL authentication (Kafka's `SaslServerAuthenticator`)
     /// would go. It is not supported yet; `docs/architecture.md` lists what else it would need.

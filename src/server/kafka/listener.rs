@@ -82,8 +82,8 @@ impl KafkaPort {
         Self { metrics, peer_handler, acceptors, _limits_task: limits_task, open }
     }
 
-    /// Stops accepting connections, and waits briefly for each open one to close right after it sends a response.
-    /// Closing at that point rarely loses a request, which some applications would treat as an error.
+    /// Stops accepting connections, and waits briefly so that each open connection can close just after a response.
+    /// This avoids most lost requests, which some applications treat as errors.
     pub async fn close(self) {
         drop(self.acceptors);
         self.open.send_replace(());

@@ -23,7 +23,7 @@ pub struct ListenerContext {
     broker: Broker,
     /// The listener's name. Clients are given the endpoints that other brokers registered under the same name.
     pub listener: String,
-    /// Whether the advertised address is a guess, in which case the address that the client connected to is preferred.
+    /// Whether the advertised address is a guess. If so, clients are given the address that they connected to.
     pub is_address_guessed: bool,
     pub cold_reads: Arc<dyn Worker>,
     pub decompression: Arc<DecompressionPool>,
@@ -85,8 +85,8 @@ impl ListenerContext {
     }
 }
 
-/// Worker threads that decompress, validate and recompress large batches. On a reactor, a few megabytes that expand to
-/// many would stall all of its clients.
+/// Worker threads that decompress, validate and recompress large batches. Doing this work on a reactor would stall all
+/// of the reactor's clients.
 ///
 /// The pool does not preserve order. A connection waits for all its batches before it appends any (`dispatch.rs`).
 pub struct DecompressionPool {

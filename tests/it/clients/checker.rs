@@ -1,4 +1,4 @@
-//! Compares the records that a producer had acked with the records that a consumer read, and reports violations.
+//! Compares the records acknowledged to a producer with the records that a consumer read, and reports violations.
 //!
 //! The producer numbers its records in increasing order, so each number must appear once, and numbers must increase
 //! within each partition.

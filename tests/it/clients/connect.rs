@@ -14,8 +14,8 @@ use crate::cluster::{Cluster, free_address};
 use crate::harness;
 use crate::process::{Server, http_get, http_put, poll_until, wait_for_count};
 
-/// One worker copies a file to a topic, and the topic to another file. A second worker takes over part of the work, and
-/// all of it when the first worker stops.
+/// One worker copies a file to a topic, and the topic to another file. A second worker then joins and shares these
+/// tasks. When the first worker stops, the second must take over both.
 #[test]
 fn connect_workers_copy_a_file_and_fail_over() {
     if is_missing(&["java", "mvn"]) {

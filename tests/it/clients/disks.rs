@@ -22,7 +22,7 @@ use crate::process::{DOHLE, poll_until};
 /// The size of the file system that the tests fill up. The node's metadata uses part of it.
 const DISK_MIB: usize = 200;
 
-/// A lag limit so long that the test stalls unless a follower with a full disk leaves the ISR at once.
+/// Keeps lag from shrinking the ISR, so the test passes only if a follower with a full disk leaves the ISR at once.
 const LAG_TIME_OF_ONE_HOUR: &str = "replica.lag.time.max.ms=3600000";
 
 /// Creates a topic on all nodes and starts a producer and a consumer for it.
@@ -146,8 +146,8 @@ fn partitions_in(dir: &Path) -> Vec<i32> {
     found
 }
 
-/// Waits until node 2 reports that node 1's replicas of `offline` are offline, that its other replicas are in sync, and
-/// that every partition has a leader.
+/// Waits until node 2 reports that every partition has a leader, and that node 1's replicas are offline for the
+/// partitions in `offline` and in sync for the rest.
 fn wait_for_offline(cluster: &mut Cluster, offline: &[i32]) {
     let admin = cluster.admin(2).to_owned();
     let is_expected = |partition: &Value| {

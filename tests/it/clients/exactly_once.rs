@@ -30,10 +30,10 @@ use crate::process::{Server, TIMEOUT, poll_until, wait_for_count};
 const INPUT: &str = TOPIC;
 const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
 
-/// The number of inputs produced per kill. Our programs take 1 ms per input, so a kill is likely to find them busy.
+/// How many records to produce per kill. Our copiers take 1 ms per record, so a kill is likely to interrupt them.
 const INPUTS_PER_KILL: usize = 1_000;
 
-/// The number of inputs used to check that all programs have started.
+/// How many records are produced first, to check that all copier programs have started.
 const WARMUP: usize = 100;
 
 #[test]
@@ -143,7 +143,7 @@ struct Programs {
     reader: BaseConsumer,
     /// The number of output records read, by topic.
     counts: BTreeMap<&'static str, usize>,
-    /// The last number read for each combination of topic, partition and the number's last digit.
+    /// The last number read, keyed by topic, partition and the number's last digit.
     latest: BTreeMap<(String, i32, u64), u64>,
 }
 
@@ -205,8 +205,8 @@ impl Program {
         Self { output, command, process }
     }
 
-    /// Restarts Kafka's copier if it has exited. After a rebalance, the copier recounts the remaining records and exits
-    /// once they are copied. No other program may exit.
+    /// Restarts Kafka's copier, which exits after copying the records that remained at its last rebalance. Panics if
+    /// any other program has exited.
     fn keep_running(&mut self) {
         if let Some(status) = self.process.exit_status() {
             assert!(self.output == "kafka" && status.success(), "{} exited with {status}", self.output);

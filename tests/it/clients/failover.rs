@@ -136,7 +136,7 @@ pub(super) fn summarize(mut times: Vec<u128>) -> String {
     )
 }
 
-/// Stops the load and checks its acks against the records read by `reader` and by a new consumer.
+/// Stops the producer, and checks its acked records against those read by `reader` and by a new consumer.
 pub(super) fn verify_load(load: Load, reader: Reader, client: &ClientConfig) {
     let (sent, acks) = load.finish();
     let observer = observer(client);

@@ -1,4 +1,4 @@
-//! Tests of `dohle group` on a librdkafka group, through nodes that need not be its coordinator or a partition leader.
+//! Tests of `dohle group` on a librdkafka group. The commands must work through any node, not just the coordinator.
 
 use std::time::Duration;
 

@@ -42,8 +42,8 @@ fn groups_keep_consuming_while_every_node_is_killed() {
     consume_through_failover(&mut cluster, Cluster::kill, "range");
 }
 
-/// Run this on an idle machine with `DOHLE_KILLS=3 cargo test --test it groups_get_only`. Some of its three kinds of
-/// clients time out when other tests run at the same time.
+/// Run this test on an idle machine with `DOHLE_KILLS=3 cargo test --test it groups_get_only`, because some clients
+/// time out when other tests run at the same time.
 #[test]
 fn groups_get_only_retriable_errors_while_every_node_is_stopped() {
     if std::env::var("DOHLE_KILLS").is_err() {
@@ -59,8 +59,8 @@ fn groups_get_only_retriable_errors_while_every_node_is_stopped() {
     assert_eq!(java, [""; 0]);
 }
 
-/// Shuts down each node in turn while a librdkafka group and a Java group for each protocol consume. Returns the
-/// non-retriable errors.
+/// Shuts down each node in turn while groups consume: one librdkafka group, and one Java group per rebalance protocol.
+/// Returns the non-retriable errors that the members received.
 fn consume_through_failover(cluster: &mut Cluster, shut_down: fn(&mut Cluster, usize), assignor: &str) -> Vec<String> {
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);

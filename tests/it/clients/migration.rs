@@ -23,7 +23,7 @@ use crate::process::{TIMEOUT, eventually, wait_for_count};
 const TOPIC: &str = "orders";
 const GROUP: &str = "readers";
 
-/// The record counts: produced before the migration, mirrored between two kills, and produced after the migration.
+/// How many records are produced before the migration starts.
 const RECORDS: usize = 5_000;
 const RECORDS_PER_KILL: usize = 500;
 const LATE_RECORDS: usize = 100;

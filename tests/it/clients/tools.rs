@@ -88,7 +88,7 @@ fn check_verifiable_producer(cluster: &Cluster) {
     );
 }
 
-/// Consumes with a group, then describes, resets and deletes it. Kafka's formatter must be able to parse its commits.
+/// Consumes with a group, then describes, resets and deletes the group. Kafka's formatter must parse the commits.
 fn check_consumer_groups(cluster: &Cluster) {
     let use_tool = |name, arguments: &[&str]| run_tool(name, &cluster.bootstrap(), arguments, "").output;
     for protocol in ["classic", "consumer"] {
@@ -175,7 +175,7 @@ fn check_log_level(cluster: &Cluster) {
     assert!(done.contains("Completed updating config for broker-logger 1."), "{done}");
 }
 
-/// Configures a group that has no members yet. Deleting a key makes `kafka-configs` describe the group's config first.
+/// Sets and deletes a config key of a group without members. The deletion also describes the group's config.
 fn check_group_configs(cluster: &Cluster) {
     for change in
         [["--add-config", "consumer.session.timeout.ms=50000"], ["--delete-config", "consumer.session.timeout.ms"]]
@@ -315,8 +315,8 @@ fn grpcurl_discovers_and_calls_the_admin_services() {
     assert_eq!(found["partitions"].as_array().map(Vec::len), Some(3), "{found}");
 }
 
-/// Returns whether the test must be skipped because a program is missing, or fails if `CI=true`. A test that needs
-/// Java also waits here for its permit to run a JVM.
+/// Returns whether to skip the test because one of `programs` is missing. Panics instead if `CI=true`. If `programs`
+/// includes Java, also waits until the test may run a JVM.
 pub(super) fn is_missing(programs: &[&str]) -> bool {
     let missing: Vec<_> = programs.iter().filter(|program| !on_path(program)).collect();
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");

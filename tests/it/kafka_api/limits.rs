@@ -157,7 +157,7 @@ fn create(cluster: &Cluster, name: &str, num_partitions: i32) {
     assert!(!created.topics[0].error_code.is_error(), "{created:?}");
 }
 
-/// Consumers cannot get past a batch that fails to decompress, so it is rejected unless the topic disables validation.
+/// A batch that fails to decompress would block consumers, so the broker rejects it unless validation is disabled.
 #[test]
 fn garbage_in_a_compressed_batch_is_rejected() {
     let mut cluster = Cluster::start(1, &[]);
@@ -206,7 +206,7 @@ fn recompressing_a_decompression_bomb_is_rejected() {
     wire.produce(topic_id, 0, b"and goes on");
 }
 
-/// A batch that expands to gigabytes is decompressed on a worker, incrementally and only up to a limit.
+/// A batch that expands to gigabytes must be decompressed incrementally on a worker thread, up to a size limit.
 #[test]
 fn decompression_bombs_use_little_memory_and_block_no_other_client() {
     const BOMBS: i32 = 24;
@@ -272,7 +272,7 @@ fn compressed(codec: i16, count: i32, body: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// The memory held for clients that send large fetches and never read the responses must be bounded.
+/// The broker must limit the memory it uses for clients that send large fetches and never read the responses.
 #[test]
 fn unread_responses_use_bounded_memory() {
     use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};

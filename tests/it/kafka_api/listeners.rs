@@ -1,4 +1,4 @@
-//! Tests that with several listeners, a client receives the addresses of the listener that it connected to.
+//! Tests that a client receives the broker addresses for the listener it connected to, when there are several.
 
 use std::net::TcpListener;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Tests of pipelined requests that arrive in one read. Their appends are written together, which may affect only
-//! timing.
+//! Tests of pipelined requests that arrive in one socket read. The broker writes their batches together, which must not
+//! change any result.
 
 use bytes::Bytes;
 use dohle::base::ids::{ProducerEpoch, ProducerId, Uuid};

@@ -14,7 +14,7 @@ use super::admin::{create, topic};
 use super::wire::WireClient;
 use crate::cluster::Cluster;
 
-/// The default number of starts. Half use an empty data directory, and half follow a kill.
+/// How often the node is started by default. Half of the starts use an empty data directory, and half follow a kill.
 const STARTS: usize = 24;
 
 #[test]

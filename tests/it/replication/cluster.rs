@@ -1,4 +1,4 @@
-//! A cluster of minimal brokers that have only partitions and replication lanes.
+//! A cluster of minimal brokers that only store and replicate partitions.
 //!
 //! Logs and sockets are real, but the test supplies the metadata. Each broker has its own runtime. Dropping it closes
 //! the broker's sockets and stops its tasks, like a process crash.
@@ -343,7 +343,7 @@ pub fn batch(index: i32, records: usize, bytes: usize) -> Batch {
     builder.build()
 }
 
-/// Waits until a parked batch is appended or rejected, and returns its base offset.
+/// Waits until a queued batch is appended or rejected, and returns its base offset or the error.
 pub fn outcome(mut parked: ParkedAppend) -> Result<Offset, PartitionError> {
     let outcome = block_on(async { timeout(TIMEOUT, parked.outcome()).await });
     outcome.expect("the batch is still parked").map(|produced| produced.base)
@@ -376,7 +376,7 @@ impl BrokerParts {
         (Arc::new(parts), address)
     }
 
-    /// Executes an effect as a real broker would, except that every ISR change is accepted.
+    /// Performs an action that a partition requested, as a real broker would, but accepts every ISR change.
     fn run(self: &Arc<Self>, effect: PartitionEffect) {
         match effect {
             PartitionEffect::Open(partition, after_ms) => {

@@ -268,7 +268,7 @@ fn a_failed_dir_is_no_longer_used() {
     assert!(dirs.open(&log_dirs, 2).is_err());
 }
 
-/// A checkpoint can be written after a truncation is prepared but before it is executed.
+/// Covers a checkpoint that is written between preparing a truncation and executing it.
 #[test]
 fn the_recovery_point_excludes_records_that_are_about_to_be_truncated() {
     let dirs = TestDirs::new();
@@ -380,7 +380,7 @@ fn an_idle_follower_with_producer_state_schedules_maintenance() {
     assert!(matches!(dirs.take_effects(&partition)[..], [PartitionEffect::Maintenance(_)]));
 }
 
-/// If the checkpoint stayed high, a later truncation would appear to remove committed records and stop the replica.
+/// With the old high watermark, a later truncation would seem to remove committed records and would stop the replica.
 #[test]
 fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
     let dirs = TestDirs::new();
@@ -409,8 +409,8 @@ fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
     assert_eq!(written(), "orders 0 1");
 }
 
-/// Compaction may have removed a record because of a newer one above the truncation offset. Truncating would then lose
-/// that key permanently.
+/// Compaction may have removed a key's old record in favour of a newer record above the truncation offset. Truncating
+/// the newer record would lose the key permanently.
 #[test]
 fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
     let dirs = TestDirs::new();
@@ -545,7 +545,7 @@ fn a_replica_is_created_once_the_full_disk_has_space() {
     assert_eq!((partitions.failed_replicas(), partitions.no_space_replicas()), (vec![], vec![]));
 }
 
-/// On a full disk, freed space must go to checkpoints first, because records cannot be deleted without them.
+/// Space freed on a full disk must go to checkpoints first, because deleting records requires writing a checkpoint.
 #[test]
 fn a_full_partition_rejects_appends_until_it_is_notified_of_free_space() {
     let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());

@@ -1,4 +1,4 @@
-//! Tests of deleted and stray partitions. A handle to a deleted partition must not affect a new one with the same name.
+//! Tests of deleted and unassigned partitions. A stale handle must not affect a new partition with the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -378,8 +378,8 @@ fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back()
     }
 }
 
-/// A leader epoch that only commits older records must be durable too. Otherwise, a replica that missed the epoch could
-/// appear more up to date than the replicas that committed those records.
+/// A leader epoch must be durable even if it only commits records from earlier epochs. Otherwise, a replica that missed
+/// the epoch could appear more up to date than the replicas that committed those records.
 #[test]
 fn an_epoch_that_commits_older_records_survives_a_crash() {
     for leader in [NodeId(1), NodeId(2)] {
@@ -419,7 +419,7 @@ fn an_epoch_that_commits_older_records_survives_a_crash() {
     }
 }
 
-/// Returns an image in which `OLD` was adopted by `node`, in leader epoch 1.
+/// Returns an image in which topic `OLD` has `node` as its only replica and its leader, in leader epoch 1.
 fn adopted_by(node: NodeId, mut image: Image) -> Image {
     let (isr, leader_epoch) = (ReplicaSet::first(1), LeaderEpoch(1));
     let state = PartitionState { isr, leader: Some(node), leader_epoch, ..Default::default() };

@@ -118,7 +118,7 @@ fn majority_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
     wait_for_voters(cluster)
 }
 
-/// The operator recovers from a voter that had fallen behind, and the others return with their disks intact.
+/// The operator rebuilds the quorum from a lagging voter. The other voters then return with their disks intact.
 fn voters_return_after_a_recovery(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let (survivor, early) = (cluster.random_below(VOTERS), cluster.acknowledged.clone());
@@ -158,7 +158,7 @@ fn voters_return_after_a_recovery(cluster: &mut TestCluster<'_>) -> Outcome {
     }
 }
 
-/// Restores a backup taken before a reassignment, the creation of partitions and a topic, and leader changes.
+/// Restores a metadata backup that predates a reassignment, new partitions, a new topic and leader changes.
 fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
     // In half of the runs, the fourth broker is missing from the backup.
     cluster.size += cluster.random_below(2);
@@ -279,7 +279,7 @@ fn hardware_is_slow(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// A fetch for an offset that only the new leader has waits in the socket buffer of the frozen former leader.
+/// A client sends a frozen former leader a fetch for an offset that only the new leader has.
 fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let image = cluster.image();
@@ -425,7 +425,7 @@ fn broker_is_restored_from_an_old_copy(cluster: &mut TestCluster<'_>) -> Outcome
     cluster.wait_until_healthy()
 }
 
-/// A wiped voter rejoins over a slow link, when the Raft leader has led for a long time and its other links are fast.
+/// A wiped voter rejoins over a slow link. The Raft leader is long established, and its other links are fast.
 fn wiped_voter_returns_over_a_slow_link(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let victim = cluster.random_below(VOTERS);

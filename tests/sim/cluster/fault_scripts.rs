@@ -1,4 +1,4 @@
-//! Scripted fault sequences that random faults would rarely produce. Each targets one rule, with random timing.
+//! Scripted fault sequences that random faults would rarely produce. Each tests one safety rule, with random timing.
 
 use dohle::base::ids::NodeId;
 
@@ -127,8 +127,8 @@ pub fn lost_leader(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     ]
 }
 
-/// Replaces one of a partition's two replicas while the remaining or the new replica is down. The reassignment is
-/// cancelled either before that replica restarts, or too late to have an effect.
+/// Reassigns one of a partition's two replicas while the other replica or the new replica is down. Then cancels the
+/// reassignment, either before the stopped node restarts or too late to have an effect.
 pub fn swapped_replica(rng: &SharedRng, added: usize, removed: usize) -> Schedule {
     let partition = rng.below(PARTITIONS as u64) as usize;
     let down = *rng.pick(&[added, third_host(added, removed)]);

@@ -63,7 +63,7 @@ pub enum Action {
     SetClock(usize, i64),
     /// Moves all partition leaders off the node.
     Drain(usize),
-    /// Ends the drain and elects the preferred leaders.
+    /// Lets a drained node lead partitions again, and elects the preferred leaders.
     Undrain(usize),
     /// Removes the node from the voters of the controller quorum.
     RemoveVoter(usize),
@@ -173,10 +173,10 @@ pub struct FaultInjector {
     weights: Vec<(u64, FaultKind)>,
     pending: Vec<(Duration, Action)>,
     next: Duration,
-    /// Hosts that lost data, with their broker epoch at the time. Such a host does not count as a complete copy until
-    /// its broker is back in sync under a newer epoch.
+    /// The hosts that lost data, each with its broker epoch at the time of the loss. Such a host counts as having all
+    /// committed records again once its broker is in sync under a newer epoch.
     lossy: BTreeMap<usize, Option<BrokerEpoch>>,
-    /// Links on which messages are held in this direction only.
+    /// The links that queue messages in one direction only.
     held_one_way: Vec<Link>,
     /// The active faults on each link, regardless of direction.
     link_faults: BTreeSet<(Link, LinkFault)>,
@@ -439,7 +439,7 @@ impl FaultInjector {
         !self.link_faults.iter().any(|(link, _)| *link == undirected((one, other)))
     }
 
-    /// Holds a link in both directions, replacing any one-way hold.
+    /// Queues a link's messages in both directions, even if the link was blocked in only one direction before.
     fn hold(&mut self, sim: &Sim<'_>, (from, to): Link) {
         self.held_one_way.retain(|held| *held != (from, to) && *held != (to, from));
         sim.hold(from, to);
@@ -509,7 +509,7 @@ impl FaultInjector {
         monitor.durable_partitions().all(|it| it.isr().chain(it.elr()).any(is_complete))
     }
 
-    /// Delivers the messages sent in the opposite direction of each one-way hold, because turmoil always holds both.
+    /// Delivers the reverse traffic of links that should block one direction only, because turmoil always blocks both.
     fn deliver_reverse_traffic(&self, sim: &Sim<'_>) {
         if self.held_one_way.is_empty() {
             return;

@@ -31,7 +31,7 @@ pub struct GroupChecker {
     /// The offset up to which each partition was delivered to any member.
     delivered: Positions,
     owners: BTreeMap<(i32, PartitionIndex), Text>,
-    /// The member slot that owns each partition, and the earliest time at which that member's session can expire.
+    /// For each partition, the slot of the member that owns it and the earliest time that member's session can expire.
     leases: BTreeMap<PartitionIndex, (usize, Instant)>,
     /// The generation of each active member slot, or `None` until the member has an assignment.
     members: BTreeMap<usize, Option<i32>>,

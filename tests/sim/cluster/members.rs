@@ -58,7 +58,7 @@ pub async fn run_group(cluster: &Cluster, client: &Client, rng: &SharedRng) {
     slots.collect::<FuturesUnordered<_>>().collect::<Vec<()>>().await;
 }
 
-/// Runs one member after another in a slot. A slot may close at random, except for the first.
+/// Runs group members one after another. Any `slot` except the first may stop starting new members at random.
 async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: SharedRng) {
     while cluster.phase() <= Phase::Draining {
         cluster.group().on_unassigned(slot);
@@ -121,8 +121,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Returns whether this member should now exit without leaving the group. The member in the last slot does so once
-    /// no more members join, so that only a session timeout can free its partitions.
+    /// Returns whether this member should now exit without leaving the group, so that only a session timeout can free
+    /// its partitions. The member in the last slot exits this way after new members have stopped joining.
     fn exits_silently(&self) -> bool {
         self.slot == SLOTS - 1 && self.cluster.phase() == Phase::Draining
     }
@@ -146,8 +146,8 @@ impl<'a> Member<'a> {
         self.consume(session).await
     }
 
-    /// Starts a transactional producer. Reusing the slot's transactional id aborts the previous open transaction
-    /// immediately. With a new id, that transaction has to time out.
+    /// Starts a transactional producer. It randomly either reuses its predecessor's transactional id, which aborts any
+    /// open transaction immediately, or takes a new id, which leaves that transaction to time out.
     async fn init_writer(&self) -> Result<TxnWriter<'a>, ClientError> {
         let mut id = format!("seat-{}", self.slot);
         if self.rng.chance(50) {
@@ -256,7 +256,7 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Occasionally sleeps, possibly past the session timeout, after which the member continues with its old state.
+    /// Occasionally sleeps, possibly past the session timeout, so that the member resumes with stale state.
     async fn maybe_pause(&self) {
         if self.cluster.phase() <= Phase::Faults && self.rng.chance(3) {
             self.log(format_args!("pauses"));

@@ -66,8 +66,8 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 const FAULT_DURATION: Duration = Duration::from_secs(28);
 /// The time into the fault phase at which a leader is crashed, if no leader has changed yet.
 const LEADER_CRASH_AT: Duration = Duration::from_secs(22);
-/// How far into the fault phase the simulation kills the next node that is sent a transaction marker. This happens
-/// once, as the last fault, because any later coordinator change would resend the marker and hide a missing retry.
+/// After this much of the fault phase, the next node to be sent a transaction marker is killed. This is the last fault,
+/// because a later coordinator change would resend the marker and hide a missing retry.
 const MARKER_CRASH_AT: Duration = Duration::from_secs(27);
 /// The minimum length of the recovery phase. It lasts longer if the clients have not done enough work yet.
 const MIN_RECOVERY: Duration = Duration::from_secs(3);
@@ -303,7 +303,7 @@ struct Driver {
     rng: SharedRng,
     next_log_check: Duration,
     is_marker_crash_done: bool,
-    /// The latest description of the client work still missing in the recovery phase, and when it last changed.
+    /// A summary of the work that clients must still do in the recovery phase, and when the summary last changed.
     progress: Option<(String, Duration)>,
 }
 
@@ -372,7 +372,7 @@ impl Driver {
         }
     }
 
-    /// Reassigns partitions with too few replicas back to all nodes, and returns whether to keep waiting for that.
+    /// Reassigns partitions with too few replicas to all nodes. Returns whether to keep waiting for the reassignments.
     ///
     /// Retries every second, because a request may find no controller. Ongoing reassignments must finish by themselves.
     fn restore_replicas(&self, elapsed: Duration) -> bool {

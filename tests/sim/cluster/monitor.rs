@@ -43,7 +43,7 @@ pub struct Monitor {
     trace: Trace,
     metadata: BTreeMap<MetadataIndex, StateHash>,
     newest: Arc<Image>,
-    /// For each Raft log entry that changed the membership, the voter sets that were first observed for it.
+    /// The voter sets of each Raft membership change, as first observed on any node.
     voters: Vec<VoterSets>,
     /// The latest controller id on each host, and the ids of the controllers whose votes were lost in a disk wipe.
     controllers: BTreeMap<usize, RaftId>,
@@ -60,9 +60,9 @@ pub struct Monitor {
     committing: Vec<(PartitionIndex, LeaderEpoch, usize)>,
     is_fsync: bool,
     is_compacted: bool,
-    /// The hosts that may have lost data, each with its broker epoch at the time and whether its disk was wiped.
+    /// The hosts that may have lost data, each as (broker epoch at the time of the loss, whether the disk was wiped).
     losses: BTreeMap<usize, (Option<BrokerEpoch>, bool)>,
-    /// For each host, the last time at which it may have lost data without the cluster being able to know yet.
+    /// For each host, the last time at which it may have had a data loss that the cluster could not yet detect.
     undetected_at: BTreeMap<usize, Duration>,
     /// The highest high watermark ever observed for each partition.
     committed: BTreeMap<PartitionIndex, Offset>,
@@ -367,8 +367,8 @@ impl Monitor {
         }
     }
 
-    /// Checks that a leader commits only on acknowledgements from its own epoch. An ISR member that has not learned of
-    /// that epoch cannot have sent one.
+    /// Checks that a leader commits only on acknowledgements from its own epoch. A commit is a violation if some ISR
+    /// member has not yet learned of that epoch.
     fn check_committing(&mut self, nodes: &[(usize, NodeHandle)]) {
         for (index, epoch, leader) in std::mem::take(&mut self.committing) {
             let Some(node) = nodes.iter().find(|(host, _)| *host == leader).map(|(_, node)| node) else { continue };
@@ -415,7 +415,7 @@ impl Monitor {
             .filter(|replica| replica.incarnation == node.incarnation && replica.seen_at == self.now)
     }
 
-    /// Returns the number of replicas that may have had this record when it was acknowledged.
+    /// Returns how many replicas may have stored a record by the time it was acknowledged.
     ///
     /// A crashed machine may have had the record, so the leader is right to count it until its broker registers again.
     /// This function counts it slightly longer, because the response to the client may still be in flight.

@@ -60,7 +60,7 @@ pub struct NodeHandle {
 /// An administrative operation, as an operator would request it.
 #[derive(Clone, Debug)]
 pub enum AdminOp {
-    /// Moves all leaders off a node, or lets the node lead its preferred partitions again.
+    /// Moves all partition leadership off a node, or lets the node lead its preferred partitions again.
     Drain { node: NodeId, draining: bool },
     /// Removes a node from the quorum voters, or lets it vote again if the quorum needs another voter.
     Vote { node: NodeId, votes: bool },

@@ -28,9 +28,9 @@ use crate::world::rng::SharedRng;
 
 const NAME: &str = "again";
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// The number of distinct record keys. They overflow the cleaner's buffer in the seeds that shrink that buffer.
+/// The number of distinct record keys. Some seeds shrink the log cleaner's buffer so that not all keys fit.
 const KEYS: u64 = 80;
-/// How long tombstones are kept. This exceeds any clock jump, so that a replica that was offline still sees them.
+/// How long tombstones are kept. No clock jump expires them, so a replica that was offline still receives them.
 const DELETE_RETENTION_MS: &str = "31536000000";
 
 /// The expected state of the topic that is repeatedly deleted and recreated.

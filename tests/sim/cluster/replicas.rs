@@ -98,7 +98,7 @@ impl LogChecker {
     }
 }
 
-/// Adds one replica's committed batches to `known`, and describes the first one that conflicts with it.
+/// Adds one replica's committed batches to `known`. Describes the first batch that conflicts with `known`.
 fn merge_committed<'a>(
     known: &mut BTreeMap<i64, BatchId>,
     committed: impl Iterator<Item = &'a BatchId>,
@@ -157,8 +157,8 @@ pub fn count_compacted(hosts: &[NodeHost]) -> usize {
     compacted
 }
 
-/// The contents of each partition's segment files, by path. A compaction swap file sorts directly after the first of
-/// its source segments, and holds the same batches as they do.
+/// The contents of each partition's segment files, by path. A compaction swap file holds the same batches as the
+/// segments that it replaces, and sorts directly after the first of them.
 type Logs = BTreeMap<PartitionIndex, BTreeMap<PathBuf, Vec<u8>>>;
 
 fn logs_on(disk: &SimDisk) -> Logs {

@@ -26,9 +26,9 @@ use trace::Trace;
 /// A simulated host, with its own disk, clock and random number generator.
 pub struct Machine {
     pub disk: SimDisk,
-    /// The gate that is closed while the machine's process is paused.
+    /// Pauses the machine's process while closed.
     pub gate: Gate,
-    /// The gate that is closed to make the creation and removal of partition directories hang.
+    /// Makes the creation and removal of partition directories hang while closed.
     pub directory_gate: Gate,
     clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,

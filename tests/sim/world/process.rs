@@ -50,7 +50,7 @@ impl Executor for SimExecutor {
     }
 
     /// Creates a reactor on the simulated host's only thread. Call this from the host's main future, which runs in a
-    /// `LocalSet`. Work is passed in through a channel, because later callers run outside that set.
+    /// `LocalSet`. Tasks reach the reactor through a channel, because they are submitted from outside the `LocalSet`.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
         let (tasks, mut receiver) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
         let (gate, failure) = (self.gate.clone(), self.failure.clone());

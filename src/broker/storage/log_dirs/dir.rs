@@ -21,7 +21,7 @@ use crate::log::{
 
 pub(crate) struct Dir {
     pub files: LogDir,
-    /// The directory id, which changes when the disk is replaced. `None` if it failed to open and no id was saved.
+    /// The directory's id, which changes with the disk. `None` if the directory failed to open and has no saved id.
     pub id: Option<DirectoryId>,
     /// Whether the previous process left a clean shutdown marker here.
     pub was_clean: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Dir {
     pub disk_bytes: u64,
     /// Set when `marks` has changes that have not been written to the checkpoint files.
     is_dirty: AtomicBool,
-    /// Set when the topic fingerprints must be written with the next checkpoint.
+    /// Whether the next checkpoint must also write the shortened topic ids (fingerprints).
     are_topics_dirty: AtomicBool,
     write_lock: Mutex<()>,
     /// The contents of `last-run.json`, if they have changed since the file was written.
@@ -52,9 +52,9 @@ pub(crate) struct CheckpointEntry {
     pub recovery_point: Offset,
     pub log_start: Offset,
     pub cleaned_to: Offset,
-    /// A short form of the topic id. It detects a checkpoint of a deleted topic that a full disk left behind.
+    /// A short form of the topic id. It detects stale entries of deleted topics, which can remain if the disk was full.
     pub topic_fingerprint: Option<Offset>,
-    /// Marks a restored stray replica until it is opened, as it may need machine crash recovery. Not stored on disk.
+    /// Whether the replica was restored after being set aside, and may still need crash recovery. Not stored on disk.
     pub is_restored: bool,
 }
 
@@ -117,7 +117,7 @@ impl Dir {
         Ok(dir)
     }
 
-    /// Restores the replicas that were set aside while this log directory belonged to a different cluster bootstrap.
+    /// Restores the set-aside replicas that belong to the cluster identified by `bootstrap`.
     fn restore_strays_of(&self, bootstrap: BootstrapId) -> Result<(), LogError> {
         let topics = self.files.stray_topics()?;
         if topics.is_empty() {
@@ -137,8 +137,8 @@ impl Dir {
         Ok(())
     }
 
-    /// Moves a replica to the stray directory, together with its checkpointed offsets. If `bootstrap` is given, the
-    /// replica is restored when the log directory returns to the cluster from that bootstrap.
+    /// Moves a replica and its checkpointed offsets to the directory for set-aside (stray) replicas. If `bootstrap` is
+    /// given, the replica is restored when this log directory rejoins the cluster with that bootstrap id.
     pub fn set_aside(
         &self,
         topic: TopicId,
@@ -156,8 +156,8 @@ impl Dir {
         Ok(())
     }
 
-    /// Moves a stray replica back. Its offsets are checkpointed first, or recovery would treat a deleted prefix of the
-    /// log as damage.
+    /// Moves a set-aside (stray) replica back into the log directory. Checkpoints its offsets first, so that recovery
+    /// does not mistake segments deleted earlier for lost data.
     pub fn restore_stray(&self, stray: &PartitionDirEntry, name: &str) -> Result<(), LogError> {
         let StrayOffsets { log_start, recovery_point } = self.files.stray_offsets(&stray.path)?;
         let high_watermark =
@@ -203,8 +203,8 @@ impl Dir {
         self.failure.get()
     }
 
-    /// Returns whether the disk has a useful amount of free space. Disk statistics do not show quotas or a lack of
-    /// inodes, so this also allocates a test file of that size.
+    /// Returns whether the disk has enough free space to resume writing. Also allocates a test file, because disk
+    /// statistics do not reveal an exceeded quota or a lack of inodes.
     pub fn has_free_space(&self, disk: &dyn Disk) -> io::Result<bool> {
         let space = disk.space(self.files.path())?;
         let wanted = MIN_FREE_BYTES.min(space.total / 100 * MIN_FREE_PERCENT);
@@ -265,7 +265,7 @@ impl Dir {
         }
     }
 
-    /// Ensures that the checkpoint files do not list a partition. Writes to disk only if they might.
+    /// Removes a partition from the checkpoint files. Skips the write if the files cannot contain the partition.
     pub fn forget_durably(&self, name: &str, index: PartitionIndex) -> Result<(), LogError> {
         self.forget(name, index);
         let may_be_listed = self.forgotten().contains(&(name.to_owned(), index));
@@ -302,7 +302,7 @@ impl Dir {
         self.unwritten_run.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `write`. If the disk is full, releases the directory's reserved spare space and runs it again.
+    /// Runs `write`. If the disk is full, frees the directory's reserved space and retries `write`.
     fn write_with_spare(&self, write: impl Fn() -> Result<(), LogError>) -> Result<(), LogError> {
         match write() {
             Err(LogError::NoSpace { .. }) if self.files.release_spare() => {

@@ -19,7 +19,7 @@ use crate::metadata::{Image, StateHash};
 pub(crate) struct LastRun {
     /// The cluster id and bootstrap id. Broker epochs are comparable only while both stay the same.
     cluster: String,
-    /// The id of the metadata recovery. A recovery may roll the log back, which invalidates the stored position.
+    /// The id of the last metadata recovery. A later recovery may roll metadata back and invalidate `metadata_index`.
     recovery: u64,
     broker_epoch: i64,
     stopped_cleanly: bool,
@@ -28,8 +28,8 @@ pub(crate) struct LastRun {
 }
 
 impl LogDirs {
-    /// Reads `last-run.json` from each log directory. Returns whether any is older than `expected`, which holds the
-    /// broker epoch of the previous run and whether it stopped cleanly.
+    /// Reads `last-run.json` from each log directory, and returns whether any directory is outdated. `expected` holds
+    /// the previous run's broker epoch and clean-shutdown flag.
     pub fn load_last_run(&mut self, cluster: ClusterIdentity, expected: Option<(BrokerEpoch, bool)>) -> bool {
         let origin = ClusterIdentity { recovery: RecoveryId::default(), ..cluster };
         let mut current = LastRun { cluster: origin.to_string(), recovery: cluster.recovery.0, ..LastRun::default() };

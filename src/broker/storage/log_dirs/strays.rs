@@ -59,7 +59,11 @@ impl LogDirs {
                         self.set_aside(dir, topic, name, index)
                     }
                     _ => self.discard(dir, name, index).map(|()| {
-                        info!(event = "partition.stray_removed", %path, "deleted a replica that was deleted or moved");
+                        info!(
+                            event = "partition.stray_removed",
+                            %path,
+                            "deleted the local replica of a partition that was deleted or reassigned"
+                        );
                     }),
                 };
                 if let Err(error) = result {
@@ -113,7 +117,7 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Returns the path of a stray replica with records, if this broker has no other log for its partition.
+    /// Returns the path of a non-empty set-aside (stray) replica, if this broker has no other log for the partition.
     pub(crate) fn find_stray_instead_of_log(
         &self,
         (topic, name, index): (TopicId, &str, PartitionIndex),
@@ -129,13 +133,13 @@ impl LogDirs {
         Ok(None)
     }
 
-    /// Returns whether [`Self::review_strays`] has work to do. This is reported only once, so the caller must run it.
+    /// Returns whether [`Self::review_strays`] must run. Clears the change flag, so the caller must not skip the run.
     pub(crate) fn take_stray_review(&self, image: &Image) -> bool {
         let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
         self.are_strays_changed.swap(false, Ordering::Relaxed) || self.strays.borrow().as_ref().is_some_and(is_purged)
     }
 
-    /// Publishes the list of stray replicas, and then deletes those that have a tombstone. This may take long.
+    /// Publishes the list of set-aside (stray) replicas, then deletes those of deleted topics. This can be slow.
     pub fn review_strays(&self, image: &Image) {
         let (mut strays, mut deleted) = (Strays::new(), Vec::new());
         for dir in self.usable() {
@@ -170,12 +174,16 @@ impl LogDirs {
         }
     }
 
-    /// Subscribes to the list of stray replicas, which is `None` until the first review.
+    /// Subscribes to the list of set-aside (stray) replicas, which is `None` until the first scan.
     pub fn watch_strays(&self) -> watch::Receiver<Option<Arc<Strays>>> {
         self.strays.subscribe()
     }
 }
 
 fn log_failure<T>(result: Result<T, LogError>) -> Option<T> {
-    result.inspect_err(|error| warn!(event = "partition.stray_failed", %error, "failed to read or delete a stray")).ok()
+    result
+        .inspect_err(
+            |error| warn!(event = "partition.stray_failed", %error, "failed to read or delete a stray replica"),
+        )
+        .ok()
 }

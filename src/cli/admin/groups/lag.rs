@@ -109,7 +109,7 @@ impl GroupSummary {
     }
 }
 
-/// Returns `end - committed`, clamped to zero because the two offsets are fetched at different times.
+/// Returns `end - committed`, or zero if negative. The offsets are fetched separately, so `end` may be outdated.
 fn lag(committed: Offset, end: Option<Offset>) -> Option<i64> {
     Some((end?.0 - committed.0).max(0))
 }

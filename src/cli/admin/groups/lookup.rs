@@ -44,7 +44,7 @@ fn format_member(member: &MemberView) -> String {
     format!("{} on {} ({})", member.client_id, host(member), member.id)
 }
 
-/// Returns the member's host without the leading slash that brokers add, following Java's address format.
+/// Returns the member's host, without the leading slash of Java's address format.
 pub(super) fn host(member: &MemberView) -> &str {
     member.host.as_str().trim_start_matches('/')
 }

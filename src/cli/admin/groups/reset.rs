@@ -188,7 +188,7 @@ impl ResetScope {
 }
 
 impl TopicSelector {
-    /// Returns the `existing` partitions that this `--topic` argument selects. Fails if it names an unknown one.
+    /// Returns the `existing` partitions that this `--topic` argument selects. Fails on an unknown topic or partition.
     pub(super) fn select(&self, existing: &[TopicPartition]) -> Result<Vec<TopicPartition>, CliError> {
         let not_found = |message| CliError { exit: Exit::NotFound, message };
         let mut partitions: Vec<_> = existing.iter().filter(|p| p.topic == self.topic.as_str()).cloned().collect();

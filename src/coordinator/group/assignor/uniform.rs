@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::TopicPool;
 use super::spec::{GroupSpec, TopicIdPartition};
 
-/// The maximum number of balancing passes over all pools. One pass is enough if the pools share no members; otherwise
-/// each pass roughly halves the remaining imbalance.
+/// The maximum number of balancing passes over all pools (sets of topics with the same subscribers). One pass is enough
+/// unless pools share members, in which case each pass roughly halves the imbalance.
 const MAX_ROUNDS: usize = 16;
 
 pub(super) fn assign(spec: &GroupSpec<'_>, mut pools: Vec<TopicPool>) -> Vec<BTreeSet<TopicIdPartition>> {
@@ -40,8 +40,8 @@ fn previous_owners(spec: &GroupSpec<'_>) -> BTreeMap<TopicIdPartition, usize> {
     owners
 }
 
-/// The assignment of one pool while it is being built. The methods' `loads` parameter holds each member's partition
-/// count across all pools.
+/// The assignment being built for one [`TopicPool`]. In its methods, `loads` holds each member's partition count across
+/// all pools.
 struct PoolBuilder<'a> {
     members: &'a [usize],
     assigned: BTreeMap<usize, Vec<TopicIdPartition>>,

@@ -67,7 +67,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Checks that the memory budget covers what the join adds to the group.
+    /// Checks that the memory budget has room for the member data in a JoinGroup request.
     fn check_memory(&self, env: &Env<'_>, join: &JoinContext<'_>) -> Result<(), AppendError> {
         let (request, instance) = (join.request, join.request.group_instance_id.as_ref());
         let protocols = protocol_bytes(&request.protocols);
@@ -224,8 +224,8 @@ impl ClassicGroup {
         self.members.insert(id, Box::new(member));
     }
 
-    /// Sends the current generation to a replaced static member. If that member is the leader, it must not compute an
-    /// assignment: newer clients get `skip_assignment`, and older ones get the old leader id.
+    /// Sends the current generation to a static member that has rejoined under a new id. To keep a returning leader
+    /// from computing an assignment, newer clients get `skip_assignment` and older clients get the old leader id.
     fn respond_to_replacement(&self, env: &mut Env<'_>, join: &JoinContext<'_>, id: &Text, old_leader: Option<Text>) {
         let mut response = self.join_response(id);
         if join.version >= SKIP_ASSIGNMENT_VERSION {

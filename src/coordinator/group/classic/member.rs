@@ -12,8 +12,8 @@ use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtoc
 use crate::wire::messages::sync_group::SyncGroupResponse;
 use crate::wire::{ErrorCode, Text};
 
-/// How long a new member may wait for its first generation (five minutes, as in Kafka). A new member has no session
-/// yet, so this is the only way to detect that its client has died.
+/// How long a new member may wait for its first JoinGroup response (five minutes, as in Kafka). A new member has no
+/// session yet, so only this timeout can detect that its client has died.
 const NEW_MEMBER_JOIN_TIMEOUT_MS: u64 = 5 * 60 * 1000;
 
 pub struct ClassicMember {
@@ -143,20 +143,20 @@ impl ClassicMember {
         self.extend_session(now);
     }
 
-    /// Returns when the session expires. An established member does not expire while its request is parked, because it
-    /// cannot send heartbeats then.
+    /// Returns when the session expires. An established member cannot send heartbeats while it waits for a JoinGroup or
+    /// SyncGroup response, so its session does not expire during that wait.
     pub(crate) fn expires_at(&self) -> Option<Millis> {
         let can_expire = self.is_new || self.parked.is_none() && !Mutant::SilentMemberKept.is_enabled();
         can_expire.then_some(self.session_deadline)
     }
 
-    /// Holds `request` until the rebalance advances. Rejects any request already held, whose connection must be lost.
+    /// Holds `request` until the rebalance advances. Rejects any earlier held request, presuming its connection lost.
     pub(crate) fn park(&mut self, request: ParkedRequest, responses: &mut Vec<DelayedGroupReply>) {
         self.reject_parked(ErrorCode::RebalanceInProgress, responses);
         self.parked = Some(request);
     }
 
-    /// Responds to the parked request, if any, with `error_code`.
+    /// Responds with `error_code` to the member's waiting JoinGroup or SyncGroup request, if any.
     pub(crate) fn reject_parked(&mut self, error_code: ErrorCode, responses: &mut Vec<DelayedGroupReply>) {
         responses.extend(self.parked.take().map(|parked| parked.into_error(error_code)));
     }

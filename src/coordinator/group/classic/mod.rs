@@ -77,7 +77,7 @@ enum ClassicState {
 /// The delay of an empty group's first rebalance, which gives more members time to join.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct InitialDelay {
-    /// How long the join phase waits for another new member. It ends after one such interval without any.
+    /// How long to wait for another new member. The join phase ends if no member joins within this interval.
     interval_ms: u64,
     /// The time at which the join phase ends even if members are still joining.
     max_deadline: Millis,
@@ -206,13 +206,13 @@ impl ClassicGroup {
         if let ClassicState::Empty { since } = self.state { since } else { None }
     }
 
-    /// Returns whether the group already has this member id or instance id, so that a join would not grow it.
+    /// Returns whether the group already has this member id or instance id, in which case a join adds no member.
     pub fn contains_member(&self, id: &Text, instance: Option<&Text>) -> bool {
         self.members.contains_key(id) || instance.is_some_and(|instance| self.static_member(instance).is_some())
     }
 
-    /// Builds `REBALANCE_IN_PROGRESS` responses to all parked requests, so that their members rejoin after the group
-    /// has been replaced.
+    /// Builds a `REBALANCE_IN_PROGRESS` response for each waiting JoinGroup or SyncGroup request, so that the members
+    /// rejoin after the group has been replaced.
     pub fn rejoin_responses(&self) -> Vec<DelayedGroupReply> {
         let waiting = self.members.values().filter_map(|member| member.parked);
         waiting.map(|parked| parked.into_error(ErrorCode::RebalanceInProgress)).collect()
@@ -234,9 +234,9 @@ impl ClassicGroup {
         self.protocol_type.as_ref().is_some_and(|name| name == PROTOCOL_TYPE)
     }
 
-    /// Returns when the retention period starts for an offset committed at `committed`, or `None` if it cannot expire.
-    /// In an empty group, it starts when the last member left (KIP-211). For a standalone consumer or a stable group of
-    /// consumers, it starts at the commit.
+    /// Returns when the retention period starts for an offset committed at `committed`, or `None` if the offset cannot
+    /// expire. In an empty group, retention starts when the last member left (KIP-211). For a standalone consumer or a
+    /// stable group of consumers, retention starts at the commit.
     pub fn retention_start(&self, committed: WallMillis) -> Option<WallMillis> {
         match self.state {
             _ if self.protocol_type.is_none() => Some(committed),

@@ -12,8 +12,8 @@ use crate::wire::messages::leave_group::{MemberIdentity, MemberResponse};
 use crate::wire::{ErrorCode, Text};
 
 impl ClassicGroup {
-    /// Starts or continues a rebalance after a membership change. Parked joins get their responses once every member
-    /// has rejoined, or when `tick` ends the join phase.
+    /// Starts or continues a rebalance after a membership change. Waiting JoinGroup requests get their responses once
+    /// every member has rejoined, or when `tick` ends the join phase.
     pub(super) fn rebalance(&mut self, env: &mut Env<'_>) {
         if !matches!(self.state, ClassicState::PreparingRebalance { .. }) {
             self.prepare_rebalance(env);
@@ -71,7 +71,7 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// Starts the next generation and responds to all parked joins. The leader also receives the member list.
+    /// Starts the next generation and responds to all waiting JoinGroup requests. The leader also gets the member list.
     fn start_generation(&mut self, env: &mut Env<'_>) {
         self.elect_leader();
         self.generation = self.next_generation();
@@ -92,7 +92,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Keeps the current leader if it has rejoined, and otherwise elects the first member that has.
+    /// Keeps the current leader if it has rejoined. Otherwise, elects the first rejoined member.
     fn elect_leader(&mut self) {
         let has_rejoined =
             self.leader.as_ref().and_then(|id| self.members.get(id)).is_some_and(|leader| leader.is_joining());
@@ -120,8 +120,8 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// Removes members and pending member ids without rebalancing. Removing the last member ends the generation, which
-    /// is written to the log first; if that write fails, nothing is removed.
+    /// Removes members and pending member ids without rebalancing. If the group would become empty, its empty state is
+    /// written to the log first, and nothing is removed if that write fails.
     pub(super) fn evict(&mut self, env: &mut Env<'_>, ids: &BTreeSet<Text>) -> Result<(), AppendError> {
         let is_last = !self.members.is_empty() && self.members.keys().all(|id| ids.contains(id));
         if is_last {
@@ -145,7 +145,7 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// Returns the next time at which `tick` has work to do. Heartbeats can only postpone it.
+    /// Returns the next time at which `tick` has work to do. A heartbeat never makes this time earlier.
     pub fn next_deadline(&self) -> Option<Millis> {
         let phase = match self.state {
             ClassicState::PreparingRebalance { deadline: ends, .. } => Some(ends),

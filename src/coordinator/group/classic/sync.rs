@@ -49,8 +49,8 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// Writes and applies the leader's assignment. Members that it omits get an empty assignment. If the write fails,
-    /// the leader can retry while the other members stay parked.
+    /// Writes and applies the leader's assignment. Omitted members get an empty assignment. If the write fails, the
+    /// leader can retry while the other members keep waiting for their SyncGroup responses.
     fn store_assignment(
         &mut self,
         env: &mut Env<'_>,
@@ -75,7 +75,7 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// Responds to every parked SyncGroup request with that member's assignment.
+    /// Responds to each waiting SyncGroup request with the sender's assignment.
     fn complete_syncs(&mut self, env: &mut Env<'_>) {
         for member in self.members.values_mut() {
             let Some(ParkedRequest::Sync(to)) = member.parked else { continue };

@@ -35,7 +35,7 @@ pub struct GroupEpoch {
 }
 
 impl GroupEpoch {
-    /// Returns the next epoch. It saturates, because a replayed record may contain any value.
+    /// Returns the next epoch, saturating on overflow because a replayed record may contain any value.
     pub fn next(self) -> i32 {
         self.epoch.saturating_add(1)
     }

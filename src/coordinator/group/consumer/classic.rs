@@ -214,7 +214,7 @@ impl ConsumerGroup {
 }
 
 impl ClassicMetadata {
-    /// Returns the member's preferred protocol. Members need not agree on one, because the coordinator assigns.
+    /// Returns the member's preferred protocol. Members may differ, because the coordinator computes the assignment.
     pub(crate) fn protocol(&self) -> Option<&Text> {
         self.protocols.first().map(|(name, _)| name)
     }

@@ -95,7 +95,7 @@ impl ConsumerGroup {
         self.topics_changed = true;
     }
 
-    /// Returns whether the group has no state in the log, as when it was created for a request that then failed.
+    /// Returns whether the group has no records in the log, for example because the request that created it failed.
     pub(crate) fn is_unused(&self) -> bool {
         self.state == GroupState::default()
     }
@@ -109,7 +109,7 @@ impl ConsumerGroup {
         self.state.members.is_empty()
     }
 
-    /// Estimates the memory of the data that the members have supplied.
+    /// Estimates the memory used by the members' metadata.
     pub(crate) fn member_bytes(&self) -> usize {
         self.state.index.bytes()
     }
@@ -205,7 +205,7 @@ impl ConsumerGroup {
     }
 }
 
-/// The heartbeats per second that a whole group should send. Determines the interval if none is configured.
+/// The target heartbeat rate of a whole group, used to derive the heartbeat interval if none is configured.
 const HEARTBEATS_PER_SECOND: u64 = 250;
 /// The shortest automatic heartbeat interval. Short intervals speed up rebalances, which wait for heartbeats.
 const MIN_HEARTBEAT_INTERVAL_MS: u64 = 200;
@@ -219,8 +219,8 @@ const MEMBER_EPOCH_VERSION: i16 = 9;
 #[derive(Clone, Copy)]
 pub(crate) enum CommitPermission<'a> {
     All,
-    /// Only the partitions that the member has owned since the given epoch, which is older than its current one. This
-    /// allows a commit that was in flight while the member epoch advanced.
+    /// Only the partitions that the member has owned since the given, outdated member epoch. This allows an offset
+    /// commit that was in flight while the member epoch advanced.
     OwnedSince(&'a ConsumerMember, i32),
 }
 

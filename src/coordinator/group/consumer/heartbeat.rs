@@ -175,8 +175,8 @@ fn merge_heartbeat(mut info: MemberInfo, client: ClientInfo<'_>, request: &Heart
     info
 }
 
-/// Returns the assignment of a static member that leaves temporarily. It keeps its assigned partitions and releases
-/// those pending revocation.
+/// Returns the assignment of a static member that leaves temporarily. The member keeps its assigned partitions and
+/// releases the partitions that it was revoking.
 fn static_leave_assignment(current: &CurrentAssignment) -> CurrentAssignment {
     let assigned = current.assigned.keys().map(|partition| (*partition, 0)).collect();
     CurrentAssignment { epoch: STATIC_LEAVE_EPOCH, assigned, revoking: Default::default(), ..current.clone() }

@@ -12,7 +12,7 @@ use crate::wire::Text;
 /// The epoch of a static member that has left and may return.
 pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// A member of a consumer group. Each field is stored in its own record, so records can be replayed in any order.
+/// A member of a consumer group. Each field is stored in its own log record, and these can be replayed in any order.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ConsumerMember {
     pub info: MemberInfo,
@@ -82,7 +82,7 @@ pub struct ClassicMetadata {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct CurrentAssignment {
     pub epoch: i32,
-    /// The member's previous epoch. The member still sends this one if it missed the response that carried `epoch`.
+    /// The previous member epoch, which the member keeps sending if it missed the response that carried `epoch`.
     pub previous_epoch: i32,
     pub state: MemberState,
     /// The assigned partitions, each with the epoch in which it was assigned. Offset commits for a partition are

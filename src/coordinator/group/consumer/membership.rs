@@ -54,7 +54,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Returns the stored metadata of a member, or of the static member that it replaces.
+    /// Returns the stored metadata of a joining member, or of the static member being replaced.
     pub(super) fn stored_info(&self, id: &str, instance_id: Option<&Text>) -> MemberInfo {
         let id = self.static_member(instance_id).map_or(id, Text::as_str);
         self.state.members.get(id).map(|member| member.info.clone()).unwrap_or_default()

@@ -82,7 +82,7 @@ impl AssignmentBuilder<'_> {
         }
     }
 
-    /// Returns whether the member still owns any of `partitions`. If it sent no list, it is assumed to own them all.
+    /// Returns whether the member still owns any of `partitions`, assuming so if it did not report what it owns.
     fn owns_any(&self, partitions: &BTreeMap<TopicIdPartition, i32>) -> bool {
         match self.owned {
             Some(owned) => partitions.keys().any(|partition| owned.contains(partition)),

@@ -1,4 +1,4 @@
-//! Tracks the session and rebalance deadlines of consumer group members. A member that misses one is removed.
+//! Tracks the session and rebalance deadlines of consumer group members. Missing a deadline removes the member.
 //!
 //! This state is kept only in memory, and the members' next heartbeats restore it.
 

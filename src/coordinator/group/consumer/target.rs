@@ -29,8 +29,8 @@ impl ConsumerGroup {
         result
     }
 
-    /// Computes and writes the target assignment. Splitting it across batches is safe: the assignment epoch is written
-    /// last, and no member receives a partition before its owner has revoked it.
+    /// Computes and writes the target assignment. The write may safely span several batches: the assignment epoch is
+    /// written last, and no member receives a partition before the previous owner has revoked it.
     fn update_target(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         if self.state.assignment.epoch >= self.state.group.epoch || !self.is_assignment_due(env) {
             return Ok(());
@@ -44,9 +44,9 @@ impl ConsumerGroup {
         write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
     }
 
-    /// Returns whether a new assignment may be computed now. Members often join in quick succession, so the assignment
-    /// interval must pass between assignments, except for the first one and in a group of one member. The elapsed time
-    /// is taken as an absolute value, because the wall clock may have been set back.
+    /// Returns whether a new assignment may be computed now. Members often join in quick succession, so assignments
+    /// must be at least one assignment interval apart. A group's first assignment and single-member groups are exempt.
+    /// The elapsed time is an absolute difference, because the wall clock may have been set back.
     fn is_assignment_due(&self, env: &Env<'_>) -> bool {
         let last = self.state.assignment.timestamp;
         let interval_elapsed = || env.wall.abs_diff(last).as_millis() as u64 >= self.assignment_interval_ms(env);

@@ -17,7 +17,7 @@ use crate::coordinator::pattern::compile;
 use crate::metadata::Image;
 use crate::wire::{ErrorCode, Text};
 
-/// A group waits 1 ms per this many topics before it resolves its patterns again, which uses about 1% of a CPU core.
+/// Limits regex matching to about 1% of a core: between scans, a group waits 1 ms for every this many topics.
 const TOPICS_MATCHED_PER_MS: usize = 10;
 
 impl ConsumerGroup {
@@ -84,7 +84,7 @@ impl ConsumerGroup {
         env.now.ms_since(resolved_at) >= interval_ms
     }
 
-    /// Adds a change for each pattern whose matching topics changed, and returns the hash of all subscribed topics.
+    /// Matches the subscribed patterns again, adds differences to `changes`, and hashes all subscribed topics.
     fn resolve_patterns(&self, env: &Env<'_>, changes: &mut Vec<Change>) -> i64 {
         let subscriptions = self.state.index.subscriptions().keys();
         let patterns: BTreeSet<&Text> = subscriptions.clone().filter_map(|it| it.pattern.as_ref()).collect();
@@ -104,7 +104,7 @@ impl ConsumerGroup {
         hash_topics(&names, env.image)
     }
 
-    /// Checks that the group stays within its limits on patterns if a member replaces subscription `old` with `new`.
+    /// Checks the group's limits on regex subscriptions before a member changes its subscription from `old` to `new`.
     pub(super) fn check_pattern_limits(
         &self,
         old: &Arc<Subscription>,
@@ -133,7 +133,7 @@ impl ConsumerGroup {
         patterns.any(|pattern| !self.state.patterns.contains_key(pattern))
     }
 
-    /// Returns the topic names that a subscription lists, and those that its pattern has resolved to.
+    /// Returns the topics that a subscription lists by name or matches by regular expression.
     pub(super) fn subscribed_names<'a>(&'a self, subscription: &'a Subscription) -> impl Iterator<Item = &'a Text> {
         let resolved = subscription.pattern.as_ref().and_then(|pattern| self.state.patterns.get(pattern));
         subscription.names.iter().chain(resolved.into_iter().flat_map(|resolved| &resolved.topics))
@@ -164,8 +164,8 @@ fn resolve_pattern(pattern: &Text, env: &Env<'_>) -> ResolvedRegex {
     ResolvedRegex { topics, version: env.image.applied().0 as i64, timestamp: env.wall }
 }
 
-/// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics.
-/// Kafka uses a different hash, which is harmless because each implementation only compares against its own.
+/// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics. The
+/// hash need not match Kafka's, because each implementation only compares hashes that it computed itself.
 fn hash_topics<'a>(names: impl IntoIterator<Item = &'a Text>, image: &Image) -> i64 {
     let topics = names.into_iter().filter_map(|name| image.topics().named(name));
     let bytes = topics.flat_map(|topic| topic.id.0.0.into_iter().chain((topic.partition_count() as u32).to_be_bytes()));

@@ -144,7 +144,7 @@ impl CommitContext<'_> {
         Ok(())
     }
 
-    /// Builds the value of an offset record. A record with a custom expiry time uses a version without the topic ID.
+    /// Builds the value of an offset record. A custom expiry time requires a record version that has no topic ID.
     fn build_value(
         &self,
         env: &Env<'_>,

@@ -75,7 +75,7 @@ impl OffsetLookup<'_> {
         topics.collect()
     }
 
-    /// Returns the offsets of one topic's requested partitions that are not in `seen`, and adds them to it.
+    /// Returns the offsets of one topic's requested partitions, using `seen` to skip duplicate partitions.
     fn fetch_topic(
         &self,
         request: &OffsetFetchRequestTopics,
@@ -146,7 +146,7 @@ fn with_offset(partition_index: i32, committed: &OffsetCommitValue) -> OffsetFet
     }
 }
 
-/// Builds a partition response without an offset. Without an error code, this means that no offset was committed.
+/// Builds a partition response without an offset. If its error code is `NONE`, no offset has been committed.
 fn no_offset(partition_index: i32, error_code: ErrorCode) -> OffsetFetchResponsePartitions {
     let metadata = Some(Text::default());
     OffsetFetchResponsePartitions { partition_index, committed_offset: -1, metadata, error_code, ..Default::default() }

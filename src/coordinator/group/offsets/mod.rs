@@ -19,7 +19,7 @@ use crate::wire::Text;
 /// The offsets of one group.
 #[derive(Default)]
 pub(crate) struct GroupOffsets {
-    /// The committed offsets, boxed to save memory: a B-tree node always has eleven slots, and most topics fill fewer.
+    /// The committed offsets. They are boxed to save memory, because most topics leave B-tree node slots unused.
     by_topic: BTreeMap<Text, BTreeMap<i32, Box<CommittedOffset>>>,
     /// The offsets that take effect if their producer's transaction commits.
     pending: BTreeMap<(Text, i32), BTreeMap<ProducerId, CommittedOffset>>,

@@ -132,7 +132,7 @@ impl Client {
         }
     }
 
-    /// Starts ending the transaction, and returns the decision once all of its records are acknowledged.
+    /// Starts ending the transaction. Returns whether it commits or aborts once all its records are acknowledged.
     pub(super) fn try_end(&mut self, outcome: TxnOutcome) -> Option<Decision> {
         self.is_ending |= self.is_in_transaction;
         if self.is_ending && self.pending.is_empty() && self.decision.is_none() {

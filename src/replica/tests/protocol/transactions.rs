@@ -63,8 +63,8 @@ impl World {
 }
 
 impl Broker {
-    /// Computes the expected last stable offset from the log alone. Markers covered by the snapshot count as committed,
-    /// because the snapshot does not record whether they were.
+    /// Computes the expected last stable offset from the log alone. The producer snapshot does not record which markers
+    /// were committed, so all markers that it covers count as committed.
     pub(super) fn expected_lso(&self) -> Offset {
         let high_watermark = self.high_watermark();
         let settled = high_watermark.max(self.log.rebuilt_from());

@@ -52,7 +52,7 @@ impl AddAssign for RunStats {
 
 pub(super) struct World {
     rng: Rng,
-    /// The seed plus the number of random numbers drawn so far. Varies the clock step without drawing another one.
+    /// The seed plus the count of random draws so far. Varies the clock step without consuming a random number.
     jitter: u64,
     /// The enabled fault kinds, each repeated according to its weight.
     pub(super) faults: Vec<usize>,

@@ -121,7 +121,7 @@ pub(super) fn removal_impact(image: &Image, id: NodeId) -> proto::RemovedNode {
     removed
 }
 
-/// Predicts the impact of stopping a node on partitions and the quorum. Existing problems are not counted.
+/// Predicts which new problems stopping a node would cause for partitions and the quorum.
 pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatus) -> proto::CanStopReply {
     let is_voter = quorum.voters.iter().any(|voter| voter.node_id == id.0 && voter.problem.is_none());
     let keeps_quorum =

@@ -135,7 +135,7 @@ impl EventRecorder {
     }
 }
 
-/// Returns whether the broker has replayed the metadata log up to its own registration. Earlier changes emit no events.
+/// Returns whether the broker has replayed the metadata log up to its own registration, where events begin.
 fn has_caught_up(broker: &Broker, image: &Image) -> bool {
     let registered = image.nodes().get(broker.node()).map(|node| node.epoch);
     registered.is_some() && registered == broker.epoch()

@@ -6,7 +6,7 @@
 //!   Topics ──Command──► broker ──► the active controller
 //! ```
 //!
-//! One [`AdminServices`] implements all services, and returns UNAVAILABLE until the node has joined its cluster. A node
+//! One `AdminServices` implements all services, and returns UNAVAILABLE until the node has joined its cluster. A node
 //! without the broker role serves all reads, but rejects commands with UNIMPLEMENTED and a list of brokers. The quorum
 //! state is fetched from the active controller, since no other node has it.
 //!
@@ -171,7 +171,7 @@ impl AdminServices {
     }
 }
 
-/// Lists the brokers' admin addresses, for the error that a node without the broker role returns.
+/// Lists the brokers' admin addresses, so that a controller-only node can refer callers to a broker.
 fn broker_addresses(image: &Image) -> String {
     let nodes = image.nodes().iter().filter(|node| node.is_broker());
     let addresses: Vec<&str> = nodes.map(|node| node.registration.admin_address.as_str()).collect();

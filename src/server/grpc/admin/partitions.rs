@@ -68,9 +68,9 @@ impl Partitions for AdminServices {
             replicas: Some(it.replicas.into_iter().map(NodeId).collect()),
         });
         let alter = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor: false };
-        let outcomes = match self.submit(&Command::AlterReassignments(alter), &origin).await? {
-            Reply::PartitionOutcomes(outcomes) => outcomes,
-            _ => return Err(unexpected_reply()),
+        let Reply::PartitionOutcomes(outcomes) = self.submit(&Command::AlterReassignments(alter), &origin).await?
+        else {
+            return Err(unexpected_reply());
         };
         let outdated = outdated.into_iter().map(|it| RejectedReassignment {
             topic: it.topic,

@@ -60,7 +60,7 @@ where
     response.await
 }
 
-/// Removes the assigned topics that the client may not describe. Regex subscriptions ignore a member's permissions.
+/// Hides assigned topics that the client may not describe, because a regex subscription can match any topic.
 fn hide_denied_topics(
     context: &RequestContext,
     mut response: ConsumerGroupHeartbeatResponse,
@@ -73,8 +73,8 @@ fn hide_denied_topics(
     response
 }
 
-/// Validates the heartbeat. While the coordinator loads, joins and leaves wait, but regular heartbeats fail at once
-/// because the member soon sends another.
+/// Validates the heartbeat. While the coordinator is loading, a request to join or leave waits. A regular heartbeat
+/// fails immediately, because the member will soon send another.
 fn validate(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Result<(), ErrorCode> {
     if !is_enabled(context) {
         return Err(ErrorCode::UnsupportedVersion);

@@ -58,7 +58,7 @@ fn is_metadata_partition(request: &DescribeQuorumRequest) -> bool {
     *topic.topic_name == *TOPIC && partition.partition_index == 0
 }
 
-/// Builds the response to a request that lists another partition. As in Kafka, even the metadata partition fails.
+/// Fails every requested partition, as Kafka does if a request lists any besides the metadata partition.
 fn reject_partitions(request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     let unknown = |partition_index| PartitionResult {
         partition_index,

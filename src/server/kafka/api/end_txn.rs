@@ -1,5 +1,5 @@
-//! EndTxn (26), versions 0-5. Commits or aborts a transaction. The response is sent once the outcome is decided, and
-//! the markers are written right after that. In v5+ it includes the epoch for the next transaction (KIP-890).
+//! EndTxn (26), versions 0-5. Commits or aborts a transaction. The coordinator responds once the outcome is decided,
+//! and then writes the markers. v5+ responses include the epoch for the next transaction (KIP-890).
 //!
 //! Errors: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, and the coordinator's errors in
 //! `coordinator/transaction/end.rs`.

@@ -155,8 +155,8 @@ impl PendingFetch {
         }
     }
 
-    /// Reads again with current metadata. OFFSET_OUT_OF_RANGE makes a consumer reset its position, so it must not come
-    /// from a leader that has been replaced without knowing it.
+    /// Syncs the metadata and reads again to confirm an OFFSET_OUT_OF_RANGE error. This error makes a consumer reset
+    /// its position, so a stale leader must never return it.
     async fn confirm_out_of_range(&mut self, context: &RequestContext) -> FetchPass {
         let is_current = context.sync_metadata().await;
         let mut pass = self.read(context);
@@ -257,7 +257,7 @@ fn topic_entry<'a>(
         let (topic, topic_id) = (key.topic.clone(), key.topic_id);
         responses.push(FetchableTopicResponse { topic, topic_id, ..Default::default() });
     }
-    responses.last_mut().expect("the response should have a topic entry, because a missing one was just pushed")
+    responses.last_mut().expect("the response should have an entry for the topic")
 }
 
 /// Completes the partition reads that need disk I/O, on a worker thread.

@@ -1,4 +1,4 @@
-//! JoinGroup (11), versions 0-9. Adds a member to a classic group's next generation, and responds when that starts.
+//! JoinGroup (11), versions 0-9. Adds a member to a classic group and responds when the next generation starts.
 //!
 //! Errors (see also `coordinator/group/classic/join.rs`):
 //! - MEMBER_ID_REQUIRED (v4+), which gives a new member its id.

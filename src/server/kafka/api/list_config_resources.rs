@@ -1,5 +1,5 @@
-//! ListConfigResources (74), versions 0-1. Lists the topics, the brokers, and the groups that have a configuration.
-//! v0 lists only client metrics subscriptions, of which there are none. In v1+ an empty type list means all types.
+//! ListConfigResources (74), versions 0-1. Lists topics, brokers and configured groups. v0 covers only client metrics
+//! subscriptions, which Dohle does not have. In v1+ an empty type list means all types.
 //!
 //! Errors: UNSUPPORTED_VERSION for an unknown resource type.
 

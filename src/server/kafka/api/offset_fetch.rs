@@ -62,7 +62,7 @@ fn fetch(
     }
 }
 
-/// Removes the topics that the client may not describe, or fails if the client requested one of them explicitly.
+/// Removes the topics that the client may not describe. Fails if the request named such a topic explicitly.
 fn filter_topics(
     context: &RequestContext,
     mut group: OffsetFetchResponseGroup,

@@ -58,8 +58,8 @@ pub(crate) struct ProduceGroup {
 }
 
 impl ProduceGroup {
-    /// Validates the requests, except for large compressed batches and unverified transactions, which `prepare` checks
-    /// later. Returns `None` if there are no requests.
+    /// Validates the requests, or returns `None` if there are none. Large compressed batches and unverified
+    /// transactions are left for `prepare` to check.
     pub fn validate(requests: Vec<(RequestContext, ProduceRequest)>) -> Option<Self> {
         let (context, _) = requests.first()?;
         let (view, now) = (context.view(), context.listener_context().world().clock.now());
@@ -218,7 +218,7 @@ fn batch_bytes(data: &PartitionProduceData) -> Bytes {
     data.records.as_ref().map(|records| records.bytes().clone()).unwrap_or_default()
 }
 
-/// Records a sequence gap for a batch that failed before reaching its partition, so the next batch cannot overtake it.
+/// Records that a batch failed with a retriable error, so that the producer's next batch cannot overtake it.
 fn record_gap(context: &RequestContext, topic: TopicRef<'_>, data: &PartitionProduceData, failure: &ProduceError) {
     if failure.is_retriable()
         && let Ok(header) = BatchHeader::parse(&batch_bytes(data))

@@ -29,8 +29,8 @@ pub(crate) enum ConfigSource {
 /// A configuration value together with the source that sets it.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct SourcedValue {
-    /// The key's name in the source that sets it, since a topic can inherit its value from a server key with another
-    /// name. `None` for a default that does not come from a server key.
+    /// The name under which the value was set. A topic can inherit a value from a server key with a different name.
+    /// `None` for a default that does not come from a server key.
     pub name: Option<Cow<'static, str>>,
     pub value: Value,
     pub source: ConfigSource,

@@ -15,7 +15,7 @@ use crate::server::kafka::request::partitions;
 pub(crate) struct FetchParams {
     pub isolation: Isolation,
     pub max_bytes: usize,
-    /// The time until which not-leader errors are delayed if the leader may have just failed.
+    /// The deadline for holding back not-leader errors while a partition waits for a new leader.
     pub hold_errors_until: Instant,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct FetchPass {
 }
 
 impl FetchSession {
-    /// Reads each partition that is due for a read. If `watch` is set, later changes to them wake `changed`.
+    /// Reads each partition that is due for a read. With `watch`, later changes to a partition wake `changed`.
     pub(crate) fn read_due(&mut self, context: &RequestContext, params: &FetchParams, watch: bool) -> FetchPass {
         for tag in self.changes.take() {
             self.mark_due(tag); // if another partition has reused the tag, this only costs an extra read
@@ -121,7 +121,7 @@ impl FetchPass {
     }
 }
 
-/// Returns whether to delay an error because it would send the client to a leader that may have just failed.
+/// Returns whether to hold back a not-leader error, so that the client is not sent to a possibly dead leader.
 fn should_hold_error(
     partition: &Result<Arc<Partition>, PartitionError>,
     outcome: &Result<FetchResult, PartitionError>,

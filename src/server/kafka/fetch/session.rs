@@ -13,7 +13,7 @@ use crate::server::kafka::request::fields;
 use crate::wire::Text;
 use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
 
-/// The partition count up to which a request keeps its duplicates, because reading them is cheaper than removing them.
+/// Only requests with more partitions than this are deduplicated. In smaller ones, reading twice is cheaper.
 const DEDUP_THRESHOLD: usize = 64;
 
 /// A partition as the consumer identifies it, by topic name or topic id.
@@ -78,7 +78,7 @@ impl FetchSession {
         session
     }
 
-    /// Keeps only the last entry of each partition, or a waiting fetch would reread every duplicate after each append.
+    /// Keeps only the last entry of each partition, so that a waiting fetch does not keep rereading duplicates.
     fn remove_duplicates(&mut self) {
         let mut tags = HashMap::with_capacity(self.entries.len());
         let entries = self.entries.iter().flatten().zip(0..);

@@ -176,7 +176,7 @@ pub(crate) fn append_all(
     outcomes.into_iter().map(|outcome| outcome.expect("every append should have an outcome"))
 }
 
-/// Records a sequence gap if the batch got a retriable error or is waiting for a leader. Returns `outcome` unchanged.
+/// Keeps later batches from overtaking a batch that will be retried or awaits a leader. Passes `outcome` on.
 fn track_gap(
     outcome: Result<AppendOutcome, ProduceError>,
     partition: &Partition,

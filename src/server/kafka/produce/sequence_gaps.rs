@@ -25,7 +25,7 @@ use crate::record::{Batch, BatchHeader};
 use crate::replica::producers::Sequence;
 use crate::server::kafka::auth::TopicRef;
 
-/// The gaps that rejected or delayed batches have left in the sequence numbers of one connection's producers.
+/// The sequence numbers that are missing on one connection because batches were rejected or delayed.
 #[derive(Default)]
 pub struct SequenceGaps {
     gaps: BTreeMap<(ProducerId, ProducerEpoch, PartitionIndex, TopicKey), Gap>,
@@ -43,8 +43,8 @@ enum TopicKey {
 #[derive(Clone, Copy)]
 struct Gap {
     first: Sequence,
-    /// When the gap expires. By then its batch was abandoned or appended elsewhere, and the producer's state may be
-    /// gone.
+    /// The time after which the missing batch is assumed to be abandoned or appended elsewhere. The producer's state
+    /// may also be gone by that time.
     expiry: Instant,
 }
 

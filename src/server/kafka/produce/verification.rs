@@ -1,4 +1,4 @@
-//! Verifies a transaction with its coordinator before its first batch is appended to a partition. See
+//! Verifies a transaction with its coordinator before the transaction's first batch is appended to a partition. See
 //! `broker/transactions/verification.rs` for why this is needed.
 //!
 //! Verification blocks all later requests on the connection, so a producer's batches stay in order. Partitions remember
@@ -65,8 +65,8 @@ async fn verify(broker: &Broker, appends: &[UnverifiedAppend]) -> Vec<(usize, Er
     rejected.map(|(append, code)| (append.index, client_error(append.version, code))).collect()
 }
 
-/// Maps a verification error to the code for the client. Transient errors become NOT_ENOUGH_REPLICAS, which every
-/// client retries in the knowledge that nothing was written.
+/// Maps a verification error to the code for the client. Transient errors become NOT_ENOUGH_REPLICAS, because every
+/// client retries that error and knows that nothing was written.
 fn client_error(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable => unknown_transaction(version),

@@ -25,7 +25,7 @@ pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
     pub sequence_gaps: RefCell<SequenceGaps>,
-    /// The number of FindCoordinator requests so far. Each one makes earlier, waiting Fetch requests respond at once.
+    /// The number of FindCoordinator requests so far. Each new one ends the wait of all earlier Fetch requests.
     pub coordinator_lookups: Cell<u64>,
     /// The local address that the client has connected to.
     local_addr: SocketAddr,
@@ -83,7 +83,7 @@ impl RequestContext {
         MetadataView::new(self.listener_context().raw_broker().image(), Rc::clone(&self.client.access), self.permission)
     }
 
-    /// Like `view`, but if a broker may have just failed, first waits briefly to learn whether it is alive.
+    /// Like `view`, but first waits briefly for any suspected broker failure to be confirmed or ruled out.
     pub(crate) async fn settled_view(&self) -> MetadataView {
         let image = self.listener_context().raw_broker().stable_image().await;
         MetadataView::new(image, Rc::clone(&self.client.access), self.permission)
@@ -160,7 +160,7 @@ impl RequestContext {
         ConfigLookup { configs: view.configs(), settings: listener.settings(), node: listener.node() }
     }
 
-    /// Submits a command to the active controller. Waits for a controller for at most the client's timeout.
+    /// Submits a command to the active controller. If none is active, waits up to the client's timeout for one.
     pub(crate) async fn submit(&self, command: &Command, _: Authorized, timeout_ms: i32) -> Result<Reply, ApiError> {
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
         Ok(self.listener_context().raw_broker().submit(command, &self.origin(), timeout).await?)

@@ -48,12 +48,12 @@ const MIN_DIRECT_READ_BYTES: usize = 64 * 1024;
 
 /// The handler of one connection's requests.
 pub(crate) trait RequestHandler {
-    /// Starts handling a request. Effects that must happen in arrival order may be postponed until `flush`. The
-    /// response must be queued, in request order, by the time `flush` returns, unless `is_busy` is true.
+    /// Starts handling a request. Work that must run in arrival order may be postponed until `flush`. Unless `is_busy`
+    /// is true, all responses must be queued in request order when `flush` returns.
     fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason>;
 
-    /// Executes the requests that `handle` postponed for batching; called when there are no more requests for now. If
-    /// that takes time, `is_busy` stays true and the task is woken to call `flush` again.
+    /// Executes the requests that `handle` postponed for batching. Called when no further request is ready. If they
+    /// cannot finish immediately, `is_busy` stays true and the task is woken later to call `flush` again.
     fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason>;
 
     /// Returns whether earlier requests must finish executing before the next one can be handled.

@@ -240,7 +240,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// seconds' worth.
 #[derive(Default)]
 pub(crate) struct RateLimiter {
-    /// GCRA's theoretical arrival time: when all connections so far would have arrived at exactly the allowed rate.
+    /// When the latest connection would have arrived if clients had connected at exactly the allowed rate (GCRA).
     spent_until: Option<Instant>,
 }
 

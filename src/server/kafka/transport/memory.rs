@@ -107,7 +107,7 @@ impl MemoryReservation {
         self.response_bytes == 0 || self.memory.response_bytes_left() > 0
     }
 
-    /// Returns whether this connection must be closed, because clients that do not read hold too much memory.
+    /// Returns whether to close this connection because its unsent responses are large and memory is exhausted.
     pub fn exceeds_response_limit(&self) -> bool {
         self.response_bytes > RESPONSE_ALLOWANCE_BYTES
             && self.memory.responses.load(Ordering::Relaxed) > MAX_RESPONSE_MEMORY_BYTES + MAX_KAFKA_MESSAGE_BYTES

@@ -11,7 +11,7 @@ use crate::wire::frame::{FrameError, peek_length};
 
 const LENGTH_BYTES: usize = 4;
 
-/// The maximum factor by which a large frame's buffer grows per step. It trades reallocations against unused memory.
+/// The maximum factor by which a large frame's buffer grows per step. Higher saves copies but wastes memory.
 const GROWTH_FACTOR: usize = 4;
 
 /// The complete requests in arrival order, followed by at most one partial request.
@@ -52,8 +52,8 @@ impl ReadBuffer {
         self.frame_bytes + self.frames.len() * size_of::<Bytes>() + self.partial.capacity()
     }
 
-    /// Returns how many bytes to read directly into the incomplete frame's buffer, or `None` unless that exceeds
-    /// `threshold`. This is the number of missing bytes, capped at a multiple of the bytes already received.
+    /// Returns how many bytes to read directly into the incomplete frame's buffer: the missing bytes, capped at a
+    /// multiple of the bytes already received. Returns `None` if the result is at most `threshold`.
     pub fn direct_read_size(&mut self, threshold: usize) -> Option<usize> {
         let size = self.missing().min(self.partial.len() * (GROWTH_FACTOR - 1));
         (size > threshold).then_some(size)

@@ -27,8 +27,8 @@ const MAX_SEGMENTS_PER_WRITE: usize = 64;
 /// The maximum size of a file chunk. Each chunk is looked up in the page cache and then sent.
 const MAX_CHUNK_BYTES: usize = 256 * 1024;
 
-/// The number of buffered responses or bytes that triggers a write even if more requests are available. Every write
-/// wakes the client, so batching helps, but no response should wait long.
+/// Buffered responses are written once they reach this count or size, even if more requests are ready. Batching wakes
+/// the client less often, and these limits keep responses from waiting long.
 const MAX_BATCHED_RESPONSES: usize = 16;
 const MAX_BATCHED_BYTES: usize = 64 * 1024;
 
@@ -44,8 +44,8 @@ pub(crate) struct WriteBuffer {
     loader: Arc<dyn Worker>,
     /// Set while a worker loads the next chunk of a file into the page cache.
     loading: Option<LocalBoxFuture<'static, io::Result<()>>>,
-    /// How many bytes of the chunk that a worker loaded into the page cache are still unsent. They are sent without
-    /// another cache lookup, because some file systems cannot report whether data is cached.
+    /// The number of unsent bytes that a worker has just loaded into the page cache. They are assumed to be still
+    /// cached, because some file systems cannot report whether data is cached.
     loaded: usize,
 }
 

@@ -44,7 +44,7 @@ struct Decision {
     is_commit: bool,
 }
 
-/// A transaction whose Prepare record is committed and whose Complete record is not.
+/// A transaction whose Prepare record is committed, but whose Complete record is not committed yet.
 struct Prepared {
     decision: Decision,
     partitions: Vec<TopicPartition>,
@@ -55,8 +55,8 @@ struct Prepared {
 struct Cursor {
     next: Offset,
     last_epoch: Option<LeaderEpoch>,
-    /// Whether every committed record is known to have been read. A leader whose disk fails can commit records and go
-    /// offline within one step. Those records become visible only when the next leader commits in its own epoch.
+    /// Whether this checker has certainly read every committed record. If a leader commits records and loses its disk
+    /// in the same step, the records stay hidden until the next leader commits in its own epoch.
     is_current: bool,
 }
 
@@ -68,7 +68,7 @@ pub struct CommitOrder {
     markers: BTreeSet<(Decision, TopicPartition)>,
     /// Keyed by transactional id.
     prepared: BTreeMap<Text, Prepared>,
-    /// A node to which a coordinator on another node has sent a marker in the last step.
+    /// A node that was sent a transaction marker by another node in the last simulation step.
     pub marker_recipient: Option<usize>,
 }
 
@@ -106,8 +106,8 @@ impl CommitOrder {
         Some(format!("the transaction of {id} was decided but never completed: {decision:?}"))
     }
 
-    /// Checks that a prepared transaction's markers are all committed. Call this when the record that completes it
-    /// commits.
+    /// Checks that all markers of a prepared transaction are committed. Call this when the transaction's Complete
+    /// record commits.
     fn check_completion(&mut self, id: &Text) -> Option<String> {
         let Prepared { decision, partitions } = self.prepared.remove(id)?;
         let (topic, index) = partitions.into_iter().find(|partition| {

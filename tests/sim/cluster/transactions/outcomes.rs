@@ -68,16 +68,16 @@ pub struct TxnChecker {
 #[derive(Default)]
 struct ReaderProgress {
     next: Offset,
-    /// For each input partition, the offset whose result must come next.
+    /// For each input partition, the offset of the input record whose result the reader expects next.
     inputs: Positions,
-    /// For each input partition, the offset in the last state record read.
+    /// For each input partition, the processor's progress according to the last state record that was read.
     states: Positions,
 }
 
 /// The key prefix of state records.
 pub const STATE_PREFIX: &str = "state ";
 
-/// Returns the output partition that holds the state records of an input partition.
+/// Returns the output partition that stores a processor's progress in the `input` partition.
 pub fn state_partition(input: PartitionIndex) -> PartitionIndex {
     PartitionIndex(input.0 % OUTPUT_PARTITIONS)
 }
