@@ -302,12 +302,8 @@ impl FaultInjector {
             FaultKind::CutLink => vec![(0, Action::Cut(link)), (duration_ms, Action::Repair(link))],
             FaultKind::CutLinkOneWay => vec![(0, Action::CutOneWay(link)), (duration_ms, Action::Repair(link))],
             FaultKind::CutClients => {
-                let client = CLIENTS.map(|client| (name, client));
-                client
-                    .map(|link| (0, Action::Cut(link)))
-                    .into_iter()
-                    .chain(client.map(|link| (duration_ms, Action::Repair(link))))
-                    .collect()
+                let cuts = CLIENTS.map(|client| (0, Action::Cut((name, client))));
+                cuts.into_iter().chain(CLIENTS.map(|client| (duration_ms, Action::Repair((name, client))))).collect()
             }
             FaultKind::HoldLink => vec![(0, Action::Hold(link)), (duration_ms, Action::Release(link))],
             FaultKind::HoldLinkOneWay => vec![(0, Action::HoldOneWay(link)), (duration_ms, Action::Release(link))],
@@ -325,10 +321,8 @@ impl FaultInjector {
             }
             FaultKind::Drain => vec![(0, Action::Drain(host)), (duration_ms, Action::Undrain(host))],
             FaultKind::RemoveVoter => {
-                vec![
-                    (0, Action::RemoveVoter(host)),
-                    (VOTER_REPLACEMENT_WAIT.as_millis() as u64 + duration_ms, Action::AddVoter(host)),
-                ]
+                let delay_ms = VOTER_REPLACEMENT_WAIT.as_millis() as u64 + duration_ms;
+                vec![(0, Action::RemoveVoter(host)), (delay_ms, Action::AddVoter(host))]
             }
             FaultKind::Move => {
                 let partition = self.rng.below(PARTITIONS as u64) as usize;
@@ -336,18 +330,13 @@ impl FaultInjector {
             }
             FaultKind::DiskFailure => vec![(0, Action::FailSync(host)), (duration_ms, Action::Start(host))],
             FaultKind::DiskFull => {
-                vec![
-                    (0, Action::FillDisk(host, *self.rng.pick(&[0, 1_000, 20_000]))),
-                    (duration_ms, Action::FreeDisk(host)),
-                ]
-            }
-            FaultKind::AllProcessesCrash => {
-                on_all_hosts(Action::Kill, 0).chain(on_all_hosts(Action::Start, duration_ms)).collect()
+                let free_bytes = *self.rng.pick(&[0, 1_000, 20_000]);
+                vec![(0, Action::FillDisk(host, free_bytes)), (duration_ms, Action::FreeDisk(host))]
             }
             FaultKind::PowerFailure if cluster.plan.is_fsync => {
                 on_all_hosts(Action::CrashMachine, 0).chain(on_all_hosts(Action::Start, duration_ms)).collect()
             }
-            FaultKind::PowerFailure => {
+            FaultKind::AllProcessesCrash | FaultKind::PowerFailure => {
                 on_all_hosts(Action::Kill, 0).chain(on_all_hosts(Action::Start, duration_ms)).collect()
             }
             FaultKind::LateProposal => fault_scripts::late_proposal(&self.rng, monitor),

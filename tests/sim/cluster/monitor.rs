@@ -325,7 +325,13 @@ impl Monitor {
                 ));
             }
         }
-        let Some(before) = before else { return };
+        if let Some(before) = before {
+            self.check_progress(host, index, before, now);
+        }
+    }
+
+    /// Compares two observations of a replica within one run of its node.
+    fn check_progress(&mut self, host: usize, index: PartitionIndex, before: ReplicaState, now: ReplicaState) {
         self.truncations += usize::from(now.end < before.end);
         let name = NAMES[host];
         if before.may_start_over && now.high_watermark < before.high_watermark {
