@@ -41,8 +41,8 @@ fn detect_unoptimised_build() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Links the debug or release RocksDB library that `deploy/rocksdb.sh` built, and checks its version against
-/// `Cargo.lock`. Does nothing if the library comes from elsewhere.
+/// Links the debug or release RocksDB library built by `deploy/rocksdb.sh`, and checks its version against
+/// `Cargo.lock`. Does nothing unless `ROCKSDB_LIB_DIR` points to that script's output.
 fn select_rocksdb() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=Cargo.lock\ncargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
     let root = env::var("ROCKSDB_LIB_DIR").unwrap_or_default();

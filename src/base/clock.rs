@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct WallMillis(pub i64);
 
 impl WallMillis {
-    /// Returns the absolute difference between two times, since the clocks of different machines may disagree.
+    /// Returns the absolute difference between two times. Either may be later, as clocks differ between machines.
     pub(crate) fn abs_diff(self, other: Self) -> Duration {
         Duration::from_millis(self.0.abs_diff(other.0))
     }

@@ -43,7 +43,7 @@ pub trait Disk: Send + Sync + 'static {
     /// process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;
 
-    /// Returns the free and total space of the file system at `path`. Both are huge if it has no size limit.
+    /// Returns the free and total space of the file system at `path`. An unlimited file system reports huge values.
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
 
     /// Returns the id of the machine's current boot. Unsynced writes may have been lost only if this id has changed.
@@ -99,7 +99,7 @@ pub trait File: Send + Sync + 'static {
     }
 }
 
-/// A byte range of an open file. It stays readable after the file is deleted.
+/// A byte range of an open file. The range stays readable after the file is deleted.
 #[derive(Clone)]
 pub struct FileRange {
     pub file: Arc<dyn File>,
@@ -107,8 +107,8 @@ pub struct FileRange {
     pub length: usize,
 }
 
-/// The number of bytes between the pages that are sampled to check whether a file range is cached. The page cache loads
-/// and evicts neighbouring data in chunks of about this size.
+/// The distance in bytes between samples when checking whether a file range is in the page cache. The kernel loads and
+/// evicts file data in chunks of about this size.
 const SAMPLE_STRIDE: usize = 128 * 1024;
 
 impl FileRange {

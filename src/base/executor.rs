@@ -30,13 +30,13 @@ pub type Job = Box<dyn FnOnce() + Send>;
 
 /// Starts tasks and threads.
 pub trait Executor: Send + Sync + 'static {
-    /// Spawns a task on the current runtime. The task is allowed to finish.
+    /// Spawns a task on the current runtime. Unlike an essential task, it may exit without stopping the node.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task;
 
     /// Starts a worker that runs jobs one at a time, in submission order.
     fn worker(&self, name: &'static str) -> Arc<dyn Worker>;
 
-    /// Returns how many reactors can run in parallel.
+    /// Returns how many reactors (threads with their own async runtime) can run in parallel.
     fn cores(&self) -> usize;
 
     /// Starts a reactor.

@@ -46,8 +46,8 @@ number! {
     PartitionEpoch(i32)
 }
 number! {
-    /// Identifies one registration of a broker. The value is the registration's Raft index, but at least the broker's
-    /// previous epoch plus one.
+    /// Identifies one registration of a broker. The value is the registration's Raft index or the broker's previous
+    /// epoch plus one, whichever is greater.
     BrokerEpoch(i64)
 }
 number! {
@@ -74,7 +74,7 @@ impl Offset {
     }
 }
 
-/// The end of a replica's log. Of two replicas, the one with the greater value is the more complete.
+/// The end of a replica's log. A greater `LogEnd` means a more complete log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LogEnd {
     /// The last leader epoch in the log, or -1 if there is none.
@@ -192,13 +192,13 @@ impl RecoveryId {
         LeaderEpoch(((self.0 >> 32) as u32).cast_signed())
     }
 
-    /// Returns whether this metadata recovery set a leader epoch far above the one that recovery `earlier` set.
+    /// Returns whether this metadata recovery supersedes `earlier`, meaning that it set a much higher leader epoch.
     pub(crate) fn supersedes(self, earlier: Self) -> bool {
         i64::from(self.epoch().0) - i64::from(earlier.epoch().0) >= Self::EPOCH_GAP / 2
     }
 
-    /// Returns whether this metadata recovery happened after a log's last write (in `log_epoch`), and no later than the
-    /// start of the partition's current `leader_epoch`.
+    /// Returns whether this metadata recovery lies between two leader epochs: after `log_epoch`, in which a log was
+    /// last written, and at or before the partition's current `leader_epoch`.
     pub(crate) fn separates(self, log_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
         self.has_happened() && (LeaderEpoch(0)..self.epoch()).contains(&log_epoch) && leader_epoch >= self.epoch()
     }
@@ -217,7 +217,7 @@ pub struct ClusterIdentity {
 }
 
 impl ClusterIdentity {
-    /// Encodes the identity for peer RPCs. Trailing zero ids are omitted, so older releases see a plain cluster id.
+    /// Encodes the identity for peer RPCs. Omits unset ids at the end, so older releases see a plain cluster id.
     pub fn encode(self) -> Bytes {
         let mut bytes = self.id.0.0.to_vec();
         if !self.bootstrap.0.is_zero() || self.recovery.has_happened() {
@@ -279,7 +279,7 @@ impl Uuid {
         self == Self::ZERO
     }
 
-    /// Returns whether most bytes are equal, which indicates that one id is a corrupted copy of the other.
+    /// Returns whether two ids match in most bytes, which suggests that one is a corrupted copy of the other.
     pub(crate) fn resembles(self, other: Self) -> bool {
         self.0.iter().zip(other.0).filter(|(one, other)| *one == other).count() > self.0.len() / 2
     }

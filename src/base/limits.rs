@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Bytes of recent records that a log without followers caches in memory. Consumers read older records from the page
-/// cache. With a larger limit, every append would write to memory that is not in the CPU cache.
+/// Size of the in-memory cache of recent records for a log that has no followers. Consumers read older records from the
+/// page cache. The limit is small so that the memory written by appends stays in the CPU cache.
 pub(crate) const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
 
 /// Total memory for the cached tails of all logs on a node. Followers read older data from the page cache.
@@ -12,7 +12,7 @@ pub(crate) const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
 /// Capacity of a worker's job queue. A longer queue would only hide that the disk cannot keep up.
 pub(crate) const MAX_QUEUED_JOBS: usize = 1024;
 
-/// Timeout for a new connection to the peer port to send its first byte, which selects the kind of traffic (lane).
+/// How long the peer port waits for a new connection's first byte, which selects the kind of traffic (lane).
 pub(crate) const LANE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of accepted connections queued for a server. Further ones wait in the kernel's backlog.
@@ -31,7 +31,7 @@ pub(crate) const MAX_RAFT_APPEND_BYTES: usize = 256 * 1024;
 /// Raft appends of at least this size use a separate connection, so that they do not delay heartbeats.
 pub(crate) const MIN_RAFT_BULK_BYTES: usize = 32 * 1024;
 
-/// If a call times out, the connection counts as slow rather than dead if the peer responded within this time.
+/// After a call times out, a peer that responded within this period is considered slow rather than dead.
 pub(crate) const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
 
 /// The lowest expected transfer rate between controllers, used to extend the timeout of large Raft requests.
@@ -57,7 +57,7 @@ pub const MAX_BATCH_BYTES: usize = 32 * 1024 * 1024;
 /// rejecting such a batch would break the connection between the two brokers repeatedly.
 pub(crate) const MAX_REPLICATION_MESSAGE_BYTES: usize = i32::MAX as usize;
 
-/// Maximum number of connections to the peer port that have not yet selected a lane.
+/// Maximum number of connections to the peer port that have not yet sent their first (handshake) byte.
 pub(crate) const MAX_PEER_HANDSHAKES: usize = 64;
 
 /// Backoff after `accept` fails. Without free file descriptors, an immediate retry would only waste CPU.
@@ -77,7 +77,7 @@ pub const MAX_COMMAND_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 /// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
 pub(crate) const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
 
-/// After the Raft leader dies, voters start elections one after another, this far apart (a few round trips).
+/// Delay between successive voters' election attempts after the Raft leader dies. It lasts a few round trips.
 pub(crate) const ELECTION_STAGGER: Duration = Duration::from_millis(25);
 
 /// Backoff before reconnecting to another voter.
@@ -89,13 +89,13 @@ pub(crate) const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Leadership is not transferred to a voter that has not responded to the leader for this long.
 pub(crate) const MAX_TRANSFER_TARGET_SILENCE: Duration = Duration::from_millis(500);
 
-/// How long after its last contact with a quorum a Raft leader still reports to brokers that it is the leader.
+/// A Raft leader stops telling brokers that it is the leader if no quorum has responded for this long.
 pub(crate) const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
 
 /// A voter that has had no contact with the leader for this long counts as absent from the quorum.
 pub(crate) const MAX_VOTER_SILENCE: Duration = Duration::from_secs(1);
 
-/// How old a controller's applied metadata may get before the controller warns brokers that it may be stale.
+/// If a controller's metadata was last known to be current this long ago, brokers are told it may be stale.
 pub(crate) const MAX_STALENESS: Duration = Duration::from_secs(1);
 
 /// A learner may become a voter if it lags by at most this many Raft entries, which it can copy quickly.
@@ -174,7 +174,7 @@ pub(crate) const MAX_FEED_REPLAY_ENTRIES: u64 = 10_000;
 /// Maximum number of partitions listed in one log message. The rest are only counted.
 pub(crate) const MAX_LOGGED_PARTITIONS: usize = 10;
 
-/// Maximum number of rejected partitions logged per request, and of characters logged of a client-chosen name.
+/// Limits on logging: the number of rejected partitions per request, and the length of a client-supplied name.
 pub(crate) const MAX_LOGGED_REJECTIONS: u8 = 10;
 pub(crate) const MAX_LOGGED_NAME_CHARS: usize = 255;
 
@@ -185,7 +185,7 @@ pub(crate) const SEED_RETRY: Duration = Duration::from_millis(50);
 /// election finishes within this interval.
 pub(crate) const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Initial voters try to bootstrap the cluster one after another, this far apart, so that they do not compete.
+/// Delay between successive voters' attempts to bootstrap the cluster, so that the attempts do not compete.
 pub(crate) const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
 
 /// How long a starting node keeps client connections waiting before closing them, so that clients try other nodes.
@@ -197,14 +197,14 @@ pub(crate) const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of initial voters. A larger Raft quorum would be slower and no safer.
 pub(crate) const MAX_INITIAL_VOTERS: usize = 15;
 
-/// Partitions that one request may create, as in Kafka. A larger metadata entry would delay all other entries.
+/// Maximum number of partitions created per request, as in Kafka. Huge metadata entries delay all other entries.
 pub(crate) const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
 /// How long leader elections avoid a broker that has just restarted, because clients back off from a broker that
 /// refused connections. librdkafka backs off for up to 10 s, and resets its backoff after 10 s without a retry.
 pub(crate) const RESTART_COOLDOWN: Duration = Duration::from_secs(15);
 
-/// Leader changes per step of a preferred leader election, so that brokers and clients can follow gradually.
+/// Maximum leader changes per step of a preferred leader election, so that brokers and clients can keep up.
 pub(crate) const MAX_ELECTIONS_PER_DECISION: usize = 2_000;
 
 /// How often the active controller checks for partitions to return to their preferred leader, unless
@@ -227,7 +227,7 @@ pub(crate) const MAX_PRODUCERS_PER_PARTITION: usize = 10_000;
 /// How long a producer may keep retrying a batch: the `delivery.timeout.ms` of Kafka's clients.
 pub(crate) const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
 
-/// Maximum number of partitions for which a connection tracks a rejected batch, to keep later batches in order.
+/// To keep batches in order, a connection remembers rejected batches for up to this many partitions.
 pub(crate) const MAX_SEQUENCE_GAPS: usize = 4_096;
 
 /// Timeout for one attempt to send a command to a controller. The next attempt uses another controller.
@@ -258,13 +258,13 @@ pub(crate) const SUSPICION_MS: u64 = 1_000;
 /// takes this long to detect a dead broker, and clients rely on that.
 pub(crate) const FENCED_ADVERTISE_MS: u64 = 9_000;
 
-/// How long a replica that may soon lead holds client requests instead of redirecting them to a dead leader.
+/// If a partition's leader is dead, a replica that may take over holds client requests for up to this long.
 pub(crate) const MAX_PARKED: Duration = Duration::from_millis(300);
 
 /// Bytes of batches that one partition holds while it waits for a leader. Further batches are rejected.
 pub(crate) const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
 
-/// How long a Metadata request waits for an update on a suspected leader. It covers an election on a busy machine.
+/// How long a Metadata request waits if a leader may be dead. This allows for an election on a busy machine.
 pub(crate) const METADATA_ELECTION_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a Metadata request is delayed in case a partition leader has just died. A client may notice the failure
@@ -275,17 +275,17 @@ pub(crate) const METADATA_SUSPICION_WAIT: Duration = Duration::from_millis(10);
 /// useless, but a long wait would keep the client from trying other nodes.
 pub(crate) const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long ListOffsets reuses the controller's confirmation that this broker's metadata is current. Reuse limits the
-/// load on the controller. Replacing an unresponsive partition leader takes longer than this interval.
+/// How long ListOffsets reuses the controller's confirmation that this broker's metadata is current. Reuse reduces
+/// controller load. The interval is shorter than the time needed to replace an unresponsive partition leader.
 pub(crate) const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 
 /// How long ListOffsets waits for the active controller to confirm that this broker's metadata is current.
 pub(crate) const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often high watermarks and recovery points are checkpointed. Later progress is recovered from the logs.
+/// How often high watermarks and recovery points are checkpointed. After a crash, the logs supply newer state.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A full log directory is usable again once this percentage of its disk is free, or `MIN_FREE_BYTES` are free.
+/// A log directory that ran out of space is usable again once this percentage or `MIN_FREE_BYTES` is free.
 pub(crate) const MIN_FREE_PERCENT: u64 = 5;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -301,7 +301,7 @@ pub(crate) const FLUSH_INTERVAL_MS: u64 = 1_000;
 
 /// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
 pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
-/// How long a broker may wait for the directories of new partitions before it shows those partitions to clients.
+/// How long a broker may hide new partitions from clients while their directories are being created.
 pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
 /// Threads that flush logs. Concurrent flushes share one write of the file system's journal.
@@ -357,16 +357,16 @@ pub(crate) const MAX_BATCHED_APPENDS: usize = 64;
 /// Threads that decompress large batches. Each thread may hold one decompressed batch in memory.
 pub(crate) const DECOMPRESSION_THREADS: usize = 4;
 
-/// Request bytes that each Kafka connection may always buffer: one socket read plus a few queued requests.
+/// Bytes of requests that each Kafka connection may always buffer: one socket read plus a few queued requests.
 pub(crate) const REQUEST_ALLOWANCE_BYTES: usize = 192 * 1024;
 
-/// Memory that all Kafka connections share for requests above `REQUEST_ALLOWANCE_BYTES`. If it runs out, they wait.
+/// Request memory shared by Kafka connections that exceed `REQUEST_ALLOWANCE_BYTES`. They wait if none is left.
 pub(crate) const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
 
 /// Response memory shared by all Kafka connections. When it is used up, each connection gets one response at a time and
 /// reads are kept small.
 pub(crate) const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
-/// Bytes of unsent responses that each Kafka connection may hold, even far beyond `MAX_RESPONSE_MEMORY_BYTES`.
+/// Bytes of unsent responses that each Kafka connection may hold even if shared response memory is exhausted.
 pub(crate) const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 
 /// How long a Kafka connection may wait for memory in the middle of a request. Waiting connections already hold memory,
@@ -403,8 +403,8 @@ pub(crate) const MAX_GROUP_PROTOCOLS: usize = 64;
 /// not fit in a record of the coordinator's log.
 pub(crate) const MAX_GROUP_MEMBER_BYTES: usize = 1024 * 1024;
 
-/// A request that adds at most this many bytes to a group may use the part of `dohle.group.member.memory.bytes` that is
-/// reserved for ordinary consumers. A subscription to several hundred topics fits within this limit.
+/// Part of `dohle.group.member.memory.bytes` is reserved for ordinary consumers. A request may use that reserve if it
+/// adds at most this many bytes to a group, which is enough to subscribe to several hundred topics.
 pub(crate) const MAX_SMALL_MEMBER_BYTES: usize = 64 * 1024;
 
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
@@ -427,7 +427,7 @@ pub(crate) const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits for a coordinator that is being loaded.
 pub(crate) const COORDINATOR_LOAD_TIMEOUT_MS: u64 = 1_000;
 
-/// Bytes of log that a coordinator replays each time that it takes its lock.
+/// Bytes of log that a coordinator replays per acquisition of its lock.
 pub(crate) const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
 
 /// Maximum number of uncommitted records per coordinator. Further writes are rejected.
@@ -480,13 +480,13 @@ pub(crate) const MAX_PRODUCER_QUEUED_RECORDS: usize = 64 * 1024;
 /// Bytes of undelivered keys and values that the built-in producer buffers.
 pub(crate) const MAX_PRODUCER_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 
-/// Bytes that the built-in consumer fetches at a time from one broker, and from one partition.
+/// The built-in consumer's fetch size limits, in bytes: one per broker and one per partition.
 pub(crate) const MAX_CONSUMER_FETCH_BYTES: i32 = 4 * 1024 * 1024;
 pub(crate) const MAX_CONSUMER_PARTITION_BYTES: i32 = 1024 * 1024;
 
 /// Fetched chunks that the built-in consumer buffers for its caller. Fetching pauses at this limit.
 pub(crate) const MAX_CONSUMER_CHUNKS: usize = 64;
-/// Bytes of records that a leader may send on one replication connection before the follower has processed them.
+/// Maximum bytes of records per replication connection that are sent but not yet processed by the follower.
 pub(crate) const REPLICATION_CREDIT_BYTES: u32 = 16 * 1024 * 1024;
 
 /// Maximum bytes of records in one replication frame, unless a single batch is larger. This is large enough to make the
@@ -528,7 +528,7 @@ pub(crate) const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
 /// Maximum number of concurrent disk reads per replication connection.
 pub(crate) const MAX_REPLICATION_COLD_READS: usize = 4;
-/// Number of recent cluster events that a node keeps for clients to read later, at about 200 bytes each.
+/// Number of recent cluster events that a node keeps for clients to read later. Each takes about 200 bytes.
 pub(crate) const MAX_RETAINED_EVENTS: usize = 4_096;
 
 /// How many cluster events are published before yielding to other tasks. One broker failure may produce 100,000.
@@ -553,11 +553,11 @@ pub(crate) const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
 pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Maximum number of committed offsets, and length of a group id, in a metrics scrape. Clients control both.
+/// Limits on client-controlled data in a metrics scrape: the number of committed offsets and the group id length.
 pub(crate) const MAX_METRIC_OFFSETS: usize = 100_000;
 pub(crate) const MAX_METRIC_LABEL_BYTES: usize = 255;
 
-/// Maximum number of partitions whose size a rebalance plan takes into account. The largest are chosen.
+/// A rebalance plan considers the sizes of only the largest partitions, up to this many.
 pub(crate) const MAX_REBALANCE_SIZES: usize = 10_000;
 /// Maximum number of replica swaps between brokers in a rebalance plan. Finding each one scans all partition sizes.
 pub(crate) const MAX_REBALANCE_EXCHANGES: usize = 200;

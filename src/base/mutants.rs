@@ -10,13 +10,13 @@
 pub enum Mutant {
     /// The leader acknowledges a write before any follower has replicated it.
     AckBeforeReplication,
-    /// The leader accepts an acknowledgement from a follower's outdated replication stream (R6).
+    /// The leader accepts an acknowledgement from a follower's outdated stream. Breaks replication rule R6.
     AckOfOldStream,
-    /// A follower joins the ISR before it has reached the start offset of the leader's epoch (R8).
+    /// A follower joins the ISR before it reaches the leader epoch's start offset. Breaks replication rule R8.
     JoinBelowEpochStart,
     /// After a leader change, a follower truncates its log to its lagging high watermark (KIP-101).
     TruncateToHighWatermark,
-    /// Records are committed while the ISR is smaller than `min.insync.replicas` (R7).
+    /// Records are committed while the ISR is smaller than `min.insync.replicas`. Breaks replication rule R7.
     MinIsrSkipped,
     /// A broker that has lost unsynced data stays in the ISR (KIP-966).
     MachineCrashUnnoticed,
@@ -36,7 +36,7 @@ pub enum Mutant {
     TornBatchAccepted,
     /// A snapshot is stored in two steps instead of atomically, and counts as complete after the first step.
     HalfSnapshotKept,
-    /// A controller that lost the leadership proposes its outdated metadata records again in its next term.
+    /// A controller that is deposed while proposing records proposes the same stale records once re-elected.
     StaleProposal,
     /// A controller whose disk was wiped keeps voting under its old identity.
     WipedVoterVotes,
@@ -48,7 +48,7 @@ pub enum Mutant {
     RemovedLogGoesOn,
     /// Compaction marks records as cleaned although their keys did not fit in the key map.
     KeysNotRemembered,
-    /// A replica that returns after an unclean election keeps records that the new leader lacks (R3).
+    /// After an unclean election, a replica keeps records that the new leader lacks. Breaks replication rule R3.
     UncleanElectionForgotten,
     /// A broker stays subscribed to a controller that has lost the quorum.
     StaleFeedKept,
@@ -72,7 +72,7 @@ pub enum Mutant {
     MarkersBeforeDecision,
     /// A fenced producer can still use transactions.
     ReplacedProducerGoesOn,
-    /// A transaction counts as complete in a partition before its marker is committed.
+    /// A partition acknowledges a transaction marker before the marker is committed.
     MarkersNotAwaited,
     /// A partition accepts a batch without verifying that its transaction is still open (KIP-890).
     LateBatchTaken,
@@ -86,19 +86,19 @@ pub enum Mutant {
     AbortedRecordsCompacted,
     /// A replica added by a reassignment joins the ISR before it has copied anything.
     NewReplicaInSync,
-    /// A reassignment counts the replicas being removed when it checks that enough replicas stay in sync.
+    /// When a reassignment checks that enough replicas will stay in sync, it also counts those it is removing.
     LeavingReplicaCounted,
     /// A replica is deleted when its reassignment starts, so its records are lost if the reassignment is cancelled.
     LeavingReplicaDeleted,
-    /// During joint consensus, controllers see only the new voter set, so two voters change at once.
+    /// While the Raft voter set is changing (joint consensus), controllers ignore the old voter set.
     JointVotersSkipped,
     /// Controllers treat learners as voters.
     LearnerVotes,
-    /// A broker deletes replicas of topics that the metadata does not know.
+    /// A broker deletes a replica whose topic is missing from the metadata, although the topic was never deleted.
     UnknownTopicDeleted,
-    /// The bootstrap id is omitted, so a new cluster formed by a wiped seed node is mistaken for the original cluster.
+    /// Clusters get no unique bootstrap id, so a wiped node can form a new cluster that passes for the original.
     BootstrapIdOmitted,
-    /// After a power loss, the last leader is elected without comparing the logs.
+    /// After a power loss, a partition's previous leader is re-elected without comparing the replicas' logs.
     LastLeaderElected,
     /// Raft timeouts neither adapt to latency nor back off.
     FixedRaftTimeouts,

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::disk::{FileRange, truncated_error};
 use super::executor::BoxFuture;
 
-/// The read size for sending a file without `sendfile`.
+/// The number of bytes to read at a time when a file is sent without `sendfile`.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// A network on which to open and accept connections.
@@ -39,13 +39,13 @@ pub trait Listener: Send + 'static {
 
 /// A bidirectional byte stream between two addresses.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
-    /// Returns the remote address. For an accepted connection, this works even after a reset.
+    /// Returns the remote address. For an accepted connection, this works even after the peer has reset it.
     fn peer_addr(&self) -> io::Result<SocketAddr>;
 
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
-    /// Sends data from a file range, which should be cached, and returns the number of bytes sent. Uses zero-copy I/O
-    /// where possible. Fails if the file has been truncated.
+    /// Sends data from a file range and returns the number of bytes sent. The range should be in the page cache. Uses
+    /// zero-copy I/O where possible. Fails if the file has been truncated.
     fn poll_send_file(self: Pin<&mut Self>, cx: &mut Context<'_>, range: &FileRange) -> Poll<io::Result<usize>> {
         poll_copy(self, cx, range)
     }

@@ -1,5 +1,5 @@
-//! The interface of the metadata store, a durable ordered key-value map. It is implemented by RocksDB, and by a journal
-//! on top of `Disk`.
+//! The interface of the metadata store, a durable ordered key-value map. One implementation uses RocksDB, and the other
+//! writes a journal through the `Disk` trait.
 //!
 //! The store holds a node's Raft log, hard state and metadata image. Partition data is kept in Kafka-format files.
 //!
@@ -19,7 +19,7 @@ pub trait StoreFactory: Send + Sync + 'static {
     fn open(&self, dir: &Path) -> io::Result<Arc<dyn Store>>;
 }
 
-/// An open metadata store. Calls block, so writes and syncs should run on a worker.
+/// An open metadata store. Its methods are blocking, so writes and syncs should run on a worker thread.
 pub trait Store: Send + Sync + 'static {
     fn read(&self, table: Table, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
@@ -44,7 +44,7 @@ pub type KeyValue = (Vec<u8>, Vec<u8>);
 pub enum Table {
     /// Raft entries by index.
     Log,
-    /// Raft's hard state: the vote, and the purged, committed and applied positions.
+    /// Raft's hard state: the vote, and the positions up to which the log is purged, committed and applied.
     HardState,
     /// The metadata image.
     Image,

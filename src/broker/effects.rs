@@ -66,7 +66,7 @@ pub(super) async fn run(broker: Broker) {
     }
 }
 
-/// Waits for the maintenance round in progress, or forever if there is none.
+/// Waits for the running round of log maintenance to finish. Waits forever if no round is running.
 async fn wait_for_round(
     round: &mut Option<BoxFuture<'static, maintenance::MaintenanceOutcome>>,
 ) -> maintenance::MaintenanceOutcome {
@@ -84,7 +84,7 @@ struct EffectRunner {
     worker: Arc<dyn Worker>,
     maintenance: LogMaintenance,
     compactions: CompactionQueue,
-    /// The maintenance round in progress, if any.
+    /// The round of log maintenance that is running, if any.
     round: Option<BoxFuture<'static, maintenance::MaintenanceOutcome>>,
     timers: BinaryHeap<Reverse<(Millis, u64, TimerTarget)>>,
     /// A sequence number that orders timers with the same deadline.
@@ -92,7 +92,7 @@ struct EffectRunner {
     in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
-/// A partition in the timer heap. All values compare equal, so only the deadline and sequence number set the order.
+/// The partition that a timer belongs to. All targets compare equal, so they do not affect the order of timers.
 struct TimerTarget(Arc<Partition>);
 
 impl PartialEq for TimerTarget {
@@ -268,8 +268,8 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
     }
 }
 
-/// Before a truncation, backs up the records from offset `from` on if they predate a metadata recovery. The new leader
-/// may have been elected without this replica, which may hold the only copy of acknowledged records.
+/// Backs up the records that are about to be truncated, starting at `from`, if they predate a metadata recovery. That
+/// recovery may have elected another leader although only this replica held some acknowledged records.
 fn save_if_from_before_recovery(
     broker: &Broker,
     partition: &Partition,
@@ -290,7 +290,7 @@ fn save_if_from_before_recovery(
     Ok(())
 }
 
-/// A log of at least this size may be reset on a full disk, because the reset frees more space than it uses.
+/// The smallest log that may be reset (emptied) on a full disk. Resetting it frees more space than it uses.
 const MIN_RESET_BYTES: u64 = 64 * 1024;
 
 async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {

@@ -55,7 +55,7 @@ pub(super) struct Inner {
     pub(super) link: ControllerLink,
     /// The latest metadata that this broker has applied and published.
     pub(super) image: watch::Sender<Arc<Image>>,
-    /// The image that set the partitions' current leader and follower roles. The lock is held while roles change.
+    /// The metadata image that the partitions' current roles come from. The lock is held while roles change.
     pub(super) applied: Mutex<Arc<Image>>,
     /// The start time of the last completed [`Broker::refresh_metadata`], on the clock of [`BrokerContext::now`].
     pub(super) metadata_refreshed_at: AtomicU64,
@@ -120,7 +120,7 @@ impl Broker {
         self.0.image.subscribe()
     }
 
-    /// Returns the image, after waiting briefly until some broker serves clients and none is suspected to be dead.
+    /// Returns the latest metadata. First waits briefly until a broker is serving and no broker is suspected dead.
     pub(crate) async fn stable_image(&self) -> Arc<Image> {
         drop(timeout(METADATA_BROKER_WAIT, self.wait_for_serving_broker()).await);
         let context = &self.0.context;
@@ -128,8 +128,8 @@ impl Broker {
         self.image()
     }
 
-    /// Waits until the image contains this process's registration, and therefore all metadata committed before the
-    /// broker started. An earlier image may lack existing topics.
+    /// Waits until this broker's metadata contains this process's registration. The metadata then includes everything
+    /// committed before the broker started. Until then, it may lack existing topics.
     pub(crate) async fn wait_until_caught_up(&self) {
         let is_registered =
             |image: &Arc<Image>| image.nodes().get(self.node()).is_some_and(|me| self.is_this_incarnation(me));
@@ -304,7 +304,7 @@ impl Broker {
         self.publish(Some(new), &topics);
     }
 
-    /// Makes the open partitions and the `new` image, if there is one, visible to coordinators and replication.
+    /// Publishes the `new` metadata image, if any, and updates the coordinators and replication.
     fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
         let image = new.clone().unwrap_or_else(|| self.image());
         self.0.groups.sync_shards(&image, &self.0.partitions, &self.0.image);
@@ -508,7 +508,7 @@ impl Broker {
         self.0.partitions.all()
     }
 
-    /// Returns the client traffic, since startup, of partitions that have been removed from this broker.
+    /// Returns the total client traffic of all partitions removed from this broker since startup.
     pub(crate) fn traffic_of_deleted(&self) -> TrafficCounts {
         self.0.partitions.traffic_of_deleted()
     }
@@ -544,7 +544,7 @@ impl Broker {
     }
 }
 
-/// Creates and removes queued partition directories for as long as the broker runs.
+/// Processes the queue of partition directories to create or remove, for as long as the broker runs.
 pub(super) async fn process_directory_queue(broker: Broker) {
     let (queue, worker) = (&broker.0.partitions.directories, broker.world().executor.worker("log-directories"));
     loop {
@@ -588,8 +588,8 @@ pub struct JoinInfo {
     pub previous_epoch: Option<BrokerEpoch>,
     /// Persists the new broker epoch. Called before anything is written in that epoch.
     pub save_epoch: EpochWriter,
-    /// Replaces `save_epoch` if the logs may contain partial writes. Unless this process stops cleanly, the next start
-    /// then repeats log recovery.
+    /// Used instead of `save_epoch` if the logs may contain partial writes. It makes the next start repeat log
+    /// recovery, unless this process stops cleanly.
     pub save_unrecovered: EpochWriter,
     /// Records that this process's writes are unreliable, so that the next start recovers as after a machine crash.
     pub mark_untrusted: EpochWriter,

@@ -33,7 +33,7 @@ pub struct BrokerIdentity {
     pub node: NodeId,
     pub cluster: ClusterIdentity,
     pub directory: DirMeta,
-    /// The node's data directory. It stores each log directory's id, in case a log directory fails to open.
+    /// The node's data directory. It stores the log directory ids, so they are known even if a disk fails.
     pub data_dir: PathBuf,
     pub log_dirs: Vec<PathBuf>,
     pub last_run: LastShutdown,

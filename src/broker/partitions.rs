@@ -68,7 +68,7 @@ enum OfflineCause {
     NoSpace,
     /// The log could not be opened, or its log directory has failed.
     Unusable,
-    /// The log is newer than the metadata. It is kept even if the metadata removes the replica.
+    /// The log is newer than the cluster metadata. The log is kept even if the metadata removes the replica.
     NewerThanMetadata,
     /// The log failed while in use. The broker must restart, because reopening the log now would skip recovery.
     FailedInUse,
@@ -173,7 +173,7 @@ impl Partitions {
         new_leaders
     }
 
-    /// Deletes or sets aside replicas not assigned to this broker. Runs once, after startup has opened the others.
+    /// Deletes or sets aside unassigned replicas. Runs once at startup, after the assigned replicas are opened.
     pub fn remove_strays(&self, image: &Image, recovery: RecoveryId) {
         // Match by topic name, because the topic id in an offline replica's directory may be damaged.
         let is_in_use = |name: &str, index| {
@@ -183,7 +183,7 @@ impl Partitions {
         self.log_dirs.remove_unassigned(image, self.context.me, recovery, is_in_use);
     }
 
-    /// Returns the log ends of the replicated partitions that have no leader in `image`.
+    /// Returns the local log end offset and epoch of each replicated partition that has no leader in `image`.
     pub(super) fn leaderless_log_ends(&self, image: &Image) -> LogEnds {
         let log_end = |(&(topic, index), &is_missing): (&PartitionKey, &bool)| {
             let assigned = image.topics().get(topic)?.partition(index).filter(|it| it.state.leader.is_none())?;
@@ -425,8 +425,8 @@ impl Partitions {
     }
 }
 
-/// Returns whether a log may be left over from an earlier assignment to this broker. Such a log must be copied again,
-/// because it may lack a transaction marker or tombstone that the leader has since compacted away.
+/// Returns whether a log may be left over from an earlier assignment to this broker. Such a log must be fetched from
+/// scratch, because it may lack a transaction marker or tombstone that the leader has since compacted away.
 fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
     assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
 }

@@ -25,14 +25,14 @@ struct ClusterInner {
     bootstrap: Vec<String>,
     client_id: Text,
     cache: Mutex<MetadataCache>,
-    /// The broker in use for requests that can go to any broker, such as Metadata.
+    /// The broker that currently receives the requests that any broker can handle, such as Metadata.
     current: Mutex<CurrentBroker>,
 }
 
 #[derive(Default)]
 struct CurrentBroker {
     connection: Option<BrokerConnection>,
-    /// The number of times that the client has switched brokers after a failure. Selects the next address to try.
+    /// How often the client has switched brokers after a failure. This count selects the next address to try.
     failovers: usize,
 }
 

@@ -209,7 +209,7 @@ pub struct ResponseHandle<R: Request> {
 }
 
 impl<R: Request> ResponseHandle<R> {
-    /// Waits for the response. A timeout closes the connection, so that a late response cannot be mismatched.
+    /// Waits for the response. A timeout closes the connection, so no other request can get the late response.
     pub async fn recv(self) -> Result<R::Response, ClientError> {
         let address = || self.connection.0.address.clone();
         let Ok(received) = timeout_at(self.deadline, self.receiver).await else {

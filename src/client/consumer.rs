@@ -63,8 +63,8 @@ impl Consumer {
         Self { fetched, _fetcher: cluster.runtime().executor.spawn("client.consumer", Box::pin(fetcher.run())) }
     }
 
-    /// Returns the next records from any partition. An error stops the consumption of its partition. Once all
-    /// partitions have stopped, returns `ClientError::Closed`.
+    /// Returns the next records from any partition. If a partition returns an error, the consumer stops reading that
+    /// partition. Returns `ClientError::Closed` when no partitions are left.
     pub async fn next(&mut self) -> Result<FetchedRecords, ClientError> {
         self.fetched.recv().await.unwrap_or(Err(ClientError::Closed))
     }
@@ -292,7 +292,7 @@ fn partition_error(partition: &TopicPartition, code: ErrorCode) -> ClientError {
     ClientError::rejected(partition, code, None)
 }
 
-/// Decodes a partition's records from offset `from`. Allows for earlier records and a truncated last batch.
+/// Decodes a partition's fetched records. Skips records before offset `from`, and an incomplete last batch.
 fn decode_records(
     partition: &TopicPartition,
     from: Offset,

@@ -136,7 +136,7 @@ impl Coordinator {
         Ok(groups)
     }
 
-    /// Describes consumer groups (KIP-848). Returns none if the broker does not support ConsumerGroupDescribe.
+    /// Describes consumer groups (KIP-848). The list is empty if the broker lacks ConsumerGroupDescribe.
     async fn consumer_groups(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
         let request = ConsumerGroupDescribeRequest { group_ids: ids.to_vec(), ..Default::default() };
         let response = match self.0.call(&request, REQUEST_TIMEOUT).await {

@@ -46,7 +46,7 @@ pub struct TopicView {
 /// A partition, as reported in a Metadata response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionView {
-    /// None while the partition has no leader.
+    /// The leader's node id, or `None` while the partition has no leader.
     pub leader: Option<NodeId>,
     pub epoch: LeaderEpoch,
     pub replicas: Vec<NodeId>,

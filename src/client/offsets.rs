@@ -35,7 +35,7 @@ impl OffsetSpec {
     }
 }
 
-/// The offset or error of each partition.
+/// The result of the offset lookup for each partition.
 type Offsets = BTreeMap<TopicPartition, Result<Offset, ClientError>>;
 
 impl KafkaCluster {

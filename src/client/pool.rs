@@ -36,7 +36,7 @@ impl ConnectionPool {
         self.0.get(&node).is_some_and(|entry| entry.failures > 0)
     }
 
-    /// Returns whether to connect to the broker now. If so, the caller must connect and then call `on_connected`.
+    /// Returns `true` if the caller must now connect to the broker and pass the result to `on_connected`.
     pub(super) fn should_dial(&mut self, node: NodeId, now: Instant) -> bool {
         let entry = self.0.entry(node).or_default();
         let is_open = entry.connection.as_ref().is_some_and(BrokerConnection::is_open);

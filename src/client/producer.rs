@@ -104,7 +104,7 @@ impl PendingRecord {
     }
 }
 
-/// The channel for a record's result. Also reserves the record's space in the producer's buffer until dropped.
+/// Delivers a record's result to the caller. Holds the record's space in the producer's buffer until dropped.
 struct Completion {
     sender: oneshot::Sender<Result<Offset, ClientError>>,
     _permit: OwnedSemaphorePermit,
@@ -116,7 +116,7 @@ impl Completion {
     }
 }
 
-/// A future for a record's offset. On error, the record may still have been written, unless a broker rejected it.
+/// A future that resolves to a record's offset. Errors other than a broker's rejection leave the outcome unknown.
 #[must_use = "only the result shows whether the record was written"]
 pub struct Delivery(oneshot::Receiver<Result<Offset, ClientError>>);
 

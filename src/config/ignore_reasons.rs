@@ -12,7 +12,7 @@ pub(super) struct IgnoreRule {
     pub reason: &'static str,
 }
 
-/// Returns the ignore rule for a key, which may have a per-listener prefix.
+/// Returns the ignore rule for a key. `name` may have a per-listener prefix.
 pub(super) fn rule_for_key(name: &str) -> Option<&'static IgnoreRule> {
     let find_rule = |name: &str| KEYS.iter().find(|rule| rule.matches(name));
     find_rule(name).or_else(|| table::strip_listener_prefix(name).find_map(find_rule))
@@ -25,7 +25,7 @@ pub fn ignore_reason(name: &str) -> Option<&'static str> {
     rule_for_key(name).or_else(inherited).map(|rule| rule.reason)
 }
 
-/// Returns the ignore rule for an environment variable that only Kafka's scripts or container images read.
+/// Returns the ignore rule for an environment variable meant for Kafka's scripts or container images.
 pub(super) fn rule_for_variable(name: &str) -> Option<&'static IgnoreRule> {
     VARIABLES.iter().find(|rule| rule.matches(name))
 }

@@ -15,7 +15,7 @@ pub struct InternalTopic {
 }
 
 impl InternalTopic {
-    /// Returns the internal topic's minimum ISR size. Caps it at `replicas`, as a larger value would block all writes.
+    /// Returns the topic's minimum ISR size, capped at `replicas` because a larger value would block all writes.
     pub(crate) fn min_isr_with(&self, replicas: usize, settings: &ResolvedConfig) -> Option<usize> {
         let configured = settings.number(self.min_isr?);
         Some(usize::try_from(configured).unwrap_or(1).min(replicas))

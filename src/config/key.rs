@@ -57,7 +57,7 @@ pub enum Scope {
     ReadOnly,
     /// Dynamic, set per broker.
     PerBroker,
-    /// Dynamic, set per broker or for all brokers.
+    /// Can be changed at runtime, for one broker or for all brokers.
     ClusterWide,
     Topic,
     Group,
@@ -187,7 +187,7 @@ impl Key {
         }
     }
 
-    /// Formats a round duration or size in a larger unit, such as "7 days". The key's name determines the base unit.
+    /// Formats a duration or size in a larger unit, such as "7 days". The key's name gives the unit of `value`.
     pub(crate) fn humanize(&self, value: &Value) -> Option<String> {
         let Value::Integer(number) = *value else { return None };
         if number == LONG_MAX || number == INT_MAX {
@@ -213,7 +213,7 @@ impl Key {
         self.scope != Scope::ReadOnly
     }
 
-    /// Returns Kafka's error message for an invalid value, plus the expected format where Kafka omits it.
+    /// Returns Kafka's error message for an invalid value. Adds the expected format if that message lacks it.
     fn kafka_reason(&self, text: &str) -> String {
         match (self.kind, self.constraint) {
             (ValueType::Boolean, _) => "Expected value to be either true or false".to_owned(),
@@ -262,7 +262,7 @@ impl Key {
         }
     }
 
-    /// Validates a string and returns its canonical spelling. A `OneOf` constraint on the key overrides `choices`.
+    /// Validates a string and returns its canonical spelling. If the key has a `OneOf` list, ignores `choices`.
     fn parse_string(&self, text: &str, choices: &[&str]) -> Option<String> {
         let choices = if let Constraint::OneOf(choices) = self.constraint { choices } else { choices };
         let is_valid = match self.constraint {

@@ -30,7 +30,7 @@ use std::marker::PhantomData;
 use super::key::{Key, ValueType};
 use super::{group, table, topic};
 
-/// Creates a [`KeyName`]. Compilation fails if the key is unknown or has another type.
+/// Creates a [`KeyName`]. Compilation fails if the key is unknown or does not have the requested type.
 #[macro_export]
 macro_rules! config_key {
     ($name:expr) => {
@@ -54,7 +54,7 @@ pub(crate) type TopicKeyName<T> = KeyName<T, TOPIC>;
 pub(crate) type GroupKeyName<T> = KeyName<T, GROUP>;
 
 impl<T: KeyType, const NAMESPACE: u8> KeyName<T, NAMESPACE> {
-    /// Panics if the key is unknown or has another type. Use `key!`, which calls this function at compile time.
+    /// Panics if the key is unknown or not of type `T`. Use `key!`, which calls this function at compile time.
     pub const fn checked(name: &'static str) -> Self {
         let found = match NAMESPACE {
             TOPIC => find(&[topic::KEYS], name),
@@ -106,7 +106,7 @@ impl<T, const NAMESPACE: u8> fmt::Display for KeyName<T, NAMESPACE> {
 
 /// A Rust type that a key's value can be read as.
 pub trait KeyType {
-    /// The type that a key must have to be read as `Self`. `Long` matches any integer key, and `Text` any string key.
+    /// The key type that can be read as `Self`. `Long` matches any integer key, and `Text` matches any string key.
     const KIND: ValueType;
 }
 
@@ -119,7 +119,7 @@ macro_rules! key_types {
 }
 key_types!(bool => Boolean, i64 => Long, f64 => Double, String => Text, Vec<String> => List);
 
-/// Finds a key by name. It uses slice patterns, because iterators are not available in a `const fn`.
+/// Finds a key by name. Uses slice patterns because iterators are not available in a `const fn`.
 const fn find(mut tables: &[&'static [Key]], name: &str) -> Option<&'static Key> {
     while let [table, other_tables @ ..] = tables {
         let mut keys = *table;

@@ -31,7 +31,7 @@ pub struct Setting {
     pub key: &'static Key,
     pub value: Value,
     pub origin: Origin,
-    /// Values from lower-precedence sources, highest precedence first.
+    /// The overridden values of this key, ordered from highest to lowest precedence.
     pub overridden: Vec<(Value, Origin)>,
 }
 
@@ -78,7 +78,7 @@ pub fn load(
     (loader.resolved, loader.problems)
 }
 
-/// Returns whether Kubernetes injected this variable for a service, which may be named `dohle` or `kafka`.
+/// Returns whether Kubernetes injected this variable, as it does for a service named `dohle` or `kafka`.
 fn is_kubernetes_variable(name: &str, value: &str) -> bool {
     name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
@@ -152,8 +152,8 @@ impl Loader {
         self.apply(RawSetting { key, value: value.to_owned(), origin });
     }
 
-    /// Applies a cluster id variable. An invalid id is only a warning, because the variable may belong to another
-    /// program and Kafka's images accept malformed ids.
+    /// Applies an environment variable that sets the cluster id. An invalid id only causes a warning: the variable may
+    /// belong to another program, and Kafka's container images accept malformed ids.
     fn load_cluster_id(&mut self, value: &str, origin: Origin) {
         let key = "dohle.cluster.id".to_owned();
         let error = table::server_key(&key).and_then(|key| key.parse(value).err());
@@ -163,7 +163,7 @@ impl Loader {
         }
     }
 
-    /// Sets `listeners`, if unset, from the ports in `KAFKA_ADVERTISED_LISTENERS`, as Kafka's container images do.
+    /// If `listeners` is unset, derives it from `KAFKA_ADVERTISED_LISTENERS`, as Kafka's container images do.
     fn derive_listeners(&mut self) {
         const LISTENERS: KeyName<Vec<String>> = key!("listeners");
         const ADVERTISED: KeyName<Vec<String>> = key!("advertised.listeners");
@@ -193,7 +193,7 @@ impl Loader {
         self.apply(RawSetting { key, value: value.to_owned(), origin: Origin::Variable(name.to_owned()) });
     }
 
-    /// Stores a setting, and reports it if its key is ignored or unknown.
+    /// Stores a setting. Reports a problem if the key is ignored or unknown.
     fn apply(&mut self, raw: RawSetting) {
         if raw.key == "zookeeper.connect" {
             self.resolved.zookeeper = Some(raw.origin.clone());

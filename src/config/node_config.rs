@@ -47,7 +47,7 @@ pub struct NodeConfig {
     pub seeds: SeedConfig,
     /// The directory for the node's identity and the cluster metadata.
     pub data_dir: PathBuf,
-    /// The former default, `./dohle-data`, which may still hold data. Set only if a Kafka key determines `data_dir`.
+    /// The old default directory, `./dohle-data`, which may still hold data. `None` unless a Kafka key sets `data_dir`.
     pub legacy_data_dir: Option<PathBuf>,
     /// The directories that store partitions. Never empty.
     pub log_dirs: Vec<PathBuf>,
@@ -87,7 +87,7 @@ impl NodeConfig {
         (node, problems)
     }
 
-    /// Builds the configuration from resolved settings and checks them for conflicts. Errors must prevent startup.
+    /// Builds and validates the configuration. The node must not start if any returned problem is an error.
     pub(crate) fn from_settings(settings: ResolvedConfig) -> (Self, Vec<Problem>) {
         let mut validator = Validator { settings: &settings, problems: Vec::new() };
         let roles = validator.roles();
@@ -181,7 +181,7 @@ impl<'a> Validator<'a> {
         roles
     }
 
-    /// Returns the peer listen address. The default binds all interfaces only if a client listener binds them too.
+    /// Returns the peer listen address. By default, it is a wildcard address only if a client listener uses a wildcard.
     fn peer_listen(&self, roles: Roles, listeners: &[ListenerConfig], seeds: &SeedConfig) -> Address {
         if let Some(named) = self.explicit_peer_listen() {
             return named;
@@ -205,8 +205,8 @@ impl<'a> Validator<'a> {
         explicit.or_else(|| named().find(|(name, _)| reserved.contains(name)).map(|(_, address)| address))
     }
 
-    /// Returns `dohle.peer.advertised`, or else the advertised address of the controller listener. Skips a controller
-    /// listener on `localhost`, which is common in copied config files but unreachable from other nodes.
+    /// Returns `dohle.peer.advertised`, or else the advertised address of the controller listener. A controller
+    /// listener on `localhost` is skipped: copied config files often contain one, but other nodes cannot reach it.
     fn peer_advertised(&self) -> Option<Address> {
         if let Some(explicit) = self.settings.optional_text(PEER_ADVERTISED) {
             return Address::parse(explicit, PEER_PORT);
@@ -331,7 +331,7 @@ impl<'a> Validator<'a> {
         mapped.map(|(_, protocol)| protocol.trim())
     }
 
-    /// Rejects a TLS or SASL listener, because opening it as plaintext would accept every client.
+    /// Rejects a TLS or SASL listener. Neither is supported, and falling back to plaintext would let any client in.
     fn check_supported(&mut self, listener: &str, protocol: Protocol) {
         if protocol != Protocol::Plaintext {
             self.error(
@@ -358,7 +358,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Returns the key that set a listener's protocol: the protocol map, or `fallback` if its name implies it.
+    /// Returns the key that set a listener's protocol: the protocol map, or `fallback` if the listener's name decided.
     fn protocol_key(&self, listener: &str, fallback: KeyName<Vec<String>>) -> KeyName<()> {
         let matches_name =
             Protocol::from_name(listener).is_some_and(|own| self.mapped_protocol(listener) == Some(own.name()));
@@ -440,7 +440,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Derives the seeds from Kafka's `controller.quorum.*` keys. A controller that lists only itself runs alone.
+    /// Derives the seeds from `controller.quorum.*`. A controller that lists only itself forms a single-node cluster.
     fn quorum_seeds(&mut self, roles: Roles) -> SeedConfig {
         let (voters, servers) = (self.settings.list(QUORUM_VOTERS), self.settings.list(QUORUM_SERVERS));
         let peers = if voters.is_empty() {
@@ -485,7 +485,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Warns if a seed's port is one of this node's client ports, and so is probably not the seed's peer port.
+    /// Warns if a seed address uses one of this node's client ports. Seed addresses must use the peer port.
     fn check_seed_ports(&mut self, peer: &Address, listeners: &[ListenerConfig], seeds: &SeedConfig) {
         let SeedConfig::Peers(seeds) = seeds else { return };
         let is_for_clients = |port: u16| port != peer.port && listeners.iter().any(|it| it.bind.port == port);
@@ -506,7 +506,7 @@ impl<'a> Validator<'a> {
         keys.find(|key| !self.settings.list(*key).is_empty()).unwrap_or(QUORUM_SERVERS)
     }
 
-    /// Returns the data directory and the log directories. As in Kafka, metadata defaults to the first log directory.
+    /// Returns the data directory and the log directories. The data directory defaults to the first of `log.dirs`.
     fn directories(&mut self) -> (PathBuf, Vec<PathBuf>) {
         let settings = self.settings;
         let (named, metadata_dir) = (settings.optional_text(DATA_DIR), settings.optional_text(METADATA_LOG_DIR));

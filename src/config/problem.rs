@@ -55,7 +55,7 @@ impl Problem {
     }
 }
 
-/// Sorts problems by origin, with those from a file in line order.
+/// Sorts problems by origin. Problems from the same file are sorted by line number.
 pub(super) fn sort(problems: &mut [Problem]) {
     problems.sort_by(|a, b| a.origin.cmp(&b.origin));
 }

@@ -59,7 +59,7 @@ fn is_blank(character: char) -> bool {
     matches!(character, ' ' | '\t' | '\x0c')
 }
 
-/// Returns whether the line ends in an unescaped backslash, that is, an odd number of them.
+/// Returns whether the line ends in an odd number of backslashes, so that the last backslash is unescaped.
 fn is_continued(line: &str) -> bool {
     line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
 }

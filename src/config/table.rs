@@ -58,7 +58,7 @@ pub fn server_key(name: &str) -> Option<&'static Key> {
     lookup(name).or_else(|| strip_listener_prefix(name).find_map(lookup).filter(|key| is_per_listener(key)))
 }
 
-/// Strips `listener.name.<listener>.` from `name`. Yields the rest with, and then without, a SASL mechanism prefix.
+/// Yields `name` without its `listener.name.<listener>.` prefix, and then also without a SASL mechanism prefix.
 pub(super) fn strip_listener_prefix(name: &str) -> impl Iterator<Item = &str> {
     let key = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')).map(|(_, key)| key);
     let without_mechanism = key.and_then(|rest| rest.split_once('.')).map(|(_, key)| key);

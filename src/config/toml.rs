@@ -49,7 +49,7 @@ impl Flattener<'_> {
     }
 }
 
-/// Converts a TOML value to its properties-file form, or returns `None` if it has none.
+/// Converts a TOML value to the text used in a properties file. Returns `None` if there is no equivalent.
 fn to_property_value(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),

@@ -1,4 +1,4 @@
-//! Topic keys. A key that a topic does not set inherits its value from the corresponding server key.
+//! Topic keys. If a topic does not set a key, the value comes from the corresponding server key.
 
 use super::key::{Constraint, DAY, GIB, HOUR, Key, LONG_MAX, MIB, MINUTE, Scope};
 use super::key::{boolean, double, int, list, long, scaled_synonym, scoped, synonym, text};

@@ -1,4 +1,4 @@
-//! Rejects settings that enable security features that Dohle does not support yet.
+//! Rejects settings that would enable an unsupported security feature.
 //!
 //! Ignoring such a setting would leave open what the operator believes is protected, so the node does not start. Keys
 //! that only tune TLS, SASL or an authorizer are accepted. As in Kafka, they have no effect unless the feature is

@@ -11,10 +11,10 @@ use crate::metadata::record::{Activation, FeatureLevel};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateCluster {
     pub cluster: ClusterIdentity,
-    /// The initial voters. Their node ids are reserved so that no other node is assigned one of them.
+    /// The initial voters. Their node ids are reserved and are not assigned to other nodes.
     pub initial_voters: Vec<(NodeId, DirectoryId)>,
     /// Cluster-wide settings that override each node's configuration file. In particular, partition leaders and the
-    /// controller must agree on `min.insync.replicas` (R7).
+    /// controller must agree on `min.insync.replicas` (replication rule R7).
     pub configs: Vec<(String, String)>,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
     Ok(())
 }
 
-/// Returns a random first producer id, small enough to be represented exactly in JSON.
+/// Picks the cluster's first producer id at random. The id is small enough to be an exact JSON number.
 ///
 /// Logs adopted from an earlier cluster still contain that cluster's producer ids. If this cluster reused them, a new
 /// batch could be mistaken for a duplicate and dropped.

@@ -206,8 +206,8 @@ pub fn encode_reply(reply: &Reply) -> Kind {
     }
 }
 
-/// Decodes the controller's reply or rejection. Fails on `NotActive` and `UnknownOutcome`, which carry no command
-/// result, so the caller must handle those two variants first.
+/// Decodes the controller's reply or rejection. The caller must first handle `Kind::NotActive` and
+/// `Kind::UnknownOutcome`. They carry no command result, so this function fails on them.
 pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejection>, MalformedRecord> {
     Ok(Ok(match reply.ok_or(MalformedRecord::UnknownKind)? {
         Kind::Rejection(error) => return decode_rejection(error).map(Err),

@@ -36,7 +36,7 @@ impl<'a> Draft<'a> {
         self.records.push(record);
     }
 
-    /// Records the partition changes, using at most one metadata record of each kind per topic.
+    /// Records the changes in at most one `PartitionsChanged` and one `PartitionsReassigned` record per topic.
     pub(crate) fn record_changes(&mut self, changes: Changes) {
         for (topic, changes) in changes.states {
             self.record(MetadataRecord::PartitionsChanged { topic, changes });
@@ -126,8 +126,8 @@ impl Changes {
 
 /// The inputs to a controller decision other than the command and the metadata image.
 pub struct Env<'a> {
-    /// The expected metadata log index of the command's records. New epochs are derived from this index. They remain
-    /// unique and increasing even if the records end up at a higher index.
+    /// The metadata log index at which the command's records are expected to be appended. New epochs are derived from
+    /// it. The epochs stay unique and increasing even if the records are appended at a higher index.
     pub index: MetadataIndex,
     /// The current wall-clock time. It only affects preferences, such as the choice among equally safe leaders.
     pub now: WallMillis,
@@ -138,7 +138,7 @@ pub struct Env<'a> {
     pub recovery: RecoveryId,
     /// The members of the controller quorum. Includes controller-only nodes, which never register in the image.
     pub controllers: &'a [ControllerLevel],
-    /// Returns whether the node's registered process is connected to this controller. A fenced node may be connected.
+    /// Returns whether the process that registered the node is connected to this controller, even if it is fenced.
     pub is_connected: &'a dyn Fn(&Node) -> bool,
     /// Validates the value of one configuration key.
     pub check_config: &'a dyn Fn(&ConfigScope, &str, &str) -> Result<(), String>,

@@ -47,11 +47,11 @@ pub(super) struct ChangePlan {
     pub isr: ReplicaSet,
     /// Replicas that may have lost committed records. They are removed from the ELR.
     pub lost: ReplicaSet,
-    /// Whether the `lost` replicas may have lost their entire log, which disqualifies them as last known leader.
+    /// Whether the replicas in `lost` may have lost their entire log. If so, none can be the last known leader.
     pub wiped: bool,
     pub offline: ReplicaSet,
     pub recovery: LeaderRecovery,
-    /// Replicas that have flushed all committed records to disk. Only ISR and ELR members are kept in this set.
+    /// Replicas that have flushed all committed records to disk. The election drops any outside the ISR and ELR.
     pub flushed: ReplicaSet,
     pub election: Election,
 }
@@ -70,7 +70,7 @@ pub(super) enum Election {
 }
 
 impl ChangePlan {
-    /// Creates a plan that keeps the partition's state. Used when only its nodes or its configuration have changed.
+    /// Creates a plan that keeps the partition's state. Used after a change to a node or to the configuration.
     pub fn new(partition: &Partition, election: Election) -> Self {
         let PartitionState { isr, offline, recovery, flushed, .. } = partition.state;
         Self { isr, lost: ReplicaSet::EMPTY, wiped: false, offline, recovery, flushed, election }
@@ -192,7 +192,7 @@ impl<'a> Elector<'a> {
         false
     }
 
-    /// Picks a leader, which may lack committed records, when no ISR or ELR member can lead.
+    /// Picks a leader when no ISR or ELR member can lead. The new leader may lack committed records.
     fn pick_unclean(
         &self,
         index: PartitionIndex,
@@ -231,8 +231,8 @@ impl<'a> Elector<'a> {
         existing.or_else(|| self.pick(partition, usable.active, usable))
     }
 
-    /// Picks a partition's first leader after a metadata recovery. Waits until a replica recorded as complete reports a
-    /// log. Otherwise the records may be on a lost disk or on a broker that has not registered yet.
+    /// Picks a partition's first leader after a metadata recovery. Waits until a replica known to be complete reports
+    /// that it has the log. Until then, the data may be on a lost disk or on a broker that has yet to register.
     fn pick_after_recovery(
         &self,
         index: PartitionIndex,
@@ -302,7 +302,7 @@ impl<'a> Elector<'a> {
         pick_among(usable.favored).or_else(|| pick_among(usable.active))
     }
 
-    /// Picks the first replica in `set` whose node did not register recently. Falls back to the oldest registration.
+    /// Picks the first replica in `set` whose node did not register recently, or else the one that registered first.
     fn pick_stable(&self, partition: &Partition, set: ReplicaSet) -> Option<usize> {
         let candidates = || partition.members(set).filter_map(|node| self.image.nodes().get(node));
         let is_stable = |node: &&Node| !registered_recently(node, self.now);
@@ -509,7 +509,7 @@ pub(crate) fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, Pa
     due.take(MAX_ELECTIONS_PER_DECISION).collect()
 }
 
-/// Returns the inactive brokers. After a metadata recovery, elections wait until each is started or removed.
+/// Returns the inactive brokers. After a metadata recovery, elections wait until each is active or removed.
 pub(crate) fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
     image.nodes().iter().filter(|node| node.is_broker() && !node.is_active()).map(|node| node.id)
 }
@@ -537,8 +537,8 @@ pub(super) fn resume_after_recovery(draft: &mut Draft<'_>) {
     draft.record_changes(changes);
 }
 
-/// Adds each active broker that stores the partition without being assigned to it to the replica list and ELR. This
-/// happens if a metadata recovery lost a reassignment. Returns `None` if there is no such broker.
+/// Finds active brokers that store the partition but are not assigned to it, and adds them to the replica list and ELR.
+/// Returns `None` if there are none. Such brokers exist if a metadata recovery lost a reassignment.
 fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partition: &Partition) -> Option<Partition> {
     let holders = image.nodes().iter().filter(|node| {
         let has_stray = node.strays.get(&id).is_some_and(|stray| stray.partitions.contains_key(&index));
@@ -554,7 +554,7 @@ fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partit
     })
 }
 
-/// Starts new partitions at a leader epoch above the epoch of the last metadata recovery. The same partitions may have
+/// Gives new partitions a leader epoch above the epoch of the last metadata recovery. The same partitions may have
 /// existed before the recovery, and their old records must not be mistaken for new records.
 pub(super) fn skip_lost_epochs(draft: &Draft<'_>, partitions: &mut [Partition]) {
     let first_epoch = draft.env.recovery.epoch().next();

@@ -74,7 +74,7 @@ fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), Strin
     Ok(())
 }
 
-/// Returns each node's highest supported feature level, or the current level if it has not reported one.
+/// Returns each node's highest supported feature level. Uses the cluster's level for nodes that have not reported.
 pub(crate) fn supported_levels(image: &Image, controllers: &[ControllerLevel]) -> BTreeMap<NodeId, FeatureLevel> {
     let current = image.cluster().feature_level.max(FeatureLevel::FIRST);
     let mut levels: BTreeMap<_, _> =

@@ -1,5 +1,5 @@
 //! Handles AlterPartition, with which a leader changes its ISR. The change is a compare-and-set on the leader epoch and
-//! the partition epoch (R8, R10).
+//! the partition epoch (replication rules R8 and R10).
 //!
 //! Per-partition errors, in the order in which they are checked:
 //! - UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION: the topic or partition does not exist.

@@ -36,8 +36,8 @@ use std::time::Duration;
 const MIN_REFUSED_CONNECTS: u32 = 2;
 /// How many other nodes must report a silent node as unreachable before it can be fenced ahead of its session timeout.
 const MIN_PEER_REPORTS: usize = 2;
-/// If most nodes go silent at once, a quorum must confirm this controller as leader this many times before it fences
-/// them. Confirmations need not come on consecutive ticks, because ticks are more frequent than Raft heartbeats.
+/// How many times a quorum must confirm this controller's leadership before nodes are fenced when most go silent at
+/// once. The confirmations may be several ticks apart, because Raft heartbeats are less frequent than ticks.
 const MIN_CONFIRMATIONS: u32 = 2;
 
 /// The timeouts of the failure detector.
@@ -45,7 +45,7 @@ const MIN_CONFIRMATIONS: u32 = 2;
 pub struct FailureDetectorConfig {
     /// How long a node may be silent before it is probed.
     pub suspect_after: Duration,
-    /// How long to wait before fencing a node that has lost its streams to both the controller and another node.
+    /// How long to wait before fencing a node whose session stream broke, if another node also cannot reach it.
     pub broken_stream: Duration,
     /// How long to wait before fencing a silent node that neither the controller nor two other nodes can reach.
     pub corroborated_silence: Duration,
@@ -223,7 +223,7 @@ impl Liveness {
         self.sessions.iter().filter(|(_, session)| is_silent(session)).map(|(node, _)| *node).collect()
     }
 
-    /// Returns the nodes to fence. A node is returned on every tick until it is forgotten or sends a heartbeat.
+    /// Returns the nodes to fence. Every tick returns a failed node again until it sends a heartbeat or is untracked.
     ///
     /// `confirmed` is true if a quorum has confirmed this controller as leader since the last tick.
     pub fn tick(&mut self, now: Millis, confirmed: bool) -> Vec<FenceVerdict> {
@@ -281,7 +281,7 @@ impl Liveness {
         now.since(session.last_heartbeat.max(self.trusted_since))
     }
 
-    /// Detects whether most nodes went silent together. If so, counts how often a quorum confirms this controller.
+    /// Detects whether most nodes went silent at once. If so, counts quorum confirmations of this node's leadership.
     fn detect_outage(&mut self, now: Millis, confirmed: bool) {
         let silent = self.count_silent(now);
         let too_many = silent > 1 && silent * 2 > self.sessions.len();
@@ -292,7 +292,7 @@ impl Liveness {
         };
     }
 
-    /// Counts the nodes that went silent at about the same time while their streams are still open.
+    /// Counts the nodes that still have an open stream but stopped sending heartbeats at about the same time.
     fn count_silent(&self, now: Millis) -> usize {
         let is_silent = |session: &&NodeSession| {
             session.stream == StreamState::Open && self.silence(session, now) >= self.config.corroborated_silence

@@ -75,7 +75,7 @@ use draft::Draft;
 pub enum Command {
     /// Bootstraps the cluster. This must be the first command.
     CreateCluster(CreateCluster),
-    /// Records a new active controller. Each controller submits this first after it is elected.
+    /// Records a new active controller. This is the first command that a newly elected controller submits.
     Activate {
         node: NodeId,
     },
@@ -113,13 +113,13 @@ pub enum Command {
         bytes: u64,
     },
 
-    /// Replaces the log ends that a node has reported for leaderless partitions.
+    /// Records where a node's logs of leaderless partitions end, replacing the node's previous report.
     ReportLogEnds {
         node: NodeId,
         epoch: BrokerEpoch,
         log_ends: Arc<LogEnds>,
     },
-    /// Replaces a node's list of stray replicas.
+    /// Replaces a node's list of stray replicas, which are logs whose topic is not in the metadata.
     ReportStrays {
         node: NodeId,
         epoch: BrokerEpoch,

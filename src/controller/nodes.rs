@@ -140,8 +140,8 @@ fn validate(draft: &Draft<'_>, request: &Register) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Fails if the node's previous process is still connected. Otherwise a delayed registration from a dead process, which
-/// lacks the current broker epoch, could replace the live process.
+/// Fails if the process that last registered as this node is still connected. Without this check, a dead process's
+/// delayed registration, which lacks the current broker epoch, could replace the live process's registration.
 fn check_disconnected(draft: &Draft<'_>, previous: &Node) -> Result<(), Rejection> {
     if !(draft.env.is_connected)(previous) {
         return Ok(());
@@ -159,8 +159,8 @@ fn is_alive(draft: &Draft<'_>, node: &Node) -> bool {
     !node.is_fenced() || (draft.env.is_connected)(node)
 }
 
-/// Fences a node's previous process. Removes the node from the ELR of each partition where it may have lost records. If
-/// `is_outdated` is set, the disk may have been restored from a backup and lack even flushed records.
+/// Fences a node's previous process and removes the node from the ELR of partitions where it may have lost records.
+/// `is_outdated` means that the disk may have been restored from a backup, so even flushed records may be missing.
 fn replace_incarnation(draft: &mut Draft<'_>, before: &Node, registration: &Registration, is_outdated: bool) {
     let node = before.id;
     if !before.is_fenced() {
@@ -197,7 +197,7 @@ pub(super) fn unfence(draft: &mut Draft<'_>, request: &Unfence) -> Result<bool, 
     Ok(true)
 }
 
-/// Fences a node, which removes it from every ISR and moves its leaderships where possible (R12).
+/// Fences a node. Removes it from every ISR and elects new leaders where possible (replication rule R12).
 pub(super) fn fence(draft: &mut Draft<'_>, request: &Fence) -> Result<(), Rejection> {
     let Fence { node, epoch } = *request;
     if draft.node(node, epoch)?.is_fenced() {
@@ -246,7 +246,7 @@ pub(super) fn drain(draft: &mut Draft<'_>, node: NodeId, draining: bool) -> Resu
     Ok(())
 }
 
-/// Records a node's full log directories, and moves leadership from full brokers to ISR members with free space.
+/// Records a node's full log directories. Moves leadership from brokers that are out of space to other ISR members.
 ///
 /// The ISR is unchanged: a full replica is still readable, and misses no records while nothing is appended.
 pub(super) fn report_full(draft: &mut Draft<'_>, request: &ReportFull) -> Result<(), Rejection> {

@@ -68,7 +68,8 @@ impl Assignment {
         Ok(Self { partitions: partitions.filter_map(build).collect() })
     }
 
-    /// Validates a manual assignment. Each partition needs `factor` replicas (by default, as many as the first).
+    /// Validates a manual assignment. `factor` is the required replica count and defaults to that of the first
+    /// partition.
     pub fn manual(image: &Image, replicas: &[&[NodeId]], factor: Option<usize>) -> Result<Self, Rejection> {
         let factor = factor.or_else(|| replicas.first().map(|first| first.len())).unwrap_or(0);
         let mut partitions = Vec::with_capacity(replicas.len());
@@ -80,7 +81,8 @@ impl Assignment {
         Ok(Self { partitions })
     }
 
-    /// Returns the new partitions. In an `fsync` topic, ISR members start as flushed because their logs are empty.
+    /// Returns the new partitions. In an `fsync` topic, marks the ISR as flushed, since empty logs have nothing to
+    /// flush.
     pub fn into_partitions(mut self, image: &Image, topic: TopicId) -> Vec<Partition> {
         if image.configs().commits_are_flushed(topic) {
             self.partitions.iter_mut().for_each(|partition| partition.state.flushed = partition.state.isr);
@@ -147,7 +149,7 @@ fn new_partition(image: &Image, replicas: &[NodeId]) -> Option<Partition> {
     Some(Partition { replicas: replicas.into(), state })
 }
 
-/// A round-robin assigner of replicas to racks and nodes.
+/// Assigns replicas to racks and nodes in round-robin order.
 struct ReplicaPlacer {
     racks: Vec<Vec<NodeId>>,
     nodes: usize,
@@ -188,8 +190,8 @@ impl ReplicaPlacer {
     }
 }
 
-/// Returns the distance, in nodes, between a partition's first replica in a rack and its `lap`-th additional replica in
-/// the same rack. The distance differs for each `lap`, so no node is chosen twice.
+/// Returns where to place a partition's replica within a rack, as an offset from its first replica in that rack. `lap`
+/// is the number of its replicas already in the rack. Each `lap` gets a different offset, so no node repeats.
 fn offset_in_rack(lap: usize, round: usize, rack_len: usize) -> usize {
     if lap == 0 { 0 } else { 1 + (lap - 1 + round) % (rack_len - 1) }
 }

@@ -51,7 +51,7 @@ pub(crate) fn plan_with_sizes(
     planner.into_reassignments()
 }
 
-/// Plans reassignments that raise a topic's replication factor to `replicas`, as far as brokers are available.
+/// Plans reassignments that raise a topic's replication factor to `replicas`, capped at the eligible broker count.
 pub(crate) fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -> Vec<Reassignment> {
     let replicas = replicas.min(eligible_brokers(image).count());
     let mut partitions = image.topics().get(topic).into_iter().flat_map(Topic::partitions);
@@ -141,7 +141,8 @@ impl<'a> Planner<'a> {
         Self { image, loads, topic_loads, sizes, leaders, targets }
     }
 
-    /// Returns a broker's replica count plus `extra`, relative to the broker's disk size.
+    /// Returns the load that a broker would have with `extra` more replicas. Load is replica count divided by disk
+    /// size.
     fn load(&self, node: NodeId, extra: usize) -> u128 {
         let replicas = (self.loads[&node] + extra) as u128;
         (replicas << 96) / u128::from(self.sizes.get(&node).copied().unwrap_or(1))
@@ -193,8 +194,8 @@ impl<'a> Planner<'a> {
         self.count_racks(target, Some((source, dest))) >= self.count_racks(target, None)
     }
 
-    /// Evens out the replica counts, moving one replica at a time from the currently fullest broker. Moving several at
-    /// once could overshoot, and the next plan would move them back.
+    /// Evens out the replica counts by repeatedly moving one replica off the most loaded broker. Moving several
+    /// replicas at once could overshoot the balance, and the next plan would have to undo those moves.
     fn balance_replicas(&mut self) {
         let topics = self.image.topics();
         let mut pending: BTreeMap<_, _> = self.loads.keys().map(|node| (*node, topics.hosted_by(*node))).collect();
@@ -207,7 +208,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Picks a less loaded broker for a replica, without making the topic less even or the partition span fewer racks.
+    /// Picks a less loaded broker for a replica. The move must not unbalance the topic or reduce rack diversity.
     fn pick_less_loaded(&self, key: PartitionKey, source: NodeId) -> Option<NodeId> {
         self.targets.get(&key).filter(|target| target.contains(&source))?;
         self.pick_dest(key, |dest| {
@@ -242,7 +243,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns, for each broker, the bytes that it holds above its fair share and the excess that is tolerated.
+    /// Returns two byte counts for each broker: how far it exceeds its fair share, and how far it may exceed it.
     fn excess_bytes(&self, by_size: &[(u64, PartitionKey)]) -> BTreeMap<NodeId, (i128, i128)> {
         let mut held: BTreeMap<NodeId, i128> = self.loads.keys().map(|node| (*node, 0)).collect();
         for (bytes, key) in by_size {
@@ -293,8 +294,8 @@ impl<'a> Planner<'a> {
         candidates.max_by_key(gain).filter(|best| gain(best) >= MIN_REBALANCE_GAIN_BYTES)
     }
 
-    /// Reorders replica lists to even out the preferred leaders. Unless `all` is set, this only affects partitions that
-    /// get a new replica anyway.
+    /// Reorders replica lists so that preferred leaders are spread evenly across brokers. Unless `all` is set, only
+    /// reorders partitions to which the plan already adds a replica.
     fn balance_leaders(&mut self, all: bool) {
         let image = self.image;
         for (_, target) in self.targets.iter_mut().filter(|(key, target)| all || adds_replica(image, **key, target)) {

@@ -102,8 +102,8 @@ fn merge_replicas(partition: &Partition, original: &[NodeId], target: &[NodeId])
     Ok(merged)
 }
 
-/// Checks that enough replicas with all committed records remain. Replacing or cancelling a reassignment immediately
-/// removes the replicas that it was adding, unless the new target includes them.
+/// Checks that the change keeps enough replicas that have every committed record. When a reassignment is replaced or
+/// cancelled, the replicas that it was adding are removed at once, unless the new target includes them.
 fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: usize) -> Result<(), Rejection> {
     let needed = before.state.isr.len().min(merged.effective_min_isr(min_insync_replicas));
     let in_sync = merged.state.isr.len();
@@ -124,8 +124,8 @@ fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: usi
     )))
 }
 
-/// Applies `plan`, and completes the reassignment if the new ISR allows it. Always bumps the partition epoch (see
-/// [`Elector::resolve_and_bump`]).
+/// Applies `plan` to the partition, and completes its reassignment if enough target replicas are now in sync. Always
+/// bumps the partition epoch (see [`Elector::resolve_and_bump`]).
 pub(super) fn resolve(
     elector: &Elector<'_>,
     index: PartitionIndex,

@@ -19,7 +19,7 @@ use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
 use crate::metadata::{Image, MetadataRecord};
 
-/// The default config of adopted topics. Their own config was lost, and normal retention could delete their data.
+/// The default config of an adopted topic. The original config is lost, and normal retention could delete the data.
 const UNLIMITED_RETENTION: [(&str, &str); 3] =
     [("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
 
@@ -114,8 +114,8 @@ fn find_holders(image: &Image, topic: TopicId) -> Result<Vec<(NodeId, &StrayTopi
     Ok(holders)
 }
 
-/// Builds partitions from stray replicas, starting at index `first`. Each partition is led by its most complete
-/// replica, with a leader epoch higher than any in its replicas' logs.
+/// Builds partitions from stray replicas, starting at index `first`. The most complete replica of each partition
+/// becomes its leader. The new leader epoch is higher than every epoch in the partition's logs.
 fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) -> Result<Vec<Partition>, Rejection> {
     let mut replicas: BTreeMap<PartitionIndex, Candidates> = BTreeMap::new();
     for (node, stray) in holders {

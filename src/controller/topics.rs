@@ -123,8 +123,8 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
     Ok(TopicSummary { id, partitions: size.partitions, replication_factor: size.replication_factor })
 }
 
-/// Rejects creating an internal topic while brokers hold stray replicas of it. Internal topics cannot be deleted, so
-/// the offsets or transactions in those replicas could never be restored.
+/// Refuses to create an internal topic while brokers hold stray replicas of it. The new topic could not be deleted to
+/// make way for those replicas, so the offsets or transactions in them could never be restored.
 fn check_no_internal_strays(image: &Image, name: &str) -> Result<(), Rejection> {
     let strays = image.nodes().iter().filter(|_| INTERNAL_TOPICS.contains(&name)).flat_map(|node| node.strays.iter());
     match strays.filter(|(id, _)| !image.topics().was_deleted(**id)).find(|(_, stray)| stray.name == name) {

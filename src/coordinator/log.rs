@@ -7,7 +7,7 @@ use crate::base::limits::MAX_BATCH_BYTES;
 use crate::record::TransactionMarker;
 use crate::wire::{EncodeError, ErrorCode};
 
-/// The maximum number of items per append. It bounds memory use when writing a large group's tombstones.
+/// The maximum chunk size in `write_in_chunks`. It bounds memory use when writing a large group's tombstones.
 const MAX_CHUNK_ITEMS: usize = 1_000;
 
 /// A record of an internal topic. A record without a value is a tombstone for its key.
@@ -79,8 +79,8 @@ impl AppendError {
     }
 }
 
-/// Collects encoded records into a batch. Fails if a string was too long to encode. Also fails as soon as the records
-/// exceed the maximum batch size, because a small request can expand to many copies of a long key.
+/// Collects encoded records into a batch. Fails if a record could not be encoded or the batch is too large. The size is
+/// checked after each record, because a small request can produce many copies of a long key.
 pub(crate) fn collect_batch(
     encoded: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
 ) -> Result<Vec<LogRecord>, AppendError> {
@@ -96,7 +96,7 @@ pub(crate) fn collect_batch(
     Ok(records)
 }
 
-/// Writes `items` in chunks, so the write is not atomic. A chunk that is too large for one batch is split in half.
+/// Writes `items` in chunks, not atomically. A chunk that is too large for one batch is split in half.
 ///
 /// # Errors
 /// Fails at the first chunk that cannot be written. All earlier items have been written.

@@ -8,8 +8,8 @@ use regex::bytes::{Regex, RegexBuilder};
 /// The length of the longest pattern that fits in a log record.
 const MAX_PATTERN_BYTES: usize = i16::MAX as usize;
 
-/// The base size limit of a compiled pattern, to which an allowance per source character is added. The limit rejects
-/// patterns, such as nested repetitions, that would be slow to match against every topic.
+/// A compiled pattern may use this many bytes, plus a fixed amount for each character of the pattern. This limit
+/// rejects patterns that would be slow to match against every topic, such as nested repetitions.
 const BASE_COMPILED_BYTES: usize = 256 * 1024;
 const COMPILED_BYTES_PER_CHARACTER: usize = 64;
 

@@ -15,8 +15,8 @@ use tokio::process::Command;
 pub(crate) struct Child(tokio::process::Child);
 
 impl Child {
-    /// Starts another instance of this program and appends its output to `log`. The child gets its own process group,
-    /// so that Ctrl-C reaches only the parent.
+    /// Starts another instance of this program as a child and appends the child's output to `log`. The child gets its
+    /// own process group, so that Ctrl-C reaches only the parent.
     ///
     /// The kernel sends the parent-death signal when the spawning *thread* exits. Call this only from a thread that
     /// lives as long as the program, such as inside `block_on` on the main thread.
@@ -87,7 +87,7 @@ pub(crate) struct ChildExit {
     pub description: String,
 }
 
-/// Asks the kernel to kill this process when its parent dies. Fails if `parent` is not the parent's pid.
+/// Asks the kernel to kill this process when its parent dies. Fails if the current parent's pid is not `parent`.
 pub(crate) fn die_with_parent(parent: u32) -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // If the parent died before the call above, no signal will come. Detect that by the changed parent pid.

@@ -110,7 +110,7 @@ impl FileLock for LockedFile {}
 
 struct OpenFile {
     file: fs::File,
-    /// The fallback for non-blocking reads, set once the file system has rejected `RWF_NOWAIT`.
+    /// How to handle non-blocking reads without `RWF_NOWAIT`. Unset until the file system rejects that flag.
     fallback: OnceLock<ReadFallback>,
     fallback_logged: Arc<AtomicBool>,
 }

@@ -87,9 +87,9 @@ impl Worker for WorkerHandle {
     }
 }
 
-/// Builds the runtime for Raft, broker sessions, metadata updates and the admin API. It is separate from the data
-/// plane's runtimes, so that neither can starve the other. It is single-threaded, because two threads would wake each
-/// other hundreds of times per second just to hand over the I/O driver.
+/// Builds the runtime for Raft, broker sessions, metadata updates and the admin API. This runtime is separate from the
+/// data plane's runtimes, so that neither side can starve the other. It has one thread, because two threads would wake
+/// each other hundreds of times per second just to hand over the I/O driver.
 pub(crate) fn control_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs `cause` on an executor and returns the failure message that the executor reports.
+    /// Calls `cause` to make an executor fail, and returns the failure message that the executor reports.
     async fn failure_reason(cause: impl AsyncFnOnce(Arc<dyn Executor>)) -> String {
         let threads: Arc<dyn Executor> = Arc::new(ThreadExecutor::default());
         cause(Arc::clone(&threads)).await;

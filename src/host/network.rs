@@ -35,7 +35,7 @@ impl Network for TcpNetwork {
     }
 }
 
-/// Addresses for finding the default route. They are reserved for documentation, so no real host uses them.
+/// Addresses used to find the default route. They come from ranges reserved for examples, so no real host has them.
 const ROUTE_PROBE_V4: &str = "192.0.2.1:9";
 const ROUTE_PROBE_V6: &str = "[2001:db8::1]:9";
 
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
-    /// A connection reset must not fail `accept`: the accept loop pauses after each error, which delays other clients.
+    /// `accept` must succeed even if the client has reset the connection. An error would pause the accept loop.
     #[tokio::test]
     async fn reset_before_accept_fails_on_first_read() {
         let mut listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();

@@ -23,7 +23,7 @@ const FILE_NAME: &str = ".reserve";
 /// The size of the blocks that `stat` counts in `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
-/// The state of the reserved disk space while the metadata store is being opened.
+/// Tracks how much of the reserved disk space was released so that the metadata store could open.
 pub(super) struct Reserve {
     path: PathBuf,
     released_bytes: u64,
@@ -56,8 +56,8 @@ impl Reserve {
         self.released_bytes > 0
     }
 
-    /// Reserves the released disk space again, minus what the metadata store used, before partitions can fill it. A
-    /// background thread grows the reserve to its full size as soon as there is enough free space.
+    /// Reserves what is left of the released disk space again, before partitions can use that space. A background
+    /// thread grows the reserve to its full size as soon as there is enough free space.
     pub fn restore(self) -> io::Result<Refill> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
         if self.is_released() {
@@ -73,7 +73,7 @@ impl Reserve {
     }
 }
 
-/// Grows the reserve to full size if that needs at most half of the free space. Returns `false` to request a retry.
+/// Refills the reserve if the disk has twice the missing space free. Returns `false` if the caller should retry.
 fn try_refill(file: &File) -> bool {
     let held_bytes = file.metadata().map_or(0, |file| file.blocks() * BLOCK_BYTES);
     let missing_bytes = STORE_RESERVE_BYTES.saturating_sub(held_bytes);

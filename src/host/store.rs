@@ -15,8 +15,8 @@ use crate::base::store::{KeyValue, Store, StoreBatch, StoreChange, StoreFactory,
 
 const MIB: usize = 1024 * 1024;
 
-/// The size of the block cache shared by all tables. It is small because data is read only at startup or to catch up a
-/// lagging voter. RocksDB's default would waste 6 MB per table.
+/// The size of the block cache shared by all tables. It is small because data is read only at startup or when a lagging
+/// Raft voter needs to catch up. RocksDB's default would waste 6 MB per table.
 const CACHE_BYTES: usize = MIB;
 
 pub(super) struct RocksStoreFactory;
@@ -46,7 +46,7 @@ fn open_database(dir: &Path, is_disk_full: bool) -> Result<DB, rocksdb::Error> {
     Ok(database)
 }
 
-/// Returns options for a small database: little memory, one background job besides the flush, and little logging.
+/// Returns RocksDB options for a small database, which limit memory use, background jobs and logging.
 fn database_options(cache: &Cache) -> Options {
     let mut options = options_with_cache(cache); // also applies to the default column family
     options.create_if_missing(true);

@@ -21,7 +21,7 @@ pub struct EpochStart {
     pub start: Offset,
 }
 
-/// The largest known epoch that is at most the requested one, and the offset after its last record.
+/// The result of an epoch lookup: the largest known epoch not above the requested epoch, and its end offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogEpochEnd {
     pub epoch: LeaderEpoch,
@@ -48,7 +48,7 @@ impl EpochCache {
         self.entries.last().copied()
     }
 
-    /// Records the start of an epoch, unless it is not newer than the last one.
+    /// Records the start offset of `epoch`. Does nothing unless `epoch` is newer than every recorded epoch.
     pub(super) fn begin(&mut self, epoch: LeaderEpoch, start: Offset) {
         if self.last().is_none_or(|last| epoch > last.epoch) {
             self.entries.push(EpochStart { epoch, start });
@@ -67,8 +67,8 @@ impl EpochCache {
         self.expected = epochs;
     }
 
-    /// Records the leader epoch of the next batch, after adding any earlier epochs that the leader announced. An
-    /// announced epoch can lack batches if it never had records or if compaction removed them.
+    /// Records the leader epoch of the next batch. First adds any earlier epochs that the leader announced but that
+    /// have no batches, either because they never had records or because compaction removed their records.
     pub(super) fn advance_to_batch(&mut self, epoch: LeaderEpoch, base: Offset) {
         let last = self.last();
         let is_known = |entry: &&EpochStart| last.is_some_and(|last| entry.epoch <= last.epoch);
@@ -107,8 +107,8 @@ impl EpochCache {
         Some(self.entries.get(after.checked_sub(1)?)?.epoch)
     }
 
-    /// Removes the epochs that start at or after `end`. An epoch that starts exactly at `end` has no records here; if
-    /// it were kept, a follower would query its leader for that epoch forever.
+    /// Removes the epochs that start at or after `end`. An epoch that starts exactly at `end` has no records in this
+    /// log. If it were kept, a follower would keep asking its leader where that epoch ends.
     pub(super) fn truncate_end(&mut self, end: Offset) {
         let kept = self.entries.partition_point(|entry| entry.start < end);
         self.dirty |= kept < self.entries.len();
@@ -144,8 +144,8 @@ impl EpochCache {
         Ok(())
     }
 
-    /// Forces the checkpoint file and its directory to be written and synced again, because the previous process may
-    /// not have synced them.
+    /// Marks the checkpoint file as needing to be rewritten and synced, along with its directory. The previous broker
+    /// process may have exited without syncing them.
     pub(super) fn mark_dirty(&mut self) {
         self.dirty = true;
     }

@@ -83,8 +83,8 @@ impl Log {
         }
     }
 
-    /// Writes in-memory state to the files and closes the log, which then rejects all calls. The returned flush also
-    /// syncs the indexes, so a clean shutdown needs no recovery even after a power loss.
+    /// Writes buffered state to disk and closes the log, which then rejects all calls. Returns a `Flush` that also
+    /// syncs the indexes, so that a cleanly closed log needs no recovery, even after a power loss.
     pub fn close(&mut self) -> Result<Flush, LogError> {
         self.check_usable()?;
         let (active, dir) = self.active();
@@ -94,8 +94,8 @@ impl Log {
         Ok(flush)
     }
 
-    /// Returns the index of the first segment to sync. A segment that ends exactly at the recovery point is included,
-    /// because sealing may have written to its indexes after the last flush.
+    /// Returns the position of the first segment to sync. This may be a segment that ends exactly at the recovery
+    /// point, because sealing that segment may have changed its index files after the last flush.
     pub(super) fn first_unflushed(&self) -> usize {
         self.segments.partition_point(|segment| segment.base() < self.recovery_point).saturating_sub(1)
     }

@@ -44,7 +44,7 @@ pub(super) struct Index<E> {
     file: Option<Arc<dyn File>>,
 }
 
-/// An index lookup: either its result, or the index file to search after the partition mutex is released.
+/// The state of an index lookup: resolved, or needing a file search after the partition mutex is released.
 pub(super) enum IndexLookup<E> {
     Resolved(Option<E>),
     OnDisk(IndexFile),
@@ -119,7 +119,7 @@ impl<E: IndexEntry> Index<E> {
         Ok(())
     }
 
-    /// Starts a lookup of the last entry that matches `before`. All matching entries must precede all others.
+    /// Starts a lookup of the last entry for which `before` is true. Such entries must form a prefix of the index.
     pub(super) fn floor(&mut self, dir: &SegmentDir, before: impl Fn(&E) -> bool) -> Result<IndexLookup<E>, LogError> {
         let count = self.buffered.partition_point(&before);
         if let Some(entry) = self.buffered.get(..count).and_then(<[E]>::last) {
@@ -298,7 +298,7 @@ impl IndexEntry for OffsetEntry {
     }
 }
 
-/// The largest timestamp so far, and the last offset of the first batch that contains it.
+/// A time index entry: the largest timestamp so far, and the last offset of the first batch with that timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TimeEntry {
     pub timestamp: WallMillis,

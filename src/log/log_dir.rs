@@ -29,7 +29,7 @@ pub struct DirMeta {
     pub cluster: String,
     pub node: NodeId,
     pub directory: DirectoryId,
-    /// Identifies the bootstrap (initial creation) of the cluster that this directory's partitions belong to.
+    /// The id assigned when the cluster was first created. This directory's partitions belong to that cluster.
     pub bootstrap: BootstrapId,
 }
 
@@ -40,7 +40,7 @@ pub(crate) enum CheckpointKind {
     HighWatermark,
     LogStart,
     Cleaned,
-    /// A checkpoint whose values are topic fingerprints instead of offsets. Kafka has no such file.
+    /// Stores a shortened topic id for each partition instead of an offset. Kafka has no such file.
     TopicFingerprint,
 }
 

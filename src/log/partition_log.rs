@@ -18,7 +18,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, Offset, TopicId};
 use crate::base::mutants::Mutant;
 use crate::record::{Batch, BatchHeader};
 
-/// The number of log bytes between producer snapshots, small enough for recovery to replay in milliseconds.
+/// The number of bytes to append between producer snapshots. Recovery can replay this much in milliseconds.
 const SNAPSHOT_INTERVAL_BYTES: u64 = if cfg!(test) { 2_000 } else { 64 << 20 };
 
 /// The result of a successful append.
@@ -57,7 +57,7 @@ pub struct Log {
     pub(super) staged: Vec<Offset>,
     /// A truncation counter. A flush that started before a truncation must not advance the recovery point.
     pub(super) generation: u64,
-    /// The number of file creations, renames and deletions in the directory, and how many of them are durable.
+    /// The number of file creations, renames and deletions in the partition directory.
     pub(super) dir_changes: u64,
     pub(super) dir_changes_synced: u64,
     /// Whether the partition directory and its topic id are durable. If not, no data survives a machine crash.
@@ -304,8 +304,8 @@ impl Log {
         self.epochs.entries_from(offset).to_vec()
     }
 
-    /// Stores the leader's epochs from this log's end offset onwards, before replication starts. Trailing local epochs
-    /// that have no records are dropped, because the next replicated record may belong to an earlier epoch.
+    /// Stores the epochs that the leader announced from this log's end offset onwards. Call this before replicating.
+    /// Drops empty epochs at the end of this log, because the next replicated record may belong to an earlier epoch.
     pub(crate) fn expect_epochs(&mut self, epochs: Vec<EpochStart>) {
         self.epochs.truncate_end(self.log_end);
         self.epochs.set_expected(epochs);
@@ -322,8 +322,8 @@ impl Log {
     }
 
     /// Writes a new leader epoch to disk only if an election after a power loss may need it, so that idle partitions
-    /// write nothing in a failover. The epoch is needed if it could commit existing records above `high_watermark`, or
-    /// if a truncation may have removed the epoch that committed the last record.
+    /// write nothing in a failover. The write is needed if existing records above `high_watermark` may become committed
+    /// in the new epoch, or if a truncation may have removed the epoch in which the last record was committed.
     pub(crate) fn store_epochs_if_needed(&mut self, high_watermark: Offset) {
         if high_watermark < self.log_end || self.generation > 0 {
             self.store_epochs();
@@ -338,7 +338,7 @@ impl Log {
         }
     }
 
-    /// Returns the largest epoch up to `epoch` and its end offset, or `None` if `epoch` exceeds every known epoch.
+    /// Looks up the largest known epoch <= `epoch` and its end offset. Returns `None` if `epoch` exceeds them all.
     pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<LogEpochEnd> {
         self.epochs.end_of(epoch, self.log_end)
     }

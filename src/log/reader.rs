@@ -23,7 +23,7 @@ const WINDOW_BYTES: usize = 4096 + HEADER_LEN;
 /// The size up to which copying batches is cheaper than a zero-copy send, which takes an extra system call.
 pub(super) const MAX_COPY_BYTES: usize = if cfg!(test) { 256 } else { 32 * 1024 };
 
-/// The maximum distance to scan past the last usable index entry when looking for the end of a read.
+/// The maximum number of bytes to scan, starting from an index entry, to find where a read should end.
 const MAX_SCAN_BYTES: u64 = if cfg!(test) { 512 } else { 64 * 1024 };
 
 /// The offset range and size limit of a log read.
@@ -58,7 +58,7 @@ impl LogSlice {
         Self { parts: Vec::new(), size: 0, next }
     }
 
-    /// Returns whether this read is empty only because of a compaction gap, so that more records may follow.
+    /// Returns whether the read is empty only because compaction removed the records. More records may follow.
     pub(crate) fn is_compaction_gap(&self, request: &ReadRequest) -> bool {
         self.size == 0 && self.next > request.from && self.next < request.until
     }
@@ -83,7 +83,7 @@ pub(crate) enum ReadOutcome {
 pub enum ReadLocation {
     /// A small result that is already in memory.
     Memory(LogSlice),
-    /// A large file range, possibly not in the page cache, and an exclusive upper bound on its record offsets.
+    /// A large file range, which may not be in the page cache. All its records are below the given offset.
     File(FileRange, Offset),
     /// The index or batch headers are not in the page cache, so a worker must locate the batches.
     Cold(ColdRead),
@@ -167,7 +167,7 @@ pub(super) struct SegmentView {
 }
 
 impl SegmentView {
-    /// Reads the requested batches. The outer error means corruption, and the inner an I/O error such as `WouldBlock`.
+    /// Reads the requested batches. The outer error reports corruption. The inner error reports an I/O failure.
     pub(super) fn read(&self, request: &ReadRequest, wait: Wait) -> Result<io::Result<LogSlice>, LogError> {
         let (position, first) = match self.find_batch(request.from, wait)? {
             Ok(Some(found)) => found,
@@ -216,8 +216,8 @@ impl SegmentView {
         Ok(self.read(&capped, wait)?.map(ReadLocation::Memory))
     }
 
-    /// Returns the end position of a read from file position `first`, bounded by `limit` and `until`, and an upper
-    /// bound on its offsets. At least one batch must fit. The scan length is capped, so the read may end early.
+    /// Returns the file position at which a read ends, and an upper bound on its offsets. The read stops at position
+    /// `limit`, at offset `until`, or earlier if the scan limit is reached. The batch at `first` must fit.
     fn find_end(
         &self,
         first: u64,
@@ -254,7 +254,7 @@ impl SegmentView {
         Ok(scanned.map(|(position, found)| found.map(|header| (position, header))))
     }
 
-    /// Scans batch headers up to position `to` for the first match. Returns the stop position and the match, if any.
+    /// Scans batch headers until one matches or position `to` is reached. Returns the final position and any match.
     fn scan_headers(
         &self,
         from: u64,
@@ -303,7 +303,7 @@ fn is_in_order(from: Option<Offset>, header: &BatchHeader) -> bool {
     from.is_none_or(|from| header.base_offset >= from) && header.last_offset() >= header.base_offset
 }
 
-/// Returns the total size of the complete batches at the start of `bytes` that precede `until`, and their end offset.
+/// Returns the total size and end offset of the leading batches in `bytes` that are complete and below `until`.
 fn complete_prefix(bytes: &[u8], until: Offset) -> (usize, Option<Offset>) {
     let (mut size, mut next) = (0, None);
     while let Ok(header) = BatchHeader::parse(&bytes[size..]) {

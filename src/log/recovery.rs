@@ -29,8 +29,8 @@ use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 use crate::record::{AbortedTransaction, BatchHeader, EndTxnMarker};
 
-/// The largest base offset that recovery accepts. The checksum does not cover this field, and a damaged value near
-/// `i64::MAX` would overflow later offset arithmetic. No partition can grow this far.
+/// The largest base offset that recovery accepts, far above any real offset. A batch's checksum does not cover its base
+/// offset, and a damaged value near `i64::MAX` would overflow offset arithmetic.
 const MAX_BASE_OFFSET: i64 = i64::MAX / 2;
 
 /// The way in which the broker last stopped.
@@ -102,7 +102,7 @@ impl Log {
         Ok(RecoveredLog { log, truncated })
     }
 
-    /// Replays the latest producer snapshot and all later batches into `visitor`, on open or after a truncation.
+    /// Replays the latest producer snapshot and all later batches into `visitor`. Used after opening or truncating.
     pub(crate) fn visit_producers(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
         let (from, producers) = self.latest_snapshot()?.unwrap_or((self.log_start, Vec::new()));
         visitor.visit_snapshot(from, producers);
@@ -285,8 +285,8 @@ impl<'a> Recovery<'a> {
         if header.base_offset < end { Err(offset_mismatch(header.base_offset, end)) } else { Ok(()) }
     }
 
-    /// Checks that a segment starts where the previous segment ends. Gaps are allowed only up to the recovery point. A
-    /// later gap means that a machine crash lost a segment.
+    /// Checks that a segment starts where the previous segment ends. A gap is allowed only below the recovery point.
+    /// Above that point, a gap means that a machine crash lost a segment.
     fn check_base_offset(&mut self, base: Offset) -> Result<(), BatchDefect> {
         let end = *self.end.get_or_insert(base);
         if base < end || (base > end && base > self.params.recovery_point) {

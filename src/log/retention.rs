@@ -16,7 +16,7 @@ pub struct Retention {
 }
 
 impl Log {
-    /// Returns the log start offset after deleting the segments below `bound` that exceed the retention limits.
+    /// Returns the log start offset that applying the retention limits would give. Only data below `bound` expires.
     ///
     /// If the result is the log end, the active segment must be rolled and then deleted too.
     pub(crate) fn retention_start(

@@ -20,7 +20,7 @@ use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::Offset;
 use crate::record::{AbortedTransaction, Batch, BatchHeader, HEADER_LEN, NO_TIMESTAMP};
 
-/// The number of appended bytes between index file writes, which bounds the data to rescan after a crash.
+/// Index files are written each time this many bytes are appended. This limits the rescan after a crash.
 const STORE_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// The parameters of the 64-bit FNV-1a hash.
@@ -44,7 +44,7 @@ pub(super) struct Segment {
     since_store: u64,
 }
 
-/// The totals of the batches in an append, used to decide whether to roll the segment.
+/// The total size, last offset and largest timestamp of an append. They determine whether the segment rolls.
 pub(super) struct AppendSummary {
     pub bytes: u64,
     pub last_offset: Offset,
@@ -213,7 +213,7 @@ impl Segment {
         self.aborted.iter_mut().for_each(|index| index.release());
     }
 
-    /// Seals and syncs a segment. Use this below the recovery point, where regular flushes do not sync the indexes.
+    /// Seals and syncs a segment. Use this for segments below the recovery point, whose indexes no flush will sync.
     pub(super) fn seal_durably(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         self.seal(dir)?;
         for file in self.files_to_sync(dir, true)? {
@@ -231,7 +231,7 @@ impl Segment {
         }
     }
 
-    /// Closes the index files and frees memory. Closes the `.log` file only if it is durable.
+    /// Closes the index files and frees memory. Also closes the `.log` file if `is_durable` is set.
     pub(super) fn release(&mut self, is_durable: bool) {
         if is_durable {
             self.file = None;
@@ -299,7 +299,7 @@ impl Segment {
         self.largest().map(|largest| largest.timestamp).filter(|time| time.0 >= 0).unwrap_or(self.created_at)
     }
 
-    /// Returns the largest timestamp and the last offset of its batch.
+    /// Returns the segment's largest timestamp, and the last offset of the batch that has this timestamp.
     pub(super) fn largest(&self) -> Option<TimeEntry> {
         self.largest.or_else(|| self.times.last().copied())
     }

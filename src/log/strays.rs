@@ -94,8 +94,8 @@ impl LogDir {
             .map_err(LogError::io(&stray.path))
     }
 
-    /// Durably copies a replica's batches, starting at offset `from`, to a new directory and returns its path. `tag`
-    /// makes the directory name unique.
+    /// Durably copies a replica's batches, starting at offset `from`, to a new directory. Returns the directory's path,
+    /// which `tag` makes unique.
     pub fn save_records(
         &self,
         name: &str,
@@ -183,7 +183,7 @@ impl LogDir {
     }
 }
 
-/// Copies the batches of a segment that end after offset `from`, if any, to a new segment in `target`.
+/// Copies a segment's batches to a new segment in `target`, skipping those that are entirely below `from`.
 fn copy_batches(disk: &dyn Disk, segment: &Path, from: Offset, target: &Path) -> io::Result<()> {
     let source = disk.open(segment, OpenMode::Read)?;
     let length = source.len()?;

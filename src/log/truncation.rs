@@ -46,7 +46,7 @@ impl DeletedFiles {
 }
 
 impl Log {
-    /// Lowers the recovery point before a truncation to `offset`, so that a crash cannot leave the log ending below its
+    /// Lowers the recovery point before a truncation to `offset`. Otherwise, after a crash, the log could end below its
     /// recovery point. Returns the lowered offset. Blocks on disk I/O.
     pub(crate) fn prepare_truncation(&mut self, offset: Offset) -> Result<Offset, LogError> {
         self.check_usable()?;
@@ -81,7 +81,7 @@ impl Log {
         Ok((Some(position), base.min(offset)))
     }
 
-    /// Searches the segment containing `offset` for the first batch not below it. Returns its position and header.
+    /// Returns the position and header of the first batch that ends at or after `offset`. Searches only one segment.
     fn find_batch(&mut self, offset: Offset) -> Result<Option<(u64, BatchHeader)>, LogError> {
         let view = self.view(&ReadRequest::all(offset))?;
         view.find_batch(offset, Wait::Yes)?.map_err(LogError::io(&view.path))
@@ -151,8 +151,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the leader epoch of the batch `last`. If `last` is `None`, uses the last batch of the previous segment,
-    /// even if that batch is below the log start offset.
+    /// Returns the leader epoch of `last`. If `last` is `None`, uses the last batch before the active segment, even if
+    /// that batch is below the log start offset.
     fn last_batch_epoch(&mut self, last: Option<BatchHeader>) -> Result<LeaderEpoch, LogError> {
         let last = match last {
             None if self.segments.len() > 1 => self.find_batch(self.active_base().plus(-1))?.map(|(_, header)| header),
@@ -188,8 +188,8 @@ impl Log {
         self.sync_dir()
     }
 
-    /// Replaces the only segment of an empty log with a segment that starts at `base`. A segment is named after its
-    /// first batch, so this is needed when the first appended batch begins below the log start offset.
+    /// Replaces the only segment of an empty log with a segment that starts at `base`. This is needed when the first
+    /// appended batch begins below the log start offset, because a segment's name must match its first offset.
     pub(super) fn rebase_empty_log(&mut self, base: Offset, now: WallMillis) -> Result<(), LogError> {
         self.guard_removal(|log| {
             let empty = std::mem::replace(&mut log.segments[0], Segment::empty(base, now));

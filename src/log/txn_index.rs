@@ -100,7 +100,7 @@ impl Log {
     }
 }
 
-/// Access to a segment's transaction index, which is created with its first entry.
+/// Access to a segment's transaction index. The index is created when the first entry is added.
 impl Segment {
     pub(super) fn has_aborted(&self) -> bool {
         self.aborted.is_some()
@@ -133,7 +133,7 @@ impl Segment {
         self.aborted.as_mut().map_or(Ok(()), |index| index.truncate(dir, end))
     }
 
-    /// Drops the entries at or after `from`, which a machine crash may have damaged. Log replay rebuilds them.
+    /// Drops the entries at or after `from`, because a machine crash may have damaged them. Log replay restores them.
     pub(super) fn recover_aborted(&mut self, dir: &SegmentDir, from: Offset) -> Result<(), LogError> {
         let Some(index) = &mut self.aborted else { return Ok(()) };
         let mut previous = Offset(-1);
@@ -157,7 +157,7 @@ impl AbortedSearch {
         self.indexes.is_empty()
     }
 
-    /// Returns the aborted transactions that may overlap the fetched records up to `until`, in marker order.
+    /// Returns the aborted transactions that may overlap the fetched records below `until`, sorted by marker offset.
     pub fn run(self, until: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
         let mut found = Vec::new();
         let mut visit = |transaction: AbortedTransaction| {

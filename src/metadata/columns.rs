@@ -153,12 +153,12 @@ fn epoch(value: u32, column: &'static str) -> Result<i32, MalformedRecord> {
     i32::try_from(value).map_err(|_| MalformedRecord::OutOfRange(column))
 }
 
-/// Collects a column, or returns an empty one if every value is the default.
+/// Collects `values` into a column. Returns an empty column if every value equals `default`.
 fn encode_column<T: PartialEq + Copy>(values: impl Iterator<Item = T> + Clone, default: T) -> Vec<T> {
     if values.clone().all(|value| value == default) { Vec::new() } else { values.collect() }
 }
 
-/// Expands an omitted column to `count` default values. Fails if the column has any other length than `count`.
+/// Expands an empty column to `count` default values. Fails if a non-empty column does not have `count` values.
 fn decode_column<T: Copy>(
     column: Vec<T>,
     default: T,

@@ -23,7 +23,7 @@ pub(crate) const FSYNC: &str = "fsync";
 
 /// The key for the number of voters in the controller quorum.
 pub(crate) const QUORUM_VOTERS: &str = "dohle.quorum.voters";
-/// The key that controls whether a node is a voter: always, never, or when the quorum has a vacancy.
+/// The key that controls whether a node is a quorum voter: always, never, or only if the quorum needs more voters.
 pub const QUORUM_MEMBER: &str = "dohle.quorum.member";
 
 /// The keys that limit how fast a node sends and receives the data of reassigned partitions.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The parts of the metadata that differ between two images.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Delta {
-    /// Whether the feature level, active controller, producer ids or client features changed.
+    /// Whether any cluster-wide metadata changed, such as the feature level or the active controller.
     pub cluster: bool,
     pub nodes: BTreeSet<NodeId>,
     pub topics: BTreeMap<TopicId, TopicDelta>,

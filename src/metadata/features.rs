@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::hash::Digest;
 
-/// The name under which the metadata log's feature level appears in Kafka's tools.
+/// The feature name that Kafka's tools show for the feature level of the metadata log.
 pub(crate) const DOHLE_VERSION: &str = "dohle.version";
 
 /// A Kafka feature and its range of supported levels.

@@ -14,7 +14,7 @@ use std::fmt;
 pub struct StateHash(pub u64);
 
 impl StateHash {
-    /// Adds a digest to the hash, or removes it if it was added before.
+    /// XORs `digest` into the hash. Toggling the same digest a second time removes it.
     pub(super) fn toggle(&mut self, digest: Digest) {
         self.0 ^= digest.0;
     }
@@ -72,7 +72,7 @@ impl Digest {
     }
 }
 
-/// Mixes `word` with one step of the splitmix64 generator (Steele, Lea, Flood 2014).
+/// Scrambles the bits of `word` with one step of the splitmix64 generator (Steele, Lea, Flood 2014).
 fn splitmix(word: u64) -> u64 {
     let mut z = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

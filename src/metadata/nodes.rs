@@ -41,9 +41,9 @@ pub struct Node {
     pub full_log_dirs: Vec<String>,
     /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,
-    /// The replicas on the node's disks whose topics are not in the metadata. Survives re-registration.
+    /// The replicas that the node stores for topics unknown to the metadata. The list survives re-registration.
     pub strays: Arc<Strays>,
-    /// The log ends of leaderless partitions that the node has reported since it last registered.
+    /// Where the node's logs of leaderless partitions end, as reported since the node last registered.
     pub log_ends: Arc<LogEnds>,
 }
 
@@ -177,7 +177,7 @@ pub struct Nodes {
     /// Every node id that was ever allocated, with the data directory that owns it.
     ids: OrdMap<NodeId, DirectoryId>,
     registered: OrdMap<NodeId, Arc<Node>>,
-    /// The last registrations of removed nodes. The state hash covers only current state, so it excludes them.
+    /// The last registration of each removed node. This map is history, so it is not part of the state hash.
     removed: OrdMap<NodeId, Arc<Node>>,
 }
 
@@ -264,12 +264,12 @@ pub struct StrayTopic {
     pub partitions: BTreeMap<PartitionIndex, LogEnd>,
 }
 
-/// The log ends of one broker's leaderless partitions.
+/// The positions at which one broker's logs end, for partitions that have no leader.
 ///
 /// Each comes with the partition's leader epoch at the time of the report, and is valid only during that epoch.
 pub type LogEnds = BTreeMap<(TopicId, PartitionIndex), (LeaderEpoch, LogEnd)>;
 
-/// Adds a node's stray replicas and log ends to its digest. Empty lists add nothing, to match older releases.
+/// Adds a node's `strays` and `log_ends` to its digest. If both are empty, the digest is as in older releases.
 fn digest_reports(mut digest: Digest, strays: &Strays, log_ends: &LogEnds) -> Digest {
     let with_end = |digest: Digest, index: &PartitionIndex, end: &LogEnd| {
         digest.pair(index.0 as u32, end.epoch.0 as u32).word(end.offset.0 as u64)

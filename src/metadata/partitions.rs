@@ -23,10 +23,10 @@ pub struct Partition {
 pub struct PartitionState {
     /// The in-sync replicas, which have all committed records and must acknowledge new ones.
     pub isr: ReplicaSet,
-    /// The eligible leader replicas (KIP-966). They are out of sync but have all committed records, because nothing is
-    /// committed while the ISR is below `min.insync.replicas`.
+    /// The eligible leader replicas (KIP-966). They left the ISR when it fell below `min.insync.replicas`. Nothing is
+    /// committed while the ISR is that small, so they still have all committed records.
     pub elr: ReplicaSet,
-    /// The replicas with a failed disk or a corrupt log. They are unused until their node registers again.
+    /// The replicas with a failed disk or a corrupt log. They stay offline until their node registers again.
     pub offline: ReplicaSet,
     pub leader: Option<NodeId>,
     /// The previous leader, set only while the partition has no leader.
@@ -37,9 +37,9 @@ pub struct PartitionState {
     /// The latest leader epoch that began with an unclean election. It is never cleared: a replica that missed the
     /// election can return at any time, and must then truncate the records that the elected leader lacked.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// The ISR and ELR members that, according to the leader, have flushed all committed records and so lose none in a
-    /// machine crash. `durability=fsync` alone does not guarantee this, because records committed before it was set may
-    /// be only in memory.
+    /// The ISR and ELR members that the leader reports as having flushed all committed records. A machine crash cannot
+    /// make them lose those records. Setting `durability=fsync` does not guarantee this, because records committed
+    /// before the setting changed may still be only in memory.
     pub flushed: ReplicaSet,
     /// The replicas that a reassignment is adding. They replicate and may join the ISR, but are not required yet.
     pub adding: ReplicaSet,
@@ -108,7 +108,7 @@ impl Partition {
         !original.is_subset_of(self.state.isr)
     }
 
-    /// Returns whether the partition has had no leader since the metadata was recovered.
+    /// Returns whether the partition is still waiting for its first leader after a disaster recovery.
     ///
     /// Only a metadata recovery leaves an unclean epoch without a leader: an unclean election always sets one.
     pub(crate) fn awaits_recovery(&self) -> bool {

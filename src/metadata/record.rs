@@ -131,13 +131,13 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// The feature level at which brokers report their disk sizes, and larger brokers get proportionally more replicas.
     pub(crate) const DISK_SIZES: Self = Self(2);
-    /// The level that adds bootstrap ids, topic tombstones, stray replicas, and elections that compare log ends.
+    /// Adds bootstrap ids, topic tombstones, reports of stray replicas, and elections that compare replicas' logs.
     pub(crate) const DATA_PROTECTION: Self = Self(3);
 
     /// The highest level that this release supports.
     pub const MAX: Self = Self::DATA_PROTECTION;
 
-    /// Returns the highest level that the node advertises, capped by `dohle.feature.level.max`.
+    /// Returns the highest feature level that this node advertises: `MAX`, capped by `dohle.feature.level.max`.
     pub(crate) fn max_supported(settings: &ResolvedConfig) -> Self {
         u32::try_from(settings.number(key!("dohle.feature.level.max"))).map_or(Self::MAX, Self).min(Self::MAX)
     }

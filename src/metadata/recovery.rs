@@ -10,8 +10,8 @@ use super::topics::Topic;
 use super::{Image, snapshot};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, ProducerId, RecoveryId};
 
-/// How far the log index and the next producer id jump per increment of the recovery epoch. Broker and controller
-/// epochs jump with the index. The stride is small enough that these counters stay exact as JSON numbers.
+/// The amount that a disaster recovery adds to the log index and the next producer id, per recovery epoch. Broker and
+/// controller epochs follow the index. It is small enough that all these stay exact as JSON numbers.
 const COUNTER_STRIDE: u64 = 1 << 20;
 
 /// Returns the highest leader epoch of any partition.
@@ -20,8 +20,8 @@ pub(crate) fn highest_leader_epoch(image: &Image) -> LeaderEpoch {
     partitions.map(|(_, partition)| partition.state.leader_epoch).max().unwrap_or_default()
 }
 
-/// Builds the initial image for the disaster recovery `next`. `previous` is the last recovery that `image` reflects.
-/// All brokers are fenced, and the brokers in `lost` are removed.
+/// Builds the first image after a disaster recovery. `next` identifies the new recovery, and `previous` the last
+/// recovery included in `image`. All brokers are fenced, and the brokers in `lost` are removed.
 ///
 /// # Panics
 /// If `next` is not later than `previous`.

@@ -9,7 +9,7 @@ use super::record::MetadataRecord;
 use super::{Image, StateHash, configs::ConfigScope, topics::Topic};
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId};
 
-/// The maximum number of partitions in one snapshot record, which then takes about 50 kB.
+/// The maximum number of partitions in one snapshot record. A full record takes about 50 kB.
 const PARTITIONS_PER_RECORD: usize = 4096;
 
 /// Returns the records that rebuild `image` when applied to an empty image.

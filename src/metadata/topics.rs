@@ -122,7 +122,7 @@ pub struct Topics {
     by_name: OrdMap<String, TopicId>,
     /// The partitions that each node hosts, per topic. Used to find the affected partitions when fencing a node.
     hosted: OrdMap<(NodeId, TopicId), Arc<[PartitionIndex]>>,
-    /// The ids of deleted topics. A broker that missed a deletion removes its replicas only if the topic is listed.
+    /// The ids of deleted topics. A broker deletes its replicas of an unknown topic only if the id is listed here.
     tombstones: OrdMap<TopicId, ()>,
 }
 
@@ -171,7 +171,7 @@ impl Topics {
         self.tombstones.keys().copied()
     }
 
-    /// Adds a tombstone. If the set is full, evicts and returns the next id after `id`, which is in effect random.
+    /// Records that topic `id` was deleted. At the tombstone limit, evicts an arbitrary tombstone and returns its id.
     pub(super) fn add_tombstone(&mut self, id: TopicId) -> Option<TopicId> {
         let is_full = self.tombstones.len() >= MAX_TOPIC_TOMBSTONES;
         let next = self.tombstones.get_next(&id).map(|(next, ())| *next).or_else(|| self.tombstones().next());

@@ -31,7 +31,7 @@ pub(crate) struct Peer {
     current: Mutex<Option<PeerConnection>>,
 }
 
-/// An established gRPC connection and its liveness.
+/// An established gRPC connection, with the state that shows whether it is still alive.
 #[derive(Clone)]
 struct PeerConnection {
     channel: Channel,
@@ -98,8 +98,8 @@ impl Peer {
         self.current().as_ref().is_some_and(|current| !current.is_closed())
     }
 
-    /// Connects if necessary, then waits until the connection closes. This detects any death of the peer process,
-    /// because the operating system closes its sockets.
+    /// Connects if necessary, then waits until the connection closes. If the peer process dies for any reason, its
+    /// operating system closes the connection, so this call returns.
     pub async fn wait_for_close(&self, time_limit: Duration) -> Result<(), PeerError> {
         let connected = timeout(time_limit, self.ensure_connected()).await;
         let PeerConnection { mut open, channel, .. } =
@@ -146,7 +146,7 @@ impl Peer {
     }
 }
 
-/// A connection that signals when it is dropped, which HTTP/2 does as soon as the connection closes.
+/// A connection wrapper that signals when it is dropped. The HTTP/2 client drops it as soon as the socket closes.
 struct WatchedConnection {
     connection: Connection,
     _open: watch::Sender<()>,

@@ -1,4 +1,4 @@
-//! Lanes, the kinds of connections to the peer port. The first byte of a connection selects its lane.
+//! A lane is a kind of connection to the peer port. The first byte of a connection selects its lane.
 //!
 //! One further byte value marks a liveness probe, to which the node replies with the same byte (`probe.rs`).
 //!
@@ -24,7 +24,7 @@ use crate::base::network::Connection;
 pub enum Lane {
     /// Small messages that must never wait behind record data: Raft, broker sessions and metadata updates.
     Control,
-    /// Replication to a partition's regular replicas.
+    /// Ordinary replication, to replicas that are not catching up for a reassignment.
     Live,
     /// Replication to replicas added by a reassignment, until they are in sync.
     CatchUp,
@@ -64,7 +64,7 @@ impl Lane {
         connection.write_u8(self.byte()).await
     }
 
-    /// Reads a new connection's type byte and rejects unknown types. Echoes a liveness probe and returns `None`.
+    /// Reads the lane from a connection's first byte, failing if unknown. Answers a liveness probe and returns `None`.
     pub(crate) async fn read_handshake(connection: &mut Connection) -> io::Result<Option<Self>> {
         let time_limit = LANE_HANDSHAKE_TIMEOUT;
         match timeout(time_limit, connection.read_u8()).await?? {

@@ -1,4 +1,4 @@
-//! Liveness probes, which check that a peer process is running by sending it one byte to echo.
+//! Liveness probes. A probe checks that a peer process is running by sending one byte for the peer to echo.
 //!
 //! A successful connect proves nothing, because the kernel also accepts connections for a process that is stopped, hung
 //! or dumping core.
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(start.elapsed(), TIMEOUT);
     }
 
-    /// Returns a response after the given number of ticks.
+    /// Simulates a peer that answers a probe after `ticks` timer ticks.
     async fn respond_after(ticks: u32) -> io::Result<u8> {
         for _ in 0..ticks {
             advance(PROBE_TICK).await;

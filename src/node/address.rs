@@ -65,7 +65,7 @@ pub(super) async fn advertised_peer(
     }
 }
 
-/// Returns whether the previously advertised address is one of the seeds, or there are no seeds.
+/// Returns true if `seeds` is empty or contains `previous`, the address that this node last advertised.
 fn matches_seeds(previous: &str, seeds: &[Address]) -> bool {
     seeds.is_empty() || seeds.iter().any(|seed| seed.to_string() == previous)
 }
@@ -107,7 +107,7 @@ impl<'a> SeedProbe<'a> {
     }
 }
 
-/// Returns a copy of `world` in which connections to `advertised` go to the local address `bound`.
+/// Returns a copy of `world` whose network redirects connections for `advertised` to the local address `bound`.
 ///
 /// A broker connects to its co-located controller through the advertised address, like any other controller. That
 /// address may be unreachable from the node itself, for example if it is a container's published port, a name that only

@@ -28,7 +28,7 @@ use crate::quorum::{
 };
 use crate::telemetry::{Condition, Health};
 
-/// The services that handle control-plane requests on the peer port. Some are set later during startup.
+/// The services that handle control-plane requests on the peer port. The `SetOnce` fields start out empty.
 #[derive(Clone)]
 pub(super) struct ControlServices {
     pub bootstrap: Bootstrap,
@@ -110,8 +110,8 @@ impl Startup<'_> {
         Ok(ControlServices { bootstrap, quorum: SetOnce::default(), controller: SetOnce::default() })
     }
 
-    /// Returns the id of an unformatted data directory. If no seeds are configured, the id is not persisted yet,
-    /// because no other node can learn the id before the cluster exists.
+    /// Returns the id of a data directory that has not joined a cluster yet. Without seeds, no other node can learn the
+    /// id before the cluster exists, so the id is not written to disk yet.
     fn new_directory_id(&self, seeds: &[String]) -> Result<DirectoryId, StartError> {
         let generate_id = || DirectoryId(self.world.entropy.uuid());
         if seeds.is_empty() {
@@ -153,8 +153,8 @@ impl Startup<'_> {
         Ok((identity, None))
     }
 
-    /// Returns whether a controller has used this data directory. If so, the node starts Raft again. A node that was
-    /// removed from the quorum in the meantime finds that out from the other voters.
+    /// Returns whether a controller has used this data directory, in which case the node starts Raft again. If the node
+    /// was removed from the quorum while it was down, it learns of its removal from the voters.
     fn runs_raft(&self, identity: &NodeIdentity) -> Result<bool, StartError> {
         let has_metadata = || identity.has_store(&*self.world.disk, &self.config.data_dir);
         let has_role = self.config.roles.controller;
@@ -256,7 +256,7 @@ impl Startup<'_> {
         Roster { cluster, controllers: vec![me] }
     }
 
-    /// Starts a controller, and waits until it knows the leader and has applied the metadata of that term.
+    /// Starts a controller, and waits until it knows the Raft leader and has applied the metadata of the current term.
     async fn start_controller(
         &self,
         identity: &mut NodeIdentity,
@@ -391,7 +391,7 @@ impl Startup<'_> {
     }
 }
 
-/// Returns the identity that a bootstrap plan assigns to the initial voter with this directory.
+/// Returns the identity that the bootstrap plan assigns to the initial voter that owns `directory`.
 fn initial_voter_identity(plan: &Roster, directory: DirectoryId) -> io::Result<NodeIdentity> {
     let not_in_plan = || io::Error::other("the bootstrap plan does not include this data directory");
     let node = plan.by_directory(directory).ok_or_else(not_in_plan)?.node;

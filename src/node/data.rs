@@ -34,7 +34,7 @@ pub(super) struct NodeHealth<'a> {
     pub is_controller: bool,
 }
 
-/// The running data plane. Fields are dropped in this order: the Kafka port before the broker that it serves.
+/// The running data plane. The field order ensures that the Kafka port is dropped before the broker.
 pub(super) struct DataPlane {
     port: KafkaPort,
     running: RunningBroker,
@@ -116,7 +116,7 @@ impl DataPlane {
     }
 }
 
-/// Updates the node's health as the broker is fenced or unfenced, and records when log recovery is complete.
+/// Keeps the node's health in line with the broker's fencing state. Also records the completion of log recovery.
 async fn watch_broker_state(
     broker: Broker,
     incarnation: IncarnationId,
@@ -226,7 +226,7 @@ fn broker_identity(
 struct SessionWriters {
     unrecovered: EpochWriter,
     recovered: EpochWriter,
-    /// Records a disk failure. Later writes of the session file cannot undo it.
+    /// Records a disk failure in the session file. Later writes to the file cannot erase this record.
     disk_failed: EpochWriter,
 }
 

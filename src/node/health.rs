@@ -32,7 +32,7 @@ pub(super) async fn watch_quorum(controller: Controller, health: Health) {
     }
 }
 
-/// Like `watch_quorum`, but on a node that is a broker only.
+/// Keeps the control-plane health conditions up to date on a node that runs only a broker.
 pub(super) async fn watch_controllers(broker: Broker, health: Health) {
     let mut tracker = OutageTracker::new(health);
     loop {
@@ -42,7 +42,7 @@ pub(super) async fn watch_controllers(broker: Broker, health: Health) {
     }
 }
 
-/// Returns the polling interval. It is shorter without an active controller, so that readiness returns quickly.
+/// Returns the polling interval. It is short while no controller is active, to notice the end of an outage quickly.
 fn poll_interval(is_active: bool) -> Duration {
     if is_active { HEALTH_POLL } else { NO_CONTROLLER_POLL }
 }

@@ -26,7 +26,7 @@ use crate::quorum::{HARD_STATE_FILE, Member, Roster};
 const FILE: &str = "node.toml";
 /// The subdirectory of the data directory that holds the metadata store.
 const METADATA_DIR: &str = "metadata";
-/// The prefix of the directory that holds the metadata store and the hard state after a recovery.
+/// The name prefix of the directory that a disaster recovery creates for the metadata store and Raft's hard state.
 const RECOVERY_PREFIX: &str = "recovery.";
 const FORMAT_VERSION: u32 = 1;
 
@@ -55,8 +55,8 @@ struct EmptyNodeFile {
     format_version: u32,
     state: EmptyState,
     directory_id: String,
-    /// The seeds that may know `directory_id`. A new directory id is generated if the seeds change, so that two
-    /// clusters never list the same voter.
+    /// The seeds that were configured when `directory_id` was generated, and so may have learned it. If the seeds
+    /// change, a new id is generated, so that two clusters never list the same voter.
     seeds: Vec<String>,
 }
 
@@ -98,10 +98,10 @@ struct NodeFile {
     format_version: u32,
     state: DirectoryStage,
     cluster_id: String,
-    /// Absent in clusters that were bootstrapped below feature level 3, so that older releases can read the file.
+    /// Omitted if the cluster was bootstrapped below feature level 3, so that older releases can read the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bootstrap_id: Option<String>,
-    /// Absent unless the metadata has been recovered.
+    /// This field is present only after a disaster recovery of the metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recovery_id: Option<u64>,
     node_id: i32,
@@ -150,7 +150,7 @@ impl NodeIdentity {
         Ok(disk.read(&data_dir.join(FILE))?.is_some())
     }
 
-    /// Reads `node.toml`, or returns `None` if unformatted. Fails if the stored node id is not `requested`.
+    /// Reads `node.toml`. Returns `None` if the node has not joined a cluster. Fails if its id is not `requested`.
     pub fn read(disk: &dyn Disk, data_dir: &Path, requested: Option<NodeId>) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(FILE);
         let failed = |cause| IdentityError::Disk { path: path.clone(), cause };
@@ -211,7 +211,7 @@ impl NodeIdentity {
         self.roster.by_directory(self.directory).is_some()
     }
 
-    /// Returns whether this node id is a voter, but with a different data directory.
+    /// Returns whether the quorum lists a voter with this node's id but a different data directory.
     pub(crate) fn has_lost_vote(&self) -> bool {
         !self.is_controller() && self.roster.controllers.iter().any(|member| member.node == self.node)
     }
@@ -297,8 +297,8 @@ pub(super) fn resolve_data_dir(world: &World, config: &NodeConfig) -> Result<Nod
     Ok(NodeConfig { node_id: config.node_id.or_else(|| config.log_dirs.iter().find_map(former_id)), ..config.clone() })
 }
 
-/// Fails if the node has no seeds but one of its log directories is already formatted. Such a node would bootstrap a
-/// new cluster before it opens its logs, so checking at that point would be too late.
+/// Fails if the node has no seeds but one of its log directories already belongs to a cluster. This must be checked
+/// early, because a node without seeds bootstraps a new cluster before it opens its logs.
 fn reject_foreign_log_dirs(world: &World, config: &NodeConfig) -> Result<(), StartError> {
     if config.seeds != SeedConfig::Alone {
         return Ok(());

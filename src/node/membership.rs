@@ -1,4 +1,4 @@
-//! The node's membership in its cluster, and the tasks that track the controllers and detect a second cluster.
+//! The node's cluster membership. Tracks the controllers, and detects a cluster bootstrapped by accident.
 
 use std::path::{Path, PathBuf};
 

@@ -64,7 +64,7 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Starts a node, waiting indefinitely for unreachable seeds. Dropping the future stops everything started.
+    /// Starts a node, waiting indefinitely for unreachable seeds. Dropping the future stops any running components.
     pub async fn start(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
         tokio::select! {
             biased;
@@ -159,9 +159,9 @@ impl RunningNode {
         self.health.ready().await;
     }
 
-    /// Waits for a fatal error and returns its description. Unreadable metadata, a failed metadata store and the
-    /// failure of the last log directory are fatal, because the node would diverge from the cluster. So is the failure
-    /// of any of the node's tasks.
+    /// Waits for a fatal error and returns its description. It is fatal if the metadata is unreadable, the metadata
+    /// store fails, or no working log directory remains, because the node would diverge from the cluster. It is also
+    /// fatal if any of the node's tasks fails.
     pub async fn failed(&self) -> String {
         tokio::select! {
             biased;
@@ -193,7 +193,7 @@ impl RunningNode {
     }
 }
 
-/// Spawns the tasks that track the controllers, and that promote this node when the quorum has a vacancy.
+/// Spawns the tasks that track the controllers and make this node a controller when the quorum has a vacancy.
 fn spawn_watchers(
     (world, config, health): (&World, &NodeConfig, &Health),
     membership: &Membership,

@@ -33,7 +33,7 @@ pub use crate::quorum::Backup;
 use crate::quorum::{Bootstrap, Controller, Member, Roster, StoredMetadata, create_store, find_recovery};
 use crate::telemetry::{Condition, Health};
 
-/// The leader of a healthy quorum checks for a missed disaster recovery only once in this many polling rounds.
+/// The number of polling rounds between a healthy quorum leader's checks for a disaster recovery that it missed.
 const HEALTHY_PROBE_ROUNDS: u64 = 10;
 
 /// An error that aborted a recovery. The data directory is still usable as before.

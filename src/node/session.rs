@@ -1,4 +1,4 @@
-//! Records how a process run ended in `<data-dir>/session.toml`, on each registration and clean shutdown.
+//! Maintains `<data-dir>/session.toml`, which tells a starting node how its previous process ended.
 //!
 //! The previous run is assumed to have ended in a machine crash unless there is proof of a clean shutdown or a mere
 //! process crash. The consequences for replicas are handled in `controller/nodes.rs`.
@@ -20,11 +20,11 @@ const FILE: &str = "session.toml";
 struct SessionFile {
     broker_epoch: i64,
     incarnation_id: String,
-    /// The machine's boot id, or empty if the page cache is not trusted. An unchanged id means the cache is intact.
+    /// The machine's boot id, used to detect a reboot. Empty if writes may have been lost even without a reboot.
     boot_id: String,
     /// Whether all data was flushed and nothing was written afterwards.
     clean: bool,
-    /// Whether the run's broker epoch was also written to the log directories. Older releases omit this field.
+    /// Whether the log directories hold a copy of `broker_epoch`. Older releases omit this field.
     #[serde(default)]
     in_log_dirs: bool,
 }
@@ -34,7 +34,7 @@ struct SessionFile {
 pub struct PreviousRun {
     pub boot: BootKind,
     pub epoch: Option<BrokerEpoch>,
-    /// Whether the previous run's broker epoch was also written to the log directories.
+    /// Whether the log directories hold a copy of the previous run's broker epoch.
     pub is_in_log_dirs: bool,
 }
 

@@ -33,7 +33,7 @@ pub struct BrokerContext {
     pub full_log_dirs: FullLogDirs,
     pub tail_memory: TailMemory,
     pub copy_throttle: ReassignmentThrottle,
-    /// Weak references, because tasks on the reactors own this context and would otherwise form a cycle.
+    /// The reactors. The references are weak to avoid a cycle, because tasks on the reactors own this context.
     reactors: Vec<Weak<dyn Reactor>>,
     /// Round-robin cursor over the reactors.
     cursor: AtomicUsize,
@@ -85,7 +85,7 @@ impl BrokerContext {
         self.started + at.since(START_TIME)
     }
 
-    /// Returns the first tick after `time` of a timer that has fired every `interval` since the broker started.
+    /// Rounds `time` up to the next multiple of `interval`, counted from broker start. The result is after `time`.
     pub(super) fn next_tick(time: Millis, interval: Duration) -> Millis {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
         time.plus(interval_ms - time.ms_since(START_TIME) % interval_ms)
@@ -109,8 +109,8 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Estimates when another broker or an earlier process appended a batch, on the monotonic clock. Batch timestamps
-    /// can be arbitrary, so the batch's age is capped at `PRODUCER_RETRY_WINDOW_MS`, after which no producer retries.
+    /// Converts the timestamp of a batch appended by another broker or an earlier process to monotonic time. Timestamps
+    /// can be arbitrary, so the age is capped at `PRODUCER_RETRY_WINDOW_MS`. Producers do not retry older batches.
     pub(super) fn to_monotonic(self, timestamp: WallMillis) -> Millis {
         let age = u64::try_from(self.wall.0.saturating_sub(timestamp.0)).unwrap_or(0);
         Millis(self.now.0.saturating_sub(age.min(PRODUCER_RETRY_WINDOW_MS)))

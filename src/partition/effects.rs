@@ -79,7 +79,7 @@ impl PartitionEffects {
 /// The reply channel of a request that is waiting for replication.
 type CommitSender = oneshot::Sender<Result<(), PartitionError>>;
 
-/// The reply channel of a parked append.
+/// The reply channel of an append that is waiting for this replica to become the leader.
 type AppendSender = oneshot::Sender<Result<AppendResult, PartitionError>>;
 
 /// Actions collected under the partition lock, to run after it is released. Empty lists do not allocate.
@@ -101,7 +101,7 @@ impl PostUnlock {
         self.appends.push((sender, outcome));
     }
 
-    /// Queues a reader's watch to be fired.
+    /// Queues a notification that tells the reader behind `watch` that the partition has changed.
     pub(super) fn wake(&mut self, watch: Arc<Watch>) {
         self.watches.push(watch);
     }
@@ -144,7 +144,7 @@ impl PostUnlock {
 }
 
 impl Watches {
-    /// Schedules all armed watches to fire after the partition lock is released.
+    /// Arranges for all waiting readers to be notified after the partition lock is released.
     pub(super) fn fire(&mut self, after: &mut PostUnlock) {
         self.take().for_each(|watch| after.wake(watch));
     }

@@ -26,7 +26,7 @@ pub enum PartitionError {
     UnknownTopicId,
     #[error("the client is not authorized for this operation on the topic")]
     TopicUnauthorized,
-    /// Clients may not write to an internal topic, because the coordinator could not load their records.
+    /// A client tried to write to an internal topic. Client records could make the topic unreadable to a coordinator.
     #[error("only coordinators write to an internal topic")]
     InternalTopic,
     #[error("the requested offset is out of range")]
@@ -123,7 +123,7 @@ impl From<FencedError> for PartitionError {
 }
 
 impl PartitionError {
-    /// The error returned instead of a leader-only result when this broker cannot confirm that it is still the leader.
+    /// The error for a request that only the leader may answer, when this broker cannot confirm its leadership.
     pub(crate) const UNCONFIRMED_LEADER: Self = Self::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed };
 
     /// Logs this error at debug level and returns its Kafka code, which alone does not identify the cause.

@@ -53,7 +53,7 @@ impl Partition {
         Ok(state.role.as_leader(state.leader_hint)?.low_watermark())
     }
 
-    /// Enforces retention if a check is due, and returns whether there are segments to delete. Maintenance step 1.
+    /// Starts a maintenance run by enforcing retention if a check is due. Returns whether there are segments to delete.
     pub fn enforce_retention(self: &Arc<Self>) -> Result<bool, PartitionError> {
         let Moment { now, wall } = self.context.moment();
         self.with_state(|state, after| {
@@ -82,8 +82,8 @@ impl Partition {
         })
     }
 
-    /// Removes the segments below `start` from the log, and returns them with the delay before their files are deleted.
-    /// Maintenance step 2, which must run after `start` has been checkpointed as the log start offset.
+    /// Removes the segments below `start` from the log. Returns their files and how long to wait before deleting them.
+    /// Call this after `enforce_retention`, once `start` has been checkpointed as the log start offset.
     pub fn remove_segments(&self, start: Offset) -> Result<(DeletedFiles, Duration), PartitionError> {
         let mut state = self.lock();
         let start = start.min(state.log.log_start());
@@ -96,7 +96,7 @@ impl Partition {
         Duration::from_millis(self.lock().settings.cleanup.delete_delay_ms)
     }
 
-    /// Returns whether the log is idle and keeps its files open only because it has unflushed data.
+    /// Returns whether the log is idle but has unflushed data, which prevents it from closing its files.
     pub fn is_idle_and_unflushed(&self) -> bool {
         let state = self.lock();
         !state.maintenance.used && !state.log.is_flushed()
@@ -224,8 +224,8 @@ impl Partition {
         Ok(Some(state.log.begin_compaction(dirty, input)?))
     }
 
-    /// Replaces the source segments with a cleaned segment and returns them for deletion. Returns `None` if the log has
-    /// changed, which ends the pass. Blocks on disk I/O, but not while holding the lock.
+    /// Swaps in a compacted segment and returns the replaced files for deletion. Returns `None`, which ends the
+    /// compaction pass, if the log changed during the pass. Blocks on disk I/O, but not while holding the lock.
     pub fn swap_segments(&self, mut cleaned: CleanedSegment) -> Result<Option<DeletedFiles>, PartitionError> {
         if !self.lock().log.stage_swap(&mut cleaned)? {
             return Ok(None);
@@ -242,8 +242,8 @@ impl Partition {
         self.with_state(|state, _| state.maintenance.compaction_stalled_at = Some(state.log.active_base()));
     }
 
-    /// Ends a compaction pass and schedules maintenance, since more may be left to compact. If a transaction that ends
-    /// in the active segment prevented any progress, suspends compaction until the next segment roll.
+    /// Ends a compaction pass and requests another maintenance run, since more may be left to compact. If the pass made
+    /// no progress because a transaction ends in the active segment, suspends compaction until that segment is rolled.
     pub fn finish_compaction(self: &Arc<Self>, pass: &Compaction, cleaned_to: Offset) {
         self.with_state(|state, after| {
             if state.log.finish_compaction(pass, cleaned_to) {
@@ -256,7 +256,7 @@ impl Partition {
 }
 
 impl PartitionInner {
-    /// Schedules the first retention check at which there may be something to delete, and returns its time.
+    /// Schedules a retention check for when records may first become deletable, and returns the time of the check.
     fn schedule_retention_check(&mut self, Moment { now, wall }: Moment, interval: Duration) -> Option<Millis> {
         let deletable_at = self.settings.cleanup.delete.and_then(|retention| {
             // An active log may receive old records or exceed its size limit before the next maintenance run.
@@ -369,8 +369,8 @@ impl PartitionInner {
             || matches!(&self.role, Role::Following(follower) if follower.core.must_flush())
     }
 
-    /// Requests a flush of all unflushed records if `must_flush` is true. This covers records that an earlier process
-    /// left in the page cache. Nothing else flushes those records, and they keep the replica out of the ISR.
+    /// Requests a flush if `must_flush` is true and the log has unflushed records. Without this, records that an
+    /// earlier process left in the page cache would stay unflushed and keep the replica out of the ISR.
     pub(crate) fn flush_if_required(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         let is_flushed = self.log.recovery_point() >= self.log.log_end();
         if self.must_flush() && !is_flushed {

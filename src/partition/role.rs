@@ -57,8 +57,8 @@ impl Partition {
         })
     }
 
-    /// Stops all disk writes, because the replica is being deleted or its log has failed. This includes writes by tasks
-    /// that still hold this partition, since a new partition may soon reuse the directory name.
+    /// Stops all disk writes when the replica is being deleted or its log has failed. Even tasks that still hold this
+    /// partition can no longer write, which matters because a new partition may soon reuse the directory name.
     pub(crate) fn mark_removed(&self) {
         self.lock().log.mark_removed();
     }
@@ -230,7 +230,7 @@ impl PartitionInner {
         PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Resigned }
     }
 
-    /// Runs the state machine's pending effects, and defers to `after` those that must not run under the lock.
+    /// Runs the state machine's pending effects. Effects that must not run under the lock are queued in `after`.
     pub(super) fn run_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         self.run_leader_effects(partition, after);
         self.run_follower_effects(partition, after);
@@ -238,7 +238,7 @@ impl PartitionInner {
         self.report_failed_log(partition, after);
     }
 
-    /// Reports a failed log once, whatever the cause, so that another replica becomes the leader.
+    /// If the log has failed, reports the failure to the broker once, so that another replica becomes the leader.
     fn report_failed_log(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         if let Some(cause) = self.log.failure_reason().filter(|_| !self.failure_reported) {
             after.effect(PartitionEffect::LogFailed(Arc::clone(partition), Arc::clone(cause)));

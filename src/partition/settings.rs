@@ -47,7 +47,7 @@ impl FlushPolicy {
 /// A topic's `cleanup.policy` and the related retention and compaction settings.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct CleanupPolicy {
-    /// The retention limits, if the policy includes `delete`. If `None`, DeleteRecords is rejected too.
+    /// The retention limits, or `None` if the policy lacks `delete`, in which case DeleteRecords is rejected.
     pub delete: Option<Retention>,
     /// The compaction settings, if the policy includes `compact`.
     pub compact: Option<CleanerConfig>,
@@ -115,7 +115,7 @@ impl TopicConfigLookup<'_> {
         configured.unwrap_or_else(|| self.node.inherited(key).0)
     }
 
-    /// Returns the topic's override of `key` from the metadata, or else the value from the first scope that sets it.
+    /// Looks up `key` in the metadata, first among the topic's overrides and then in each of `scopes` in order.
     fn dynamic_value(&self, key: &Key, scopes: &[ConfigScope]) -> Option<Value> {
         let configs = self.image.configs();
         let own = configs.value(&ConfigScope::Topic(self.topic), key.name);
@@ -163,7 +163,7 @@ impl TopicConfigLookup<'_> {
         self.list(key!("cleanup.policy")).iter().any(|wanted| wanted == policy)
     }
 
-    /// Returns `segment.ms`, capped by `max.compaction.lag.ms` if compacted, since compaction skips the active segment.
+    /// Returns `segment.ms`. For a compacted topic, returns at most `max.compaction.lag.ms`, so segments roll in time.
     fn segment_ms(&self) -> i64 {
         let own = self.number(key!("segment.ms"));
         if self.has_policy("compact") { own.min(self.number(key!("max.compaction.lag.ms"))) } else { own }

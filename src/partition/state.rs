@@ -35,8 +35,8 @@ pub struct Partition {
     pub traffic: Arc<Traffic>,
     pub(super) context: Arc<BrokerContext>,
     pub(super) state: Mutex<PartitionInner>,
-    /// A lock held during role changes and log resets, because a reset briefly leaves checkpoints that are only valid
-    /// for a follower. Must be acquired before `state`.
+    /// A lock that prevents a role change during a log reset. While a reset runs, the checkpoints are only valid for a
+    /// follower. This lock must be acquired before `state`.
     role_lock: Mutex<()>,
 }
 
@@ -235,12 +235,12 @@ impl Partition {
         log_ends(&self.lock().log)
     }
 
-    /// Returns the last leader epoch and the end offset, by which elections compare replicas.
+    /// Returns the log's last leader epoch and end offset. Leader elections use these values to compare replicas.
     pub fn end_with_epoch(&self) -> LogEnd {
         self.lock().log.end_with_epoch()
     }
 
-    /// Returns how many offsets the last stable offset is behind the high watermark.
+    /// Returns the high watermark minus the last stable offset.
     pub(crate) fn last_stable_offset_lag(&self) -> i64 {
         let state = self.lock();
         (state.role.high_watermark().0 - state.last_stable_offset().0).max(0)

@@ -14,9 +14,9 @@ pub enum TrafficKind {
     MessagesIn,
     BytesIn,
     BytesOut,
-    /// Counted in `server/kafka/api/produce.rs`, which rejects some requests before they reach the partition.
+    /// Produce requests. The API handler counts them, because it rejects some before they reach the partition.
     ProduceRequests,
-    /// Counted when the handler responds. As in Kafka, redirecting a client to another leader is not a failure.
+    /// Produce requests that failed. As in Kafka, redirecting a client to another leader is not a failure.
     FailedProduceRequests,
     FetchRequests,
     FailedFetchRequests,

@@ -194,8 +194,8 @@ impl Controller {
         Err(self.leader().map(|leader| leader.address).filter(|_| !self.leader_term().is_leader))
     }
 
-    /// Handles a node's request to join the quorum, and returns whether there is a voter slot for the node. If this
-    /// controller is not active, fails with the active controller's address.
+    /// Handles a node's request to join the quorum, and returns whether the quorum has room for the node as a voter. If
+    /// this controller is not active, returns an error that holds the active controller's address.
     pub(crate) fn on_join(&self, member: Member, runs_raft: bool) -> Result<bool, Option<String>> {
         self.check_active()?;
         if self.image().nodes().directory_of(member.node).is_none() {
@@ -226,7 +226,7 @@ impl Controller {
         self.quorum.is_voter()
     }
 
-    /// Returns the state of the quorum. If this controller is not active, fails with the active one's address.
+    /// Returns the state of the quorum. On a standby controller, returns an error with the active controller's address.
     pub fn describe(&self) -> Result<proto::QuorumState, Option<String>> {
         self.check_active()?;
         let leader_term = self.leader_term();

@@ -19,7 +19,7 @@ use crate::rpc::controller as proto;
 /// A receiver for the latest metadata image on this controller.
 pub type ImageReceiver = watch::Receiver<Arc<Image>>;
 
-/// The metadata image in its role as Raft's replicated state.
+/// The state machine that Raft replicates. It holds the metadata image.
 pub struct ImageState {
     image: watch::Sender<Arc<Image>>,
 }

@@ -1,4 +1,4 @@
-//! A cell for services that exist only after the node has joined its cluster, although their APIs start earlier.
+//! A write-once cell for a service that is created after the node joins its cluster, but may get requests before then.
 
 use std::sync::Arc;
 

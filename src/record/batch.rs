@@ -39,7 +39,7 @@ pub struct BatchHeader {
     pub last_offset_delta: i32,
     pub base_timestamp: WallMillis,
     pub max_timestamp: WallMillis,
-    /// -1 when the producer is neither idempotent nor transactional.
+    /// The producer id, or -1 if the producer is neither idempotent nor transactional.
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
     pub base_sequence: i32,
@@ -313,8 +313,8 @@ impl Batch {
         self.update_crc();
     }
 
-    /// Sets the base sequence, so that an idempotent producer can send the records again as new ones. `NO_SEQUENCE`
-    /// removes the sequence numbers.
+    /// Sets the base sequence, so that an idempotent producer can resend the records without the broker treating them
+    /// as duplicates. Pass `NO_SEQUENCE` to remove the sequence numbers.
     pub(crate) fn set_base_sequence(&mut self, base_sequence: i32) {
         self.header.base_sequence = base_sequence;
         self.update_crc();

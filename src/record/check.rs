@@ -22,12 +22,12 @@ pub const MAX_EXPANDED_BYTES: usize = 128 << 20;
 /// lengthen timestamp deltas, which grows the smallest record from 7 to as many as 16 bytes.
 pub const MAX_STORED_EXPANDED_BYTES: usize = MAX_EXPANDED_BYTES / 7 * 16 + 16;
 
-/// Batches within these received and decompressed sizes are validated on the calling thread. That takes up to about 100
-/// µs, a few times the cost of handing the batch to a worker thread.
+/// The size limits, before and after decompression, for validating a batch on the calling thread. Validating a batch of
+/// this size takes up to about 100 µs, a few times the cost of handing it to a worker thread.
 const MAX_INLINE_BYTES: usize = 32 << 10;
 const MAX_INLINE_EXPANDED_BYTES: usize = 128 << 10;
 
-/// The maximum number of rejected records reported per batch. librdkafka's batches hold at most this many records.
+/// The maximum number of rejected records to report per batch. It matches librdkafka's limit on records per batch.
 const MAX_REJECTED_RECORDS: usize = 10_000;
 
 /// The topic settings that produced batches are validated against.
@@ -40,14 +40,14 @@ pub struct BatchRules {
     pub timestamps: TimestampType,
     /// The topic's `compression.type`, or `None` to keep the producer's codec.
     pub compression: Option<Compression>,
-    /// `compression.validation.enable`
+    /// Whether to validate the records in compressed batches (`compression.validation.enable`).
     pub check_compressed: bool,
     pub now: WallMillis,
 }
 
 impl BatchRules {
-    /// Returns whether the records must be decoded. Compressed records are skipped unless the topic needs them
-    /// validated or recompressed, requires keys, or limits the age of timestamps.
+    /// Returns whether the records must be decoded. Uncompressed records always are. Compressed records are decoded
+    /// only if the topic validates or recompresses them, requires keys, or limits the age of timestamps.
     fn needs_decoding(&self, codec: Codec) -> bool {
         let age = matches!(self.timestamps, TimestampType::Create { before_max_ms, .. } if before_max_ms < i64::MAX);
         codec == Codec::None || self.check_compressed || self.recompress(codec).is_some() || self.keys_required || age
@@ -80,11 +80,11 @@ impl BatchRules {
 pub enum TimestampType {
     /// The producer's timestamps, limited by `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms`.
     Create { before_max_ms: i64, after_max_ms: i64 },
-    /// The broker's time at the append.
+    /// Records get the broker's time at the moment they are appended.
     Append,
 }
 
-/// The result of inline validation: either a valid batch, or one that a worker thread must finish validating.
+/// The result of validation on the calling thread: the batch is valid, or a worker thread must finish validating it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Validation {
     Done(Batch),

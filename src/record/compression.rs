@@ -53,7 +53,7 @@ const MAX_SNAPPY_EXPANSION: usize = 22;
 
 /// The size of each decompressed chunk. For snappy, a chunk is one block, whose size the producer chose.
 const CHUNK_BYTES: usize = 64 << 10;
-/// The largest zstd context that is cached for reuse. The producer chooses the window size, so contexts can be large.
+/// The size limit for caching a zstd context. A context can be large, as it grows with the producer's window size.
 const MAX_ZSTD_CONTEXT_BYTES: usize = 4 << 20;
 
 thread_local! {

@@ -16,7 +16,7 @@ pub enum TxnOutcome {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndTxnMarker {
     pub outcome: TxnOutcome,
-    /// The transaction coordinator's leader epoch. Markers from an older epoch are rejected.
+    /// The transaction coordinator's leader epoch. A partition rejects the marker if it has seen a higher epoch.
     pub coordinator_epoch: i32,
 }
 
@@ -28,8 +28,8 @@ pub struct AbortedTransaction {
     pub first: Offset,
     /// The offset of the abort marker.
     pub last: Offset,
-    /// The first offset of the oldest transaction still open at the abort or, if none was open, the offset after the
-    /// abort marker. Transactions that are aborted later start at or after this offset.
+    /// The first offset of the oldest transaction that was still open when this transaction aborted. If none was open,
+    /// this is the offset after the abort marker. Transactions that abort later start at or after this offset.
     pub last_stable: Offset,
 }
 
@@ -85,7 +85,7 @@ impl TransactionMarker {
 pub struct TransactionMarker {
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
-    /// The leader epoch of the coordinator's partition. Markers from an older epoch are rejected.
+    /// The leader epoch of the coordinator's partition. It is used to reject markers from a former coordinator.
     pub coordinator_epoch: i32,
     pub is_commit: bool,
     /// The `transaction.version`. From version 2, the producer epoch is bumped at the end of every transaction.

@@ -87,7 +87,7 @@ impl RejectedRecord {
     }
 }
 
-/// A formatter that prints the first rejected record and the number of others.
+/// A formatter that prints the first rejected record and how many more records were rejected.
 struct RejectedList<'a>(&'a [RejectedRecord]);
 
 impl fmt::Display for RejectedList<'_> {

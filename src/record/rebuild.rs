@@ -84,7 +84,7 @@ impl DecodedBatch {
 }
 
 impl Batch {
-    /// Returns a copy without records, which preserves only the offset range and the producer's state.
+    /// Returns a copy of this batch with no records. The copy keeps only the offset range and producer state.
     pub(crate) fn without_records(&self) -> Self {
         let attributes = self.header().attributes.without_delete_horizon();
         let header = BatchHeader { count: 0, base_timestamp: NO_TIMESTAMP, attributes, ..*self.header() };

@@ -117,7 +117,7 @@ pub(super) struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
-    /// Returns whether the first record in `input` needs no more bytes: it is either complete or certainly malformed.
+    /// Returns whether the first record in `input` is complete, or is malformed no matter which bytes follow.
     pub(super) fn is_complete(mut input: &[u8]) -> bool {
         let available = input.len();
         match varint::take_i32(&mut input) {

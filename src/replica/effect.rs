@@ -16,7 +16,7 @@ pub enum LeaderEffect {
     ProposeIsr(IsrProposal),
     /// Call `tick` at this time. This does not cancel the timers requested by previous `WakeAt` effects.
     WakeAt(Millis),
-    /// Notify the follower that this stream is invalid, so that it opens a new one.
+    /// Tell the follower that the given stream is invalid and that it must open a new stream.
     RejectStream(StreamId),
 }
 
@@ -30,9 +30,9 @@ pub(crate) enum FollowerEffect {
     /// Delete the whole log and start an empty one at this offset, then call `on_restarted`.
     RestartAt { log_start: Offset },
     /// Log a warning that the next `Truncate` or `RestartAt` removes committed records, starting at `from`. Records
-    /// before `diverged_at` will be copied again; the rest were lost in an unclean election.
+    /// before `diverged_at` will be copied again. Later records were lost in an unclean election.
     WarnCommittedTruncated { from: Offset, diverged_at: Offset, high_watermark: Offset },
-    /// Send this log's offsets to the leader. Of several pending acknowledgements, only the last needs to be sent.
+    /// Send the follower's log offsets to the leader. If several `Ack`s are pending, sending the last is enough.
     Ack(Ack),
     /// The local high watermark advanced to this offset.
     HighWatermark(Offset),
@@ -61,7 +61,7 @@ pub struct OpenRequest {
     pub log_end: Offset,
     /// The epoch of the follower's last record.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Whether the follower flushes its log while a reassignment is adding it. False only for older releases.
+    /// Whether the follower flushes its log while being added by a reassignment. False only for old broker versions.
     pub flushes_while_adding: bool,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct FollowerId {
 pub enum OpenResponse {
     /// The follower's log is a prefix of the leader's, so the leader starts sending data.
     Ok { high_watermark: Offset, log_start: Offset },
-    /// The two logs diverge at or before the end of this epoch.
+    /// The follower's log diverges from the leader's at or before the end of the given epoch.
     Diverged(EpochEnd),
     /// The follower's log ends before the leader's log starts.
     OutOfRange { log_start: Offset },
@@ -89,7 +89,7 @@ pub enum OpenResponse {
     NotLeader,
     /// The follower is not a replica of this partition in the leader's metadata.
     NotReplica,
-    /// The follower's broker has since registered with a newer broker epoch.
+    /// The request is stale: the follower's broker has registered again and has a newer broker epoch.
     StaleBrokerEpoch,
 }
 

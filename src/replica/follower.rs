@@ -23,7 +23,7 @@ use crate::base::time::Millis;
 pub(crate) type FollowerEffects = Vec<FollowerEffect>;
 
 /// The initial backoff after the leader rejects an `OpenRequest`. It is short because followers often learn of an
-/// election just before the new leader does, and `acks=all` writes stall until they connect.
+/// election just before the new leader does, and `acks=all` writes stall until the followers connect.
 const MIN_OPEN_BACKOFF_MS: u64 = 2;
 const MAX_OPEN_BACKOFF_MS: u64 = 50;
 
@@ -68,7 +68,7 @@ pub(crate) enum DataAction {
 #[derive(Debug)]
 pub(crate) struct Follower {
     log: LogOffsets,
-    /// The offset below which this replica knows records to be committed. R3 forbids truncating below it.
+    /// Records below this offset are known to be committed. Replication rule R3 forbids truncating them.
     high_watermark: Offset,
     leadership: Option<Leadership>,
     /// The last leader epoch in which this log was known to match the leader's.
@@ -86,11 +86,11 @@ enum Phase {
     Detached,
     Opening(StreamId),
     Streaming(StreamId),
-    /// Truncation to this offset is pending. No stream may open first, or newly copied records could be truncated.
+    /// The log is about to be truncated to this offset. No stream may open until then, or new records could be lost.
     Truncating(Offset),
     /// The log is about to be emptied and restarted at this offset.
     Restarting(Offset),
-    /// Replication stopped and the log was kept, because truncating it would have lost committed records (R3).
+    /// Replication stopped, because truncating the log would have lost committed records (replication rule R3).
     Faulted,
 }
 
@@ -107,7 +107,7 @@ impl Follower {
         Self { matched_epoch: Some(leader_epoch), ..Self::new(log, high_watermark) }
     }
 
-    /// Marks the log to be copied again. It may be the only copy, so it is kept until a leader has its records too.
+    /// Marks the log to be copied again. Its records are kept until a leader has them, as no other copy may exist.
     pub fn require_fresh_copy(&mut self) {
         self.needs_fresh_copy = true;
     }
@@ -202,7 +202,7 @@ impl Follower {
         }
     }
 
-    /// Accepts data only if it is on the current stream, in the current epoch and starts at the log end (R4).
+    /// Accepts only data that has the current stream and epoch and starts at the log end (replication rule R4).
     pub fn on_data(&mut self, data: &DataHeader, effects: &mut FollowerEffects) -> DataAction {
         if self.phase != Phase::Streaming(data.stream) {
             return DataAction::Drop;
@@ -239,7 +239,7 @@ impl Follower {
         }
     }
 
-    /// Records that the local log start advanced, following the leader or because of local retention.
+    /// Records that the local log start advanced, either to match the leader's or because of local retention.
     pub fn on_log_start(&mut self, log_start: Offset, effects: &mut FollowerEffects) {
         assert!(log_start <= self.log.end, "log start {log_start} is past the log end {}", self.log.end);
         if log_start > self.log.log_start {
@@ -300,7 +300,7 @@ impl Follower {
         self.phase == Phase::Streaming(stream)
     }
 
-    /// Returns whether this replica must flush its log before it may join the ISR (R8).
+    /// Returns whether this replica must flush its log before it may join the ISR (replication rule R8).
     pub fn must_flush(&self) -> bool {
         self.leadership.is_some_and(|leadership| leadership.is_being_added)
     }
@@ -310,7 +310,7 @@ impl Follower {
         self.leadership.is_some_and(|leadership| leadership.is_fully_replicated)
     }
 
-    /// Decides where to truncate a log that diverges from the leader's (R2), and whether that is allowed (R3).
+    /// Decides where to truncate a diverged log, and whether truncating is allowed (replication rules R2 and R3).
     fn on_diverged(&mut self, theirs: EpochEnd, epochs: &dyn EpochLookup, effects: &mut FollowerEffects) {
         let leadership = self.leadership.expect("a stream is only opened when the partition has a leader");
         let to = truncation_point(theirs, self.log, epochs);
@@ -349,13 +349,13 @@ impl Follower {
         effects.push(effect);
     }
 
-    /// Returns whether any unclean election happened since this log last matched a leader's log (R3). If the logs
-    /// matched in or after the unclean epoch, this log has already been truncated for that election.
+    /// Returns whether an unclean election happened since this log last matched a leader's (replication rule R3). A log
+    /// that matched in or after `unclean_epoch` has already been truncated for that election.
     fn missed_unclean_election(&self, unclean_epoch: Option<LeaderEpoch>, epochs: &dyn EpochLookup) -> bool {
         unclean_epoch > self.matched_epoch.max(epochs.last_epoch()) && !Mutant::UncleanElectionForgotten.is_enabled()
     }
 
-    /// Applies the leader's watermarks, capped at the local log end (R5). Lower values from a new leader are ignored.
+    /// Raises the local watermarks to the leader's, up to the log end. Never lowers them (replication rule R5).
     fn apply_watermarks(&mut self, watermarks: Watermarks, effects: &mut FollowerEffects) {
         let reached = self.log.end.min(watermarks.high_watermark);
         if reached > self.high_watermark {
@@ -380,8 +380,8 @@ impl Follower {
     }
 }
 
-/// Returns the first offset at which this log may differ from the leader's (R2): the lower of the two logs' end offsets
-/// for `theirs.epoch`.
+/// Returns the first offset at which this log may differ from the leader's. This is the lower of the two logs' end
+/// offsets for `theirs.epoch` (replication rule R2).
 ///
 /// Truncating to the high watermark would be unsafe. A follower's value lags, so two failovers in a row could lose
 /// committed records (KIP-101, KIP-279).

@@ -39,7 +39,7 @@ pub struct IsrPolicy {
     pub replica_lag_time_max_ms: u64,
 }
 
-/// A request to change the ISR, conditional on the leader and partition epochs (Kafka's AlterPartition, R10).
+/// Kafka's AlterPartition: an ISR change, conditional on the leader and partition epochs (replication rule R10).
 ///
 /// Send it only to a controller whose epoch is at least the one in metadata, because a stale controller's rejection
 /// would stop a valid leader (KAFKA-14154). Proposing the current ISR only bumps the partition epoch, which ensures
@@ -88,7 +88,7 @@ pub(super) struct RemoteReplica {
     lag: LagClock,
     /// Whether the follower flushes its log while a reassignment is adding it, as stated in its `OpenRequest`.
     pub(super) flushes_while_adding: bool,
-    /// The offset up to which a new replica must flush before joining the ISR. Set only while it is caught up.
+    /// The offset up to which a new replica must flush to join the ISR. Set only while the replica is caught up.
     flush_target: Option<Offset>,
 }
 
@@ -118,8 +118,8 @@ impl RemoteReplica {
         self.offsets
     }
 
-    /// Updates the broker's status. A broker that registered again may have lost the tail of its log, so its
-    /// acknowledgements are discarded and its stream is returned for the caller to close.
+    /// Updates the broker's status. If the broker registered again, it may have lost the tail of its log. In that case,
+    /// discards the follower's acknowledgements and returns its stream for the caller to close.
     pub(super) fn update_status(&mut self, status: BrokerStatus) -> Option<StreamId> {
         self.status = status;
         if self.latest_epoch >= status.broker_epoch {
@@ -160,7 +160,7 @@ impl RemoteReplica {
         self.offsets = None;
     }
 
-    /// Returns whether `stream` is the follower's current stream, the only one whose acknowledgements count (R6).
+    /// Returns whether `stream` is the follower's current stream. Acks on others are ignored (replication rule R6).
     pub(super) fn owns_stream(&self, stream: StreamId) -> bool {
         self.stream == Some(stream)
     }
@@ -173,32 +173,32 @@ impl RemoteReplica {
         self.lag.advance(policy.durability.durable_end(offsets.end, offsets.flushed_end), log_end, now);
     }
 
-    /// Marks the follower as caught up if it has the whole log. Call this before the log grows or `policy` changes.
+    /// Marks the follower as caught up if it has the whole log. Call this before an append or a policy change.
     pub(super) fn refresh_caught_up(&mut self, log_end: Offset, now: Millis, policy: &IsrPolicy) {
         if self.has_reached(log_end, policy) {
             self.lag.caught_up_at = Some(now);
         }
     }
 
-    /// Returns whether commits wait for this follower: it is in the ISR, proposed for the ISR, or live and in sync
-    /// (R7). If a lone leader did not wait for in-sync followers, none could reach its high watermark under load.
+    /// Returns whether commits wait for this follower: it is in the ISR, proposed for it, or live and in sync
+    /// (replication rule R7). Without the last case, no follower could reach a busy lone leader's high watermark.
     pub(super) fn holds_high_watermark(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.in_isr || self.proposed || (self.is_live() && self.in_sync(log_end, now, policy))
     }
 
-    /// Returns how far the follower's log counts towards the high watermark, or `None` if it has not connected in this
-    /// leader epoch.
+    /// Returns the offset up to which the follower's log counts towards the high watermark. Returns `None` if the
+    /// follower has not connected in this leader epoch.
     pub(super) fn acked_end(&self, policy: &IsrPolicy) -> Option<Offset> {
         self.offsets.map(|offsets| policy.durability.durable_end(offsets.end, offsets.flushed_end))
     }
 
-    /// Returns whether the follower is live and in sync, and has reached `min_end` (R8). `min_end` must be at least the
-    /// epoch's start offset, because a new leader's high watermark may trail its predecessor's.
+    /// Returns whether the follower is live, in sync and has reached `min_end` (replication rule R8). `min_end` must be
+    /// at least the epoch's start offset, because a new leader's high watermark may trail the previous leader's.
     pub(super) fn may_join(&self, min_end: Offset, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.is_live() && self.acked_end(policy).is_some_and(|end| end >= min_end) && self.in_sync(log_end, now, policy)
     }
 
-    /// Once a newly added replica catches up, sets the offset that it must flush before joining the ISR (R8).
+    /// Once a new replica catches up, sets the offset up to which it must flush to join the ISR (replication rule R8).
     ///
     /// Joining the ISR completes the reassignment and deletes the old replica, so the copy must be durable first. The
     /// target does not follow the high watermark, or a flush could never reach it under load.
@@ -212,7 +212,7 @@ impl RemoteReplica {
         self.flush_target.is_none_or(|target| self.has_flushed(target))
     }
 
-    /// Returns whether the follower has the whole log or was caught up within `replica.lag.time.max.ms` (R9).
+    /// Returns whether the follower has the whole log, or had it within the allowed lag time (replication rule R9).
     pub(super) fn in_sync(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         let is_expired = |at: Millis| now.ms_since(at) > self.max_lag_ms(policy);
         self.has_reached(log_end, policy) || self.lag.caught_up_at.is_some_and(|at| !is_expired(at))
@@ -250,7 +250,7 @@ impl RemoteReplica {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct StaleBrokerEpoch;
 
-/// The last time at which a follower is known to have had the leader's whole log (R9).
+/// The last time at which a follower is known to have had the leader's whole log. See replication rule R9.
 ///
 /// Under load, acknowledgements always trail the log end. The leader therefore samples its log end from time to time.
 /// Once the follower acknowledges a sampled offset, it counts as caught up at the time of that sample.

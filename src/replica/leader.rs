@@ -94,13 +94,13 @@ enum ProposalState {
     Backoff {
         until: Millis,
     },
-    /// The controller has newer metadata, so a retry would be rejected again (R10).
+    /// The controller has newer metadata than this leader, so it would reject a retry (replication rule R10).
     Stopped,
 }
 
 impl Leader {
-    /// Creates a leader that starts at the replica's last known high watermark (R14). The caller must first add
-    /// `(leader epoch, log end)` to the epoch cache and rebuild the producer state.
+    /// Creates a leader that starts at the replica's last known high watermark (replication rule R14). The caller must
+    /// first add `(leader epoch, log end)` to the epoch cache and rebuild the producer state.
     pub(super) fn new(
         replica: Follower,
         me: NodeId,
@@ -233,7 +233,7 @@ impl Leader {
         }
     }
 
-    /// Applies a change to the partition or its topic settings within the same leader epoch. Streams stay open (R11).
+    /// Applies a partition or topic config change within one leader epoch. Streams stay open (replication rule R11).
     ///
     /// `assignment` and `policy` must come from the same metadata version. A leader that saw a smaller ISR before a
     /// larger min ISR would commit alone, while the controller still treats the removed replicas as electable (R7).
@@ -286,9 +286,9 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
-    /// Handles the outcome of an ISR proposal. First pass the metadata that contains the controller's decision to
-    /// `on_partition_changed`. Outcomes from earlier leader epochs are ignored. A late response to an earlier attempt
-    /// counts only if it carries a newer partition epoch.
+    /// Handles the outcome of an ISR proposal. Before calling this, call `on_partition_changed` with the metadata that
+    /// contains the controller's decision. Outcomes from earlier leader epochs are ignored. A late response to an
+    /// earlier attempt counts only if it carries a newer partition epoch than the leader has.
     pub fn on_proposal_outcome(
         &mut self,
         proposal: &IsrProposal,
@@ -381,7 +381,7 @@ impl Leader {
     }
 
     /// Returns the offset for ListOffsets(LATEST). Fails until the high watermark reaches the start of this epoch,
-    /// because an earlier leader may have returned a higher offset (R14, KIP-207).
+    /// because an earlier leader may have returned a higher offset (KIP-207, replication rule R14).
     pub fn latest_offset(&self) -> Result<Offset, OffsetNotAvailable> {
         if self.high_watermark < self.epoch_start {
             return Err(OffsetNotAvailable { high_watermark: self.high_watermark, epoch_start: self.epoch_start });
@@ -395,14 +395,14 @@ impl Leader {
         live.map(|offsets| offsets.log_start).fold(self.log.log_start, Offset::min)
     }
 
-    /// Updates the ISR after each event, and only then the high watermark, so that commits wait for new members.
+    /// Runs after each event. Updates the ISR before the high watermark, so that commits wait for new ISR members.
     fn reevaluate(&mut self, now: Millis, effects: &mut LeaderEffects) {
         self.maybe_change_isr(now, effects);
         self.advance_high_watermark(now, effects);
         self.schedule_wake(now, effects);
     }
 
-    /// Advances the high watermark to the offset that the whole maximal ISR has reached, if min ISR is met (R7).
+    /// If min ISR is met, raises the high watermark to the lowest log end in the maximal ISR (replication rule R7).
     fn advance_high_watermark(&mut self, now: Millis, effects: &mut LeaderEffects) {
         if !self.has_enough_replicas() {
             return;
@@ -437,8 +437,8 @@ impl Leader {
         1 + self.followers.iter().filter(|follower| follower.in_isr).count()
     }
 
-    /// Proposes an ISR change if one is needed and no other proposal blocks it (R8, R9, R10). This corresponds to
-    /// Kafka's `maybeShrinkIsr` and `maybeExpandIsr`.
+    /// Proposes an ISR change if one is needed and no earlier proposal is in the way. This corresponds to Kafka's
+    /// `maybeShrinkIsr` and `maybeExpandIsr`. See replication rules R8, R9 and R10.
     fn maybe_change_isr(&mut self, now: Millis, effects: &mut LeaderEffects) {
         let committed = self.max_committed();
         for follower in &mut self.followers {
@@ -552,7 +552,7 @@ impl LeaderAssignment {
     }
 }
 
-/// Returns where the follower's log diverges from the leader's, or `None` if it is a prefix (R2).
+/// Returns where the follower's log diverges from the leader's, or `None` if it does not (replication rule R2).
 fn find_divergence(request: &OpenRequest, log: LogOffsets, epochs: &dyn EpochLookup) -> Option<EpochEnd> {
     let Some(last_epoch) = request.last_epoch else {
         // An empty log has no records to compare, and only diverges if it starts past the leader's log end.

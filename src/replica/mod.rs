@@ -110,11 +110,11 @@ impl LogOffsets {
 /// the log is flushed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
-    /// Written by every in-sync replica.
+    /// Every in-sync replica has written the records.
     Replicated,
-    /// Written by every in-sync replica, and flushed periodically.
+    /// Every in-sync replica has written the records, and flushes its log periodically.
     Interval,
-    /// Flushed by every in-sync replica.
+    /// Every in-sync replica has flushed the records.
     Fsync,
 }
 
@@ -141,7 +141,7 @@ pub struct StreamId(pub u64);
 ///   epoch 1 ends at 10, epochs 2 and 3 end at 15, and epoch 4 ends at 21
 /// ```
 pub trait EpochLookup {
-    /// Returns the largest known epoch at or below `epoch`, if any. Its end is the next epoch's start or the log end.
+    /// Returns the largest known epoch at or below `epoch`, and its end: the next epoch's start, or else the log end.
     ///
     /// Epochs without records must be included, or a follower that has such an epoch could get the wrong end offset.
     fn end_offset_for(&self, epoch: LeaderEpoch) -> Option<EpochEnd>;

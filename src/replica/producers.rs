@@ -92,7 +92,7 @@ pub(crate) enum FencedError {
 pub struct ProducerRow {
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
-    /// The last sequence in this epoch, or -1 if none. Without a sequence, `last_offset` is a marker's offset or -1.
+    /// The last sequence number in this epoch, or -1. If it is -1, `last_offset` is a marker's offset or also -1.
     pub last_sequence: i32,
     pub last_offset: Offset,
     pub offset_delta: i32,
@@ -131,7 +131,7 @@ struct ProducerState {
     last_unsequenced: Option<Offset>,
     coordinator_epoch: i32,
     current_txn_first_offset: Option<Offset>,
-    /// When this producer last appended. Producer expiry uses this, because record timestamps can be arbitrary (R14).
+    /// When this producer last appended. Producer expiry uses this time, because record timestamps can be arbitrary.
     appended_at: Millis,
 }
 
@@ -203,7 +203,7 @@ impl Producers {
         Ok(())
     }
 
-    /// Records a batch that the leader has already validated. Returns the transaction that it aborts, if any.
+    /// Records a batch that the leader has validated. If the batch aborts a transaction, returns that transaction.
     pub fn record(&mut self, batch: &BatchInfo, high_watermark: Offset, at: Millis) -> Option<AbortedTransaction> {
         let stamp = batch.stamp?;
         let hard_limit = self.limit.saturating_add(self.limit / EVICTION_SLACK_DIVISOR);
@@ -336,8 +336,8 @@ impl Producers {
     }
 
     /// Checks that a new producer fits within the producer limit, assuming that each of the `earlier` batches also adds
-    /// a producer. As in Kafka, the first sequence is not checked, because the producer may only look new after its
-    /// state expired or was deleted.
+    /// a producer. As in Kafka, the first sequence number may have any value, because an existing producer looks new
+    /// once its state has expired or been deleted.
     fn check_capacity(&self, earlier: usize, high_watermark: Offset) -> BatchCheck {
         let surplus = (self.by_id.len() + earlier + 1).saturating_sub(self.limit);
         let evictable = self.by_id.values().filter(|producer| !producer.is_pinned(high_watermark));
@@ -461,7 +461,7 @@ impl BatchInfo {
     }
 }
 
-/// The transactions without a committed marker, identified by their first offsets, which are unique.
+/// The transactions that have no committed marker yet. Each transaction is identified by its first offset.
 ///
 /// ```text
 ///   producer 1     ├────────── M              M: its marker          last stable offset: where producer 1 began,

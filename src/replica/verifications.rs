@@ -42,7 +42,7 @@ pub(crate) struct Verifications {
 struct Verification {
     guard: VerificationGuard,
     is_confirmed: bool,
-    /// The lowest first sequence among the batches that needed this verification.
+    /// The lowest base sequence number of any batch that needed this verification.
     lowest: Option<Sequence>,
 }
 

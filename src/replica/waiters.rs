@@ -31,7 +31,7 @@ impl<T> Default for ProduceWaiters<T> {
 }
 
 impl<T> ProduceWaiters<T> {
-    /// Queues `token` until `last_offset` is committed. Only retried batches arrive out of offset order (R14).
+    /// Queues `token` until `last_offset` is committed. Only retries arrive out of order (replication rule R14).
     pub fn wait(&mut self, last_offset: Offset, token: T) {
         let waiter = ProduceWaiter { last_offset, token };
         match self.waiting.back() {
@@ -43,7 +43,7 @@ impl<T> ProduceWaiters<T> {
         }
     }
 
-    /// Removes abandoned waiters if the queue is full, so that client retries cannot grow it while commits stall.
+    /// Removes abandoned requests if the queue is full, so that retries do not grow the queue while commits stall.
     pub fn purge_if_full(&mut self, is_abandoned: impl Fn(&T) -> bool) {
         if self.waiting.len() == self.waiting.capacity() {
             self.waiting.retain(|waiter| !is_abandoned(&waiter.token));

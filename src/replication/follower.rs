@@ -61,7 +61,7 @@ struct LaneKey {
 struct LaneHandle {
     pending_opens: PendingOpens,
     wakeup: Arc<Notify>,
-    /// The outbox of the lane's current connection, if connected.
+    /// The queue of outgoing frames for the connection to the leader, or `None` while disconnected.
     outbox: Option<Arc<Outbox>>,
     _stop: oneshot::Sender<()>,
     _task: Task,
@@ -74,8 +74,8 @@ impl ReplicationFollower {
         Self { shared: Arc::new(FollowerShared { context, broker_view, incarnation, metadata, lanes, catch_up }) }
     }
 
-    /// Opens a replication stream for `partition` after `after_ms` ([`crate::partition::PartitionEffect::Open`]).
-    /// Without reactors, any new replication task runs on the caller's runtime.
+    /// Opens a replication stream for `partition` after `after_ms` ([`crate::partition::PartitionEffect::Open`]). This
+    /// may spawn a replication task, which runs on the caller's runtime if the node has no reactor threads.
     pub fn open(&self, partition: &Arc<Partition>, after_ms: u64) {
         self.shared.open(partition, after_ms);
     }
@@ -109,9 +109,9 @@ impl FollowerShared {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Chooses the connection to the partition's leader: the catch-up lane for a replica that a reassignment is adding,
-    /// and otherwise the live lane. A replica also counts as being added while the published metadata image does not
-    /// list it yet. Returns `None` if there is no leader.
+    /// Chooses the connection to the partition's leader, or returns `None` if there is no leader. A replica uses the
+    /// catch-up connection while a reassignment is adding it, or while the published metadata image does not list it
+    /// yet. All other replicas use the connection for live traffic.
     fn route(&self, partition: &Partition) -> Option<LaneKey> {
         let (leader, _) = partition.leader()?;
         let image = self.broker_view.image();
@@ -160,7 +160,7 @@ impl FollowerShared {
         self.lock().get_mut(&route).map(act)
     }
 
-    /// Removes the lane for `route` unless a partition is waiting to open a stream. Returns whether it is gone.
+    /// Stops the task for `route` unless a partition is waiting to open a stream. Returns whether the task is gone.
     fn remove_if_idle(&self, route: LaneKey) -> bool {
         let mut lanes = self.lock();
         let idle = lanes.get(&route).is_none_or(|entry| entry.pending_opens.is_empty());

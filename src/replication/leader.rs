@@ -53,7 +53,7 @@ struct FollowerConnection {
     /// How many bytes of records the leader may still send. Goes negative if a batch exceeds the remaining credit.
     credit: AtomicI64,
     streams: Mutex<StreamTable>,
-    /// A signal that credit was granted or a stream was queued for rejection.
+    /// Notified when the follower grants flow control credit or the leader rejects a stream.
     changed: Notify,
 }
 
@@ -65,7 +65,7 @@ struct StreamTable {
     rejected: VecDeque<StreamId>,
 }
 
-/// A follower's request. The connection's sending half handles it, to keep it ordered with outgoing frames.
+/// A follower's request to open or close a stream. The sending task handles it in order with the outgoing frames.
 enum StreamRequest {
     Open(proto::Open),
     Close(StreamHandle),

@@ -43,7 +43,7 @@ pub mod replication {
     tonic::include_proto!("dohle.replication.v1");
 }
 
-/// Kafka's messages between brokers.
+/// The Kafka requests that brokers send to each other.
 pub mod peer {
     tonic::include_proto!("dohle.peer.v1");
 }

@@ -31,7 +31,7 @@ pub struct PeerServices {
     pub leader: SetOnce<Arc<ReplicationLeader>>,
     /// The handler for Kafka requests from other brokers. Unset until the broker has started.
     pub broker: SetOnce<PeerRequestHandler>,
-    /// The reactors that serve replication. Empty on a node without the broker role.
+    /// The reactors (event loops) that serve replication requests. Empty on a node without the broker role.
     pub reactors: Vec<Arc<dyn Reactor>>,
 }
 

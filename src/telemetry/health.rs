@@ -17,7 +17,7 @@ pub enum Condition {
     Cluster,
     /// The node is in contact with an active controller.
     QuorumLeader,
-    /// The node is a voter in the quorum, if it is meant to be one.
+    /// The node has become a voter in the controller quorum, or does not need to vote.
     Vote,
     /// The local metadata has caught up to the current term of the Raft leader.
     Metadata,

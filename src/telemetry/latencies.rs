@@ -1,4 +1,4 @@
-//! A latency histogram with a relative precision of 1/64, which needs 30 KiB even for a day of samples.
+//! A latency histogram with a relative precision of 1/64. Its memory use does not grow with the number of samples.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl Latencies {
         self.total += other.total;
     }
 
-    /// Returns the quantile given in thousandths (990 for p99), or `None` if there are no samples.
+    /// Returns a quantile, or `None` if there are no samples. For example, `thousandths` is 990 for p99.
     pub fn quantile(&self, thousandths: u64) -> Option<Duration> {
         let rank = (self.total * thousandths).div_ceil(1000).max(1);
         let mut seen = 0;

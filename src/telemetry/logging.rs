@@ -67,7 +67,7 @@ pub(crate) fn start_logging(format: LogFormat, level: LogLevel) {
     drop(tracing::subscriber::set_global_default(registry().with(layer).with(Threshold(RwLock::new(level)))));
 }
 
-/// A log level filter that can be changed at runtime. `tracing` caches its decision for each call site.
+/// A log level filter that can change at runtime. After a change, the call site cache of `tracing` must be rebuilt.
 struct Threshold(RwLock<LogLevel>);
 
 impl Threshold {

@@ -11,7 +11,7 @@ pub struct Api {
     pub name: &'static str,
     /// The versions that can be encoded and decoded.
     pub versions: Versions,
-    /// The versions that ApiVersions reports. Wider than `versions` only for Produce.
+    /// The versions that ApiVersions reports. Equal to `versions`, except that Produce advertises a wider range.
     pub advertised: Versions,
     /// The first version with compact lengths and tagged fields.
     pub flexible_from: Option<i16>,
@@ -91,7 +91,7 @@ impl ApiKey {
         self.entry().name
     }
 
-    /// Returns whether `version` uses compact lengths, tagged fields and the newer header.
+    /// Returns whether `version` is flexible: it uses compact lengths, and tagged fields in its header and body.
     #[inline]
     pub const fn is_flexible(self, version: i16) -> bool {
         match self.entry().flexible_from {

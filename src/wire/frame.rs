@@ -6,11 +6,11 @@ use crate::base::disk::FileRange;
 
 const LENGTH_BYTES: usize = 4;
 
-/// An outgoing frame: a length-prefixed buffer, plus records that are inserted without copying when it is sent.
+/// An outgoing frame: a length-prefixed buffer, plus records that are stored separately to avoid copying them.
 #[derive(Clone, Debug)]
 pub struct Frame {
     buffer: Bytes,
-    /// The spliced records, each with its position in `buffer`, in ascending order.
+    /// The records to insert into `buffer` when the frame is sent, each with its position. Sorted by position.
     splices: Vec<(usize, Records)>,
 }
 
@@ -39,7 +39,7 @@ impl Frame {
         buffered.zip(spliced).flat_map(|(buffered, spliced)| [buffered, spliced]).filter(|segment| !segment.is_empty())
     }
 
-    /// Returns the frame as one buffer, without the length prefix, for inspection. Copies only if there are splices.
+    /// Returns the frame as one buffer, without the length prefix. Copies only if records are stored separately.
     pub fn body(&self) -> Bytes {
         if self.splices.is_empty() {
             return self.buffer.slice(LENGTH_BYTES..);
@@ -94,7 +94,7 @@ pub enum FrameError {
 }
 
 impl FrameError {
-    /// Classifies an invalid length prefix. TLS and HTTP traffic is detected here, as it parses as a huge length.
+    /// Classifies an invalid length prefix. Detects TLS and HTTP traffic, whose first bytes look like a huge length.
     fn from_prefix(prefix: [u8; LENGTH_BYTES], max_bytes: usize) -> Self {
         const TLS_HANDSHAKE: [u8; 2] = [22, 3];
         let length = i32::from_be_bytes(prefix);

@@ -33,7 +33,8 @@ pub struct Reader {
     max_string_bytes: usize,
     /// How many more bytes of memory may be spent on decoded array elements and tagged fields.
     budget_bytes: usize,
-    /// Length of the strings read so far in the enclosing array elements. `None` outside of arrays.
+    /// Bytes of strings read in the enclosing array elements, added to each nested element's cost. `None` outside
+    /// arrays.
     enclosing_bytes: Option<usize>,
 }
 
@@ -83,7 +84,7 @@ impl Reader {
         }
     }
 
-    /// Creates a reader that also enforces the limits on requests.
+    /// Creates a reader for requests, which limits the length of strings and the memory used for decoding.
     pub fn for_request(bytes: Bytes, flexible: bool) -> Self {
         Self {
             max_string_bytes: MAX_KAFKA_STRING_BYTES,
@@ -373,7 +374,7 @@ pub struct DecodeError(Box<ErrorDetails>);
 struct ErrorDetails {
     message: &'static str,
     version: i16,
-    /// The path to the field, innermost step first.
+    /// The field names and array indexes that lead to the error, innermost first.
     path: Vec<PathStep>,
     pos: usize,
     fault: Fault,

@@ -37,13 +37,13 @@ const LENGTH_BYTES: usize = 4;
 #[derive(Default)]
 pub struct Writer {
     buffer: BytesMut,
-    /// The spliced records, each with its position in `buffer`, in ascending order.
+    /// Records to send without copying, each with its insertion position in `buffer`, in ascending order.
     splices: Vec<(usize, Records)>,
     spliced_bytes: usize,
-    /// Size of the record batches in the frame, whether copied or spliced.
+    /// The total size of the record batches in the frame, including those in `splices`.
     record_bytes: usize,
     flexible: bool,
-    /// The nesting depth of tagged fields, which are always copied into `buffer` to measure their size.
+    /// The current nesting depth of tagged fields. A tagged field is always copied into `buffer` to measure its size.
     tag_depth: u32,
     message: (&'static str, i16),
     failure: Option<EncodeFailure>,
@@ -89,7 +89,7 @@ impl Writer {
         self.put([0; LENGTH_BYTES]);
     }
 
-    /// Appends fixed-width bytes. This compiles to a single store, whereas `BufMut` would call `memmove`.
+    /// Appends a fixed-size array. This compiles to one store instruction, whereas `BufMut` would call `memmove`.
     #[inline]
     fn put<const WIDTH: usize>(&mut self, bytes: [u8; WIDTH]) {
         self.buffer.extend_from_slice(&bytes);

@@ -45,10 +45,10 @@ const VALUE_SEPARATOR: [u8; 4] = *b"=VAL";
 const START: WallMillis = WallMillis(1_800_000_000_000);
 /// How far the clock advances per tick. One tick is longer than any timeout that a record can contain.
 const TICK_MS: u64 = 1 << 31;
-/// When expired offsets and transactional ids are first deleted. All timeouts fire before this time.
+/// The time of the first cleanup of expired offsets and transactional ids. All timeouts fire before it.
 const CLEANUP_MS: u64 = 4 * TICK_MS;
 
-/// Cluster metadata with one of the topics consumed by the groups in the seed inputs.
+/// Cluster metadata with a single topic. The consumer groups in the seed inputs read this topic, among others.
 static IMAGE: LazyLock<Image> = LazyLock::new(|| {
     let topic = TopicId(Uuid(0x4a77_3816_d4de_414d_b722_61af_f2a8_66c8_u128.to_be_bytes()));
     let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: Default::default() }; 3];

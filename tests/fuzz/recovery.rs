@@ -29,13 +29,13 @@ const DIRECTORY: &str = "/log/topic-0";
 const NOW: WallMillis = WallMillis(1_700_000_000_000);
 const SHUTDOWNS: [LastShutdown; 3] = [LastShutdown::MachineCrash, LastShutdown::ProcessCrash, LastShutdown::CleanStop];
 
-/// The marker before each file in the input, followed by an index into `FILE_TYPES`, the base offset and the contents.
+/// Marks the start of a file in the input. Next come an index into `FILE_TYPES`, the base offset and the contents.
 const FILE_SEPARATOR: [u8; 4] = *b"FILE";
 const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const FILE_TYPES: [&str; 8] =
     ["log", "index", "timeindex", "txnindex", "snapshot", "log.swap", "txnindex.swap", EPOCHS_FILE];
 
-/// Log options that make a few batches fill several segments and indexes, and make every read use the files.
+/// Log options with tiny segments and indexes, so that a few batches fill several. Every read goes to the files.
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 400,
     segment_ms: i64::MAX,

@@ -1,4 +1,4 @@
-//! Operator accidents that must not destroy data: wiped seeds, lost majorities, lost metadata and power loss.
+//! Tests that data survives operator accidents: wiped seed nodes, lost majorities, lost metadata and power loss.
 
 use std::fs;
 use std::path::Path;
@@ -55,7 +55,7 @@ fn wait_for_voters(cluster: &Cluster) {
     poll_until("there are three voters", || quorum(cluster.admin(2)), is_settled);
 }
 
-/// Starts three nodes whose only seed is node 1, and fills a topic.
+/// Starts a three-node cluster with node 1 as its only seed node, and fills a topic with records.
 fn start_with_sole_seed() -> Cluster {
     let mut cluster = Cluster::new(3, &[CLUSTER_ID]);
     cluster.set_only_seed(1);

@@ -51,7 +51,7 @@ async fn channel(address: &str) -> Channel {
     Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap()
 }
 
-/// Returns the image after applying `records` as the next metadata log entry.
+/// Applies `records` as the next metadata log entry, and returns the resulting cluster metadata.
 fn apply_entry(image: &Image, records: Vec<MetadataRecord>) -> Arc<Image> {
     let header = MetadataHeader {
         controller_epoch: Default::default(),
@@ -66,7 +66,7 @@ fn apply_entry(image: &Image, records: Vec<MetadataRecord>) -> Arc<Image> {
     Arc::new(image)
 }
 
-/// Returns the image of a cluster with one node, which leads the only partition.
+/// Returns the metadata of a cluster with one node, which leads the only partition.
 fn small_cluster() -> Arc<Image> {
     let registration = Registration {
         incarnation: IncarnationId(Uuid([2; 16])),

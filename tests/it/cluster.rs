@@ -36,7 +36,7 @@ struct Node {
     kafka: String,
     peer: String,
     admin: String,
-    /// Settings for this node only, in addition to the cluster's.
+    /// Settings for this node only, in addition to the cluster-wide settings.
     settings: Vec<String>,
     /// The server process, or `None` while the node is down.
     server: Option<Server>,
@@ -150,7 +150,7 @@ impl Cluster {
         server.kill();
     }
 
-    /// Kills all nodes as a power loss would. They are frozen first, so that no node sees another one fail.
+    /// Kills all nodes as in a power loss. Sends SIGSTOP to all of them first, so that no node sees another fail.
     pub fn kill_all(&mut self) {
         let pids = (1..=self.nodes.len()).map(|id| self.pid(id).to_string());
         assert!(Command::new("kill").arg("-STOP").args(pids).status().unwrap().success());
@@ -282,7 +282,7 @@ fn server_override() -> Option<PathBuf> {
     std::env::var_os("DOHLE_TEST_SERVER").map(PathBuf::from)
 }
 
-/// Returns an IP address that is unique to this process. On Linux, all of 127/8 is loopback, and a pid has 22 bits.
+/// Returns a loopback address unique to this process, by encoding the 22-bit Linux pid in the 127.0.0.0/8 range.
 pub fn loopback_host() -> String {
     let pid = std::process::id();
     format!("127.{}.{}.{}", (pid >> 14) & 255, (pid >> 6) & 255, (pid & 63) << 2 | 1)

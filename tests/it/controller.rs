@@ -231,7 +231,7 @@ async fn a_rejected_command_returns_its_code_and_changes_nothing() {
     assert_eq!(fixture.controller.image(), before);
 }
 
-/// An entry that is too large to replicate to the other controllers would block all later entries.
+/// If the controller accepted a log entry that is too large to replicate, that entry would block all later entries.
 #[tokio::test]
 async fn a_command_whose_records_exceed_the_size_limit_is_rejected() {
     let fixture = TestController::new().await;
@@ -340,7 +340,7 @@ async fn a_node_is_fenced_when_its_stream_ends_and_its_port_is_closed() {
     fixture.wait_for(|image| !image.nodes().is_active(NODE)).await;
 }
 
-/// The kernel closes a dead process's sockets one at a time, so its listener may outlive its session stream.
+/// When a broker dies, the kernel may close its session stream first, while its port still accepts connections.
 #[tokio::test]
 async fn a_node_whose_port_outlives_its_stream_is_fenced_once_the_port_closes() {
     let fixture = TestController::new().await;
@@ -357,7 +357,7 @@ async fn a_node_whose_port_outlives_its_stream_is_fenced_once_the_port_closes() 
     fixture.wait_for(|image| !image.nodes().is_active(NODE)).await;
 }
 
-/// A broker's abandoned request to open a session may reach the controller after the broker's retry.
+/// A broker may abandon a request to open a session and retry. The abandoned request can arrive after the retry.
 #[tokio::test]
 async fn a_late_abandoned_stream_does_not_replace_the_live_session() {
     let session_timeout = Duration::from_secs(1);
@@ -380,7 +380,7 @@ async fn a_late_abandoned_stream_does_not_replace_the_live_session() {
 }
 
 /// If all nodes miss their heartbeats, the controller's own network may be at fault. The controller therefore fences
-/// them only if it can reach a quorum, which a single controller always can.
+/// the nodes only if it can reach a quorum. A single controller is a quorum by itself.
 #[tokio::test]
 async fn a_single_controller_fences_nodes_that_all_time_out_together() {
     let fixture = TestController::with_session_timeout(Duration::from_millis(700)).await;

@@ -147,7 +147,7 @@ fn no_effect_reason(name: &str, scope: &str) -> Option<String> {
     key["ignored"].as_str().or(key["not_served"].as_str()).map(str::to_owned)
 }
 
-/// Returns the section about the keys that `dohle config list` omits, grouped by the reason why they are ignored.
+/// Returns the docs section that lists the ignored keys by reason. These are the keys that `dohle config list` omits.
 fn ignored_keys_section(listed: &[Value]) -> String {
     let mut by_reason: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for key in table::all() {
@@ -270,7 +270,7 @@ fn split_arguments(text: &str) -> Vec<&str> {
     arguments
 }
 
-/// Replaces each `{CONSTANT}` in a message with the value of that string constant, preferring one from `source`.
+/// Replaces each `{CONSTANT}` in a message with its value. Looks for the constant in `source`, then in `all_sources`.
 fn expand_constants(message: &str, source: &str, all_sources: &[String]) -> String {
     let placeholder = Regex::new(r"\{([A-Z_]+)\}").unwrap();
     let expand = |found: &Captures<'_>| {

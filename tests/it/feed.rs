@@ -55,8 +55,8 @@ type Scripts = Arc<Mutex<VecDeque<Script>>>;
 /// A function that produces a mock controller's reply to a command.
 type CommandHandler = Arc<dyn Fn(Command) -> BoxFuture<'static, Result<proto::SubmitReply, Status>> + Send + Sync>;
 
-/// A mock controller that plays one script per metadata stream. A script that never ends is replayed on all later
-/// streams.
+/// A mock controller that sends a scripted list of frames on each metadata stream. If a script keeps its stream open,
+/// all later streams replay that script.
 struct MockController {
     scripts: Scripts,
     current: Mutex<Option<Script>>,
@@ -207,7 +207,7 @@ fn records() -> Vec<MetadataRecord> {
     (1..=4).map(topic).collect()
 }
 
-/// Returns the image that the test records produce, and a frame that contains them as one entry.
+/// Returns the image that results from `records()`, and a frame that holds those records in a single log entry.
 fn entry(feature_level: FeatureLevel) -> (Image, Frame) {
     let mut image = Image::default();
     let entry = next_entry(&mut image, MetadataIndex(7), feature_level, records());
@@ -296,7 +296,7 @@ async fn client_request_forwarded_by_an_older_release_is_rejected() {
     assert_eq!(handler.handle(forwarded).await.unwrap_err().code(), tonic::Code::Unimplemented);
 }
 
-/// The controller rejects every offline replica report from a removed broker, so the broker must stop retrying.
+/// A removed broker must stop retrying its report of an offline replica, because the controller always rejects it.
 #[tokio::test]
 async fn a_removed_broker_stops_even_if_a_replica_is_offline() {
     let (topic, node, epoch) = (TopicId(Uuid([1; 16])), NodeId(1), BrokerEpoch(7));

@@ -13,10 +13,10 @@ const LOG_TAIL_LINES: usize = 60;
 
 static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
-/// Limits the tests that run several processes to one per core.
+/// Limits how many multi-process tests run at the same time. There is one permit per core.
 static PROCESS_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*CORES));
 
-/// Limits the tests that run a JVM to one per two cores.
+/// Limits how many JVM tests run at the same time. There is one permit for every two cores.
 static JVM_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new((*CORES / 2).max(1)));
 
 thread_local! {
@@ -29,7 +29,7 @@ struct TestState {
     logs: BTreeMap<String, Vec<Arc<dyn ProcessLog>>>,
     process_permit: Option<Permit>,
     jvm_permit: Option<Permit>,
-    /// Whether the test has killed or stopped a process. Later process starts count as recovery, not as setup.
+    /// Whether the test has killed or stopped a process. After that, starting a process no longer counts as setup.
     has_injected_fault: bool,
 }
 
@@ -86,7 +86,7 @@ impl log::Log for LibrdkafkaLogger {
     fn flush(&self) {}
 }
 
-/// Runs a setup step: installing a client, or the first start of a node, a client or Kafka.
+/// Runs a setup step, which either installs a client or starts a node, a client or Kafka for the first time.
 ///
 /// If the step fails, the test is marked so that the runner repeats it once. The test is not marked if a node crashed,
 /// or if the test has already injected a fault. The step must not contain checks of data or responses.
@@ -112,7 +112,7 @@ pub fn acquire_process_permit() {
     });
 }
 
-/// Waits until this test may run a JVM, as well as other processes.
+/// Waits for a permit to run a JVM and for a permit to run several processes.
 pub fn acquire_jvm_permit() {
     TEST.with_borrow_mut(|test| {
         if test.jvm_permit.is_none() {

@@ -1,4 +1,5 @@
-//! Tests that run `dohle lab` scenarios, which inject faults from a seed and check that no acknowledged record is lost.
+//! Tests that run `dohle lab` scenarios. These inject pseudorandom faults and check that no acknowledged record is
+//! lost.
 //!
 //! For a longer run with a random seed, use `dohle lab --headless chaos --seconds 600`.
 

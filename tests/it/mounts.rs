@@ -10,10 +10,10 @@ use tempfile::TempDir;
 
 use crate::harness;
 
-/// The variable that marks the child process. It has no `DOHLE_` prefix, because nodes would read it as a setting.
+/// An environment variable set in child processes that can mount. With a `DOHLE_` prefix, nodes would parse it.
 const MAY_MOUNT: &str = "TEST_MAY_MOUNT";
 
-/// The `unshare` flags to try: a mount namespace as root, then one inside a user namespace.
+/// The `unshare` flags to try, in order. The first set requires root, and the second creates a user namespace.
 const UNSHARE_FLAGS: [&[&str]; 2] = [&["--mount"], &["--mount", "--user", "--map-root-user"]];
 
 /// A shell script that mounts a file system on `$TMPDIR` and then runs the tests.
@@ -54,7 +54,7 @@ fn can_mount(flags: &[&str]) -> bool {
     probe.is_ok_and(|status| status.success())
 }
 
-/// Returns true if this process can mount. Otherwise, runs `test` in a child with that right and returns false.
+/// Returns whether this process can mount file systems. If not, first reruns `test` in a child process that can.
 pub fn enter_namespace(test: &str) -> bool {
     let may_mount = std::env::var_os(MAY_MOUNT).is_some();
     if !may_mount {

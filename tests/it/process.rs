@@ -57,7 +57,7 @@ pub fn wait_for_count(what: &str, target: usize, count: impl FnMut() -> usize) {
     }
 }
 
-/// Waits until `count` reaches `target`. Fails with the highest count if it stops rising for `stall_timeout`.
+/// Waits until `count` reaches `target`. If the count stalls for `stall_timeout`, returns its peak as an error.
 fn wait_while_rising(target: usize, stall_timeout: Duration, mut count: impl FnMut() -> usize) -> Result<(), usize> {
     let (mut highest, mut last_progress) = (0, Instant::now());
     loop {
@@ -84,7 +84,7 @@ fn a_wait_outlasts_its_timeout_only_while_the_count_reaches_new_highs() {
     assert_eq!(wait(&[1, 3, 2, 4]), Err(3));
 }
 
-/// Returns a command that is killed after ten minutes, so that a hang fails its test instead of blocking the run.
+/// Returns a command that runs `program` with a ten-minute timeout, so that a hang cannot block the test suite.
 pub fn with_timeout(program: &str) -> Command {
     let mut command = Command::new("timeout");
     command.args(["--verbose", "--kill-after=5", "600", program]);
@@ -98,7 +98,7 @@ pub struct Server {
     log: Arc<Log>,
     /// How many lines of the log [`Server::event`] has read.
     lines_read: usize,
-    /// Set if the test has checked the exit code itself, so that a failure code is not reported as a crash.
+    /// Whether the test has checked the exit code. If so, a non-zero exit code is not reported as a crash.
     is_exit_checked: bool,
 }
 

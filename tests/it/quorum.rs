@@ -29,7 +29,7 @@ use tonic::transport::Server;
 
 use crate::process::{TIMEOUT, poll_until};
 
-/// Election timeouts far beyond [`TIMEOUT`], so that no test can pass because one of them expired.
+/// Raft settings with an election timeout far above [`TIMEOUT`], so that it never expires during a test.
 const SLOW: RaftTuning = RaftTuning {
     heartbeat_ms: 60,
     election_ms: 2_400_000,
@@ -169,7 +169,7 @@ fn quorum_of_three() -> Vec<Process> {
     bootstrap_quorum(1, SLOW)
 }
 
-/// Bootstraps a quorum of three controllers, of which `initiators` start the bootstrap concurrently.
+/// Bootstraps a quorum of three controllers. `initiators` is how many of them start the bootstrap concurrently.
 fn bootstrap_quorum(initiators: usize, tuning: RaftTuning) -> Vec<Process> {
     let world = dohle::host::world();
     let mut members = Vec::new();

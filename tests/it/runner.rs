@@ -15,7 +15,7 @@ use crate::process::poll_until;
 /// An environment variable that gives the child process the path of the file that counts test attempts.
 const ATTEMPTS_FILE: &str = "TEST_ATTEMPTS_FILE";
 
-/// Replaces `cargo test TARGET --` with this test program, because Cargo's lock may be held.
+/// A script that runs this test binary directly, because `cargo test` could block on Cargo's lock.
 const SCRIPT: &str = r#"set -euo pipefail
 program=$1
 cargo() { "$program" "${@:4}"; }
@@ -30,8 +30,8 @@ struct Outcome {
     last_50_lines: String,
 }
 
-/// Reruns the current test in a child process under `tests/runner.sh`. The first `failing_attempts` attempts call
-/// `fail`. Returns `None` in the child process.
+/// Reruns the current test in a child process under `tests/runner.sh`. The child calls `fail` on each of its first
+/// `failing_attempts` attempts. Returns `None` in the child process.
 fn run_failing(failing_attempts: usize, fail: fn()) -> Option<Outcome> {
     if let Some(path) = std::env::var_os(ATTEMPTS_FILE) {
         let attempts = fs::read(&path).unwrap_or_default().len() + 1;

@@ -27,7 +27,7 @@ pub fn schemas() -> &'static [Api] {
     &SCHEMAS
 }
 
-/// A generator for one random message of one version, which sometimes includes unknown tagged fields.
+/// Generates one random message of a given version. The message may include unknown tagged fields.
 pub struct Filler<'a> {
     scope: &'a Scope,
     version: i16,

@@ -270,8 +270,8 @@ fn oracle_round_trip(api: ApiKey, version: i16, is_request: bool, body: &Bytes) 
     if rest.is_empty() { Ok(encoded.freeze()) } else { Err(format!("{} bytes left", rest.len())) }
 }
 
-/// How many bytes the decoder may allocate per input byte. For example, an empty string decodes from 1 byte to 32, and
-/// a group without topics from 3 bytes to 88. Reallocations of growing lists count too.
+/// How many bytes the decoder may allocate per input byte, including reallocations. For example, an empty string takes
+/// 1 byte on the wire and 32 in memory. A group without topics takes 3 on the wire and 88 in memory.
 const MEMORY_PER_BYTE: usize = 128;
 
 /// To fuzz for longer, run `DOHLE_FUZZ_SECONDS=600 cargo test --test it decoder_never_panics`. `DOHLE_SEED` sets the

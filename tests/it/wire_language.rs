@@ -45,7 +45,7 @@ fn a_field_generates_a_struct_member_a_decoder_and_an_encoder() {
     }
 }
 
-/// Each case replaces part of the small schema with something invalid, and checks the error message.
+/// Each case makes one part of a valid schema invalid, and checks the error message.
 #[test]
 fn a_schema_error_includes_its_line_and_the_allowed_syntax() {
     for (valid, invalid, expected) in [

@@ -36,7 +36,7 @@ enum Fault {
 
 const FAULTS: [Fault; 3] = [Fault::Kill, Fault::CrashMachine, Fault::ReplaceDisk];
 
-/// A `fault` that is injected into `victim` as soon as the voter `watched` reaches `stage`.
+/// A planned crash: `fault` is injected into `victim` as soon as the node `watched` reaches `stage`.
 #[derive(Clone, Copy, Debug)]
 struct Crash {
     watched: usize,

@@ -24,7 +24,7 @@ use crate::world::trace::Trace;
 
 pub const NAMES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];
 
-/// Returns whether each host runs the given node, and all those nodes are active in the same cluster.
+/// Returns whether all of `nodes` (pairs of host index and node id) are running and active in the same cluster.
 pub fn are_serving(all: &[Arc<Host>], nodes: &[(usize, i32)]) -> bool {
     let cluster = all[nodes[0].0].cluster();
     nodes.iter().all(|(index, node)| {

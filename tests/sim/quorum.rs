@@ -94,14 +94,14 @@ pub fn run(seed: u64, defect: Option<Nondeterminism>, trace: Trace) -> Report {
 
 /// The bandwidth of each connection in a throttled run.
 const LIMITED_BYTES_PER_MS: u64 = 4 * 1024;
-/// In a throttled run, every 25th entry and every snapshot is large.
+/// In a run with limited bandwidth, every 25th log entry is large, and so is every snapshot.
 const LARGE_ENTRY_INTERVAL: u64 = 25;
 const LARGE_ENTRY_BYTES: usize = 250 * 1024;
 const LARGE_SNAPSHOT_BYTES: usize = 1024 * 1024;
 
 /// State shared between the simulated hosts and the checks. The code under test cannot see it.
 struct Cluster {
-    /// Whether bandwidth is limited, and some entries and all snapshots are large.
+    /// Whether bandwidth is limited. If so, all snapshots and some log entries are also made large.
     is_throttled: bool,
     machines: Vec<Machine>,
     members: Vec<Member>,
@@ -146,7 +146,7 @@ impl Cluster {
 struct History {
     trace: Trace,
     acknowledged: BTreeMap<u64, MetadataIndex>,
-    /// The value that the client wrote at each log index, according to the first node that applied that index.
+    /// The client's value at each log index, as reported by the first node that applied the entry.
     applied: BTreeMap<MetadataIndex, u64>,
     /// The entries that each node has applied since its last start.
     applied_by_node: BTreeMap<usize, BTreeMap<MetadataIndex, u64>>,
@@ -198,7 +198,7 @@ impl History {
     }
 }
 
-/// A Raft state machine that records each applied number in the shared history.
+/// A Raft state machine whose entries are numbers. It records each entry that it applies in the shared history.
 struct NumberState {
     cluster: Arc<Cluster>,
     slot: usize,

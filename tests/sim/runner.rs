@@ -18,7 +18,7 @@ use crate::quorum::Nondeterminism;
 use crate::world::trace::Trace;
 use crate::{accidents, bootstrap, clock, cluster, quorum};
 
-/// The default number of seeds within which a mutant must be detected.
+/// How many seeds are tried by default to detect a mutant (a deliberately injected bug).
 const MAX_MUTANT_SEEDS: u64 = 500;
 
 /// How many of the first seeds run twice by default, to check that they replay exactly.
@@ -51,7 +51,7 @@ pub type Stats = BTreeMap<String, u64>;
 
 /// The minimum activity that a suite requires, because a run in which little happened proves nothing.
 pub struct Coverage {
-    /// The minimum count of each event in every run.
+    /// For each kind of event, the minimum number of times that it must occur in every run.
     pub min_per_run: &'static [(&'static str, u64)],
     /// The events that must occur at least once in a set of runs.
     pub required_in_set: &'static [&'static str],
@@ -69,7 +69,7 @@ pub fn find_shortfall<'a>(
 }
 
 impl Suite {
-    /// Runs one seed in this process. A panic counts as a violation, so that the trace leading up to it is kept.
+    /// Runs one seed in this process. Catches a panic and reports it as a violation, so that the trace is not lost.
     fn run(self, seed: u64, defect: Option<Nondeterminism>, trace: Trace) -> Report {
         clock::freeze();
         let run = AssertUnwindSafe(|| match self {
@@ -272,7 +272,7 @@ struct SeedSet {
 }
 
 impl SeedSet {
-    /// Creates a set that starts at seed 1 and has no mutant.
+    /// Creates a set of seeds that starts at seed 1 and runs without an injected bug.
     fn first(suite: Suite, count: u64, twice: u64) -> Self {
         Self { suite, from: 1, count, twice, mutant: None }
     }
@@ -455,8 +455,8 @@ impl MutantSearch {
         failures
     }
 
-    /// Returns a description of the first seed that detects `mutant`, and of the check that failed. Returns an error if
-    /// no seed detects it, or if that seed also fails without the mutant.
+    /// Finds the first seed that detects the injected bug `mutant`, and describes that seed and the failed check.
+    /// Returns an error if no seed detects the bug, or if the seed also fails without the bug.
     fn find(&self, mutant: Mutant) -> Result<String, Failure> {
         let suite = suite_for(mutant);
         let extra_args = mutant_arguments(Some(mutant));

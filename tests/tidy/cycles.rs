@@ -59,7 +59,7 @@ impl Modules {
         }
     }
 
-    /// Returns, for each file, the files that define the items it refers to.
+    /// Returns the dependencies of each file. A file depends on the files that define the items it uses.
     fn dependencies(&self, files: &[(Source<'_>, Vec<PathRef>)]) -> Vec<BTreeSet<usize>> {
         let mut dependencies = vec![BTreeSet::new(); files.len()];
         for (module, file) in &self.files {

@@ -59,7 +59,7 @@ fn check_import(source: &Source<'_>, path_ref: &PathRef, module: &Module, rules:
     }
 }
 
-/// Reports I/O outside `host` and impure crates in pure modules. Test code is exempt.
+/// Reports I/O outside the `host` module, and crates that a pure module must not use. Test code is exempt.
 fn check_host_only(source: &Source<'_>, path_ref: &PathRef, module: &Module, rules: &Rules, report: &mut Report) {
     let line = source.line(path_ref.token);
     if module.kind == ModuleKind::World
@@ -82,7 +82,7 @@ const PURE_FIX: &str = "do this in the caller and pass in the result";
 const ORDER_FIX: &str = "use a BTreeMap or BTreeSet, whose iteration order is deterministic";
 const IO_FIX: &str = "use one of the traits in `crate::base`";
 
-/// Reports `async` and `.await` in pure modules, and also hash maps in `core` modules.
+/// Reports `async` and `.await` in modules of kind `pure` or `core`. For kind `core`, also reports hash maps.
 fn check_words(source: &Source<'_>, module: &Module, rules: &Rules, report: &mut Report) {
     const ASYNC: &[(&str, &str)] = &[("async", PURE_FIX), (". await", PURE_FIX)];
     const UNORDERED: &[(&str, &str)] = &[("HashMap", ORDER_FIX), ("HashSet", ORDER_FIX)];

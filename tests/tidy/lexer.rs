@@ -130,7 +130,7 @@ fn token_len(rest: &str) -> usize {
     word.max(rest.chars().next().map_or(0, char::len_utf8))
 }
 
-/// Appends a comment or literal to `code` as spaces, keeping line breaks and a string's quotes.
+/// Appends a comment or literal to `code`, replacing everything except line breaks and string quotes with spaces.
 fn push_blanked(literal: &str, code: &mut String) {
     let is_string = !literal.starts_with(['/', '\'']);
     let quotes = if is_string { [literal.find('"'), literal.rfind('"')] } else { [None, None] };

@@ -61,7 +61,7 @@ fn check_tests(source: &Source<'_>, rules: &Rules, report: &mut Report) {
     }
 }
 
-/// Reports `select!` without `biased`, which polls its arms in random order and so breaks replay from a seed.
+/// Reports any `select!` that lacks `biased`. Its arms are polled in random order, so a seed would not replay.
 fn check_selects(source: &Source<'_>, report: &mut Report) {
     for token in source.find("select !") {
         if source.word(token + 3) != "biased" {

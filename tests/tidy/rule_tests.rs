@@ -5,7 +5,7 @@
 use super::rules::{Exemption, MAX_FILE_LINES, MAX_LINE_COLUMNS, Rules};
 use super::{Tree, check};
 
-/// Asserts that exactly the lines marked with `//~` are reported, and that the file is tidy without them.
+/// Asserts that exactly the lines marked with `//~` are reported, and that removing them makes the file pass.
 fn assert_marked_lines(path: &str, body: &str) {
     let text = format!("//! A file.{body}");
     let marked: Vec<usize> =

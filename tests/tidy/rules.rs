@@ -59,7 +59,7 @@ pub const HOST_ONLY_PATHS: &[&str] = &[
     "rustix",
 ];
 
-/// Plain value types under [`HOST_ONLY_PATHS`] that every module may use.
+/// Plain value types that every module may use, even though their paths match [`HOST_ONLY_PATHS`].
 pub const ALLOWED_VALUE_TYPES: &[&str] = &[
     "std::net::AddrParseError",
     "std::net::IpAddr",
@@ -110,7 +110,7 @@ pub const TOP_LEVEL: &[&str] = &[
     "tests",
 ];
 
-/// Permission to use one banned word under one path.
+/// An exemption that allows one banned word in one file or directory.
 pub struct Exemption {
     /// A file, or a directory with a trailing slash.
     pub path: &'static str,

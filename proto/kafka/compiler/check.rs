@@ -4,7 +4,7 @@ use super::schema::{Api, Field, Kind, RecordType, Scope, Struct, Versions};
 
 type Result = std::result::Result<(), (usize, String)>;
 
-/// The highest supported tag. The encoder tracks the tagged fields to write in a `u32` bit set.
+/// The highest supported tag number. The encoder tracks tagged fields in a `u32`, with one bit per tag.
 const MAX_TAG: u32 = 31;
 
 pub fn api(api: &Api, path: &str) -> Result {
@@ -34,7 +34,7 @@ fn check_file_name(name: &str, module: &str, path: &str, line: usize) -> Result 
     require(path.ends_with(&format!("/{module}.wire")), line, || format!("{name} must be defined in {module}.wire"))
 }
 
-/// Checks the structs of a file, and that every struct that a field refers to is defined.
+/// Validates the struct definitions in a schema file, and checks that no field refers to an undefined struct.
 fn check_structs(scope: &Scope, line: usize, sections: &[(&Vec<Field>, &str)], name: &str) -> Result {
     if let Some(from) = scope.flexible_from {
         require(from >= scope.versions.first, line, || "`flexible` starts before the first version".to_owned())?;

@@ -146,7 +146,7 @@ pub fn write(apis: &[Api]) -> Vec<Output> {
     outputs
 }
 
-/// Generates the code for the record types of one topic, including an enum `name` with a variant for each.
+/// Generates the code for an internal topic's record types, including an enum with one variant per type.
 pub fn write_record_types(topic: &str, name: &str, types: &[RecordType]) -> Output {
     Output { name: format!("{topic}.rs"), text: record_types::topic(topic, name, types) }
 }

@@ -155,7 +155,7 @@ fn scope(versions: Versions, flexible: &str) -> Option<Scope> {
     Some(Scope { versions, flexible_from, structs: Vec::new() })
 }
 
-/// A parser for the fields of one section. Adds the structs that they define to `scope`.
+/// A parser for the fields in one section of a schema. Adds any struct definitions to `scope`.
 struct FieldParser<'f, 'a> {
     lines: &'f mut Lines<'a>,
     in_request: bool,
@@ -183,7 +183,7 @@ impl FieldParser<'_, '_> {
         Ok(fields)
     }
 
-    /// Parses the fields of a struct and adds it to `scope`, ahead of the structs that are nested in it.
+    /// Parses a struct definition and adds it to `scope`. Its nested structs are added after it.
     fn parse_struct(&mut self, name: &str, line: usize, depth: usize) -> Result<()> {
         let structs = &mut self.scope.structs;
         if structs.iter().any(|known| known.name == name) {
@@ -264,7 +264,7 @@ fn parse_simple_kind(word: &str, line: usize) -> Result<Kind> {
     Err((line, format!("unknown type `{word}`: expected one of {known}, a StructName, or one of these in [ ]")))
 }
 
-/// Parses a version range: `4-7`, `7` or `4+`. The form `4+` requires `open`, which supplies its last version.
+/// Parses a version range: `4-7`, `7` or `4+`. The form `4+` ends at version `open`, which must then be `Some`.
 fn range(text: &str, open: Option<i16>) -> Option<Versions> {
     let (first, last) = match text.split_once('-') {
         Some((first, last)) => (first.parse().ok()?, last.parse().ok()?),

@@ -212,7 +212,7 @@ impl StructGen<'_> {
         }
     }
 
-    /// Returns an expression that writes a field. In versions where it is not nullable, null is written as empty.
+    /// Returns an expression that writes a field. Null is written as empty in versions that do not allow null.
     fn write(&self, field: &Field) -> String {
         let name = format!("self.{}", identifier(&field.name));
         let tagged = if is_tagged_structure(field) { "tagged_" } else { "" };

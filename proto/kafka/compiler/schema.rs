@@ -13,7 +13,7 @@ pub struct Api {
     pub answered_by: AnsweredBy,
     pub request: Vec<Field>,
     pub response: Vec<Field>,
-    /// The scope shared by the request and the response.
+    /// The versions and struct definitions shared by the request and the response.
     pub scope: Scope,
 }
 
@@ -28,8 +28,8 @@ pub struct RecordType {
     pub value: RecordPart,
 }
 
-/// A record key or value: an int16 followed by fields. The int16 is the record type in a key, and the version in a
-/// value.
+/// The schema of a record's key or value. Both are encoded as an int16 followed by fields. A key starts with the record
+/// type number, and a value starts with its version.
 #[derive(Debug)]
 pub struct RecordPart {
     pub fields: Vec<Field>,

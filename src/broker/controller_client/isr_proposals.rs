@@ -51,7 +51,7 @@ pub(crate) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, IsrP
     }
 }
 
-/// Logs one warning per lagging follower, not per partition, as a follower may leave thousands of ISRs at once.
+/// Logs one warning for each follower that was removed from ISRs, however many partitions are affected.
 fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrProposal)>) {
     let mut by_follower = BTreeMap::new();
     for (partition, proposal) in accepted {

@@ -48,7 +48,7 @@ struct LinkState {
     /// Connections for commands and metadata updates. If a controller misses heartbeats, its connection is closed so
     /// that pending calls fail.
     peers: BTreeMap<String, Arc<Peer>>,
-    /// Connections for heartbeat sessions. They stay open while a controller is unresponsive, to detect its return.
+    /// Connections for heartbeat sessions. They stay open to an unresponsive controller, to detect when it recovers.
     sessions: BTreeMap<String, Arc<Peer>>,
     cursor: usize,
 }
@@ -202,13 +202,13 @@ impl ControllerLink {
         }
     }
 
-    /// Records the active controller named in a redirect, and returns the reason for the retry.
+    /// Records the active controller that a redirect names. Returns a message that explains the redirect.
     fn follow_redirect(&self, address: &str, redirect: proto::NotActive) -> String {
         self.set_active(Some(redirect.leader_address).filter(|leader| !leader.is_empty()));
         format!("{address} is not the active controller")
     }
 
-    /// Picks the active controller if known, or else the next in turn. Unresponsive controllers are picked last.
+    /// Picks the active controller if known, or else picks round-robin. Unresponsive controllers are picked last.
     fn pick(&self) -> (String, Arc<Peer>) {
         self.pick_excluding(&[])
     }
@@ -229,7 +229,7 @@ impl ControllerLink {
         self.addresses().iter().any(|address| !excluded.contains(address) && !self.suspects.borrow().contains(address))
     }
 
-    /// Awaits a call to a controller. Fails early if the controller misses heartbeats and another is available.
+    /// Awaits a call to a controller. Fails early if it misses heartbeats while another controller is responsive.
     pub(crate) async fn unless_suspected<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, String> {
         let mut suspects = self.suspects.subscribe();
         // The old address of a controller that has moved stays suspected forever, so only check current addresses.
@@ -242,7 +242,7 @@ impl ControllerLink {
         }
     }
 
-    /// Marks a controller as a suspect because it is not responding to heartbeats or to a new session.
+    /// Marks a controller as unresponsive, because it missed heartbeats or did not answer a session request.
     pub(crate) fn suspect(&self, address: &str) {
         let is_new = self.suspects.send_if_modified(|suspects| suspects.insert(address.to_owned()));
         if is_new && let Some(peer) = self.state().peers.get(address) {
@@ -250,7 +250,7 @@ impl ControllerLink {
         }
     }
 
-    /// Stops treating a controller as a suspect, because it has responded again.
+    /// Marks a controller as responsive again.
     pub(crate) fn clear_suspicion(&self, address: &str) {
         self.suspects.send_if_modified(|suspects| suspects.remove(address));
     }
@@ -370,7 +370,7 @@ impl LinkState {
         }
     }
 
-    /// Returns the next controller address in turn. Skips unresponsive controllers unless all are unresponsive.
+    /// Returns the next controller address, round-robin. Skips unresponsive controllers unless all are unresponsive.
     fn next_address(&mut self, suspects: &BTreeSet<String>) -> String {
         let healthy: Vec<&String> = self.addresses.iter().filter(|address| !suspects.contains(*address)).collect();
         let candidates = if healthy.is_empty() { self.addresses.iter().collect() } else { healthy };
@@ -379,7 +379,7 @@ impl LinkState {
     }
 }
 
-/// Returns whether the node still has the directory with which it joined the quorum.
+/// Returns whether the node still has the data directory that it had when it joined the quorum.
 fn has_disk_of(node: &Node, member: &proto::Member) -> bool {
     node.registration.directories.iter().any(|directory| directory.0.0 == *member.directory_id)
 }

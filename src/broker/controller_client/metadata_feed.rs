@@ -67,7 +67,7 @@ enum FeedEnd {
     Interrupted(String),
     /// The metadata is corrupt or from a newer version. Skipping it would make this broker's state diverge.
     Undecodable(MetadataError),
-    /// The metadata log does not contain the entry that the previous process applied at this index.
+    /// The controllers' metadata log lacks the entry that this broker applied at this index before it restarted.
     RolledBack(MetadataIndex),
 }
 
@@ -89,12 +89,12 @@ struct MetadataSubscriber {
     image: Image,
     /// The metadata records of a partially received snapshot.
     snapshot_records: Vec<MetadataRecord>,
-    /// The controllers tried since one last served current metadata, oldest first. Untried controllers are preferred.
+    /// The controllers tried since up-to-date metadata last arrived, oldest first. Untried ones are preferred.
     tried: Vec<String>,
-    /// Whether the next metadata change may wait for its partition directories to be created. This is true only if no
-    /// further changes are pending, so that many such waits cannot add up and delay a failover.
+    /// Whether the broker may wait for new partition directories to be created when it applies the next metadata
+    /// change. False while more changes are pending, because repeated waits would delay a failover.
     may_wait: bool,
-    /// The last metadata index and hash applied before the restart. Cleared once the controller's log matches them.
+    /// The last metadata index and hash applied before this broker restarted, until a controller confirms them.
     unverified: Option<(MetadataIndex, StateHash)>,
 }
 
@@ -205,7 +205,7 @@ impl MetadataSubscriber {
         Ok(())
     }
 
-    /// Fetches the metadata hash at `index` from entry `index + 1`. Returns `None` if a snapshot replaced the entry.
+    /// Fetches the metadata hash for `index`, which entry `index + 1` holds. Returns `None` if that entry is purged.
     async fn hash_at(&self, index: MetadataIndex, peer: &Peer) -> Result<Option<StateHash>, FeedEnd> {
         let request = proto::FeedRequest { cluster_id: self.broker.0.link.cluster().encode(), next_index: index.0 + 1 };
         let first_frame = |channel| async move {

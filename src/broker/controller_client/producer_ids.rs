@@ -13,7 +13,7 @@ pub struct ProducerIds {
     block: Mutex<ProducerIdBlock>,
     /// Held while the next block is being fetched, so that concurrent callers wait instead of fetching too.
     refill_lock: tokio::sync::Mutex<()>,
-    /// Notified to request a background refill, when a caller that cannot wait finds no ids left.
+    /// Wakes the background task that fetches the next block of ids. Used by callers that cannot wait for a block.
     pub(crate) refill_needed: Notify,
 }
 

@@ -178,7 +178,7 @@ fn registration_for_reports<'a>(broker: &Broker, image: &'a Image, epoch: Broker
     image.nodes().get(broker.node()).filter(|me| is_allowed && me.epoch == epoch)
 }
 
-/// Reports changes in the set-aside (stray) replicas. Returns false until the first scan for them has finished.
+/// Reports this broker's stray replicas if they have changed. Returns false until the first disk scan finishes.
 async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<bool, SubmitError> {
     let Some(me) = registration_for_reports(broker, image, epoch) else { return Ok(true) };
     let Some(strays) = broker.0.log_dirs.watch_strays().borrow().clone() else { return Ok(false) };
@@ -195,7 +195,7 @@ async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Re
     }
 }
 
-/// Reports the log ends of leaderless partitions, if the metadata lacks any of them.
+/// Reports the log end of each local replica that has no leader, unless the metadata already has them all.
 async fn report_log_ends(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let Some(me) = registration_for_reports(broker, image, epoch).filter(|me| me.is_active()) else { return Ok(()) };
     let log_ends = Arc::new(broker.0.partitions.leaderless_log_ends(image));
@@ -219,7 +219,7 @@ fn stop_reason(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Option<Str
         .then(|| format!("node {} is now running at {address}. Start this node with a different id", me.id))
 }
 
-/// Reports the full log directories, so that the controller moves their leaderships to other brokers.
+/// Reports which log directories are full, so that the controller moves partition leadership to other brokers.
 async fn report_full_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let full = broker.0.context.full_log_dirs.full();
     let log_dirs: Vec<_> = full.iter().map(|dir| dir.display().to_string()).collect();
@@ -231,7 +231,7 @@ async fn report_full_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) ->
     broker.submit(&request, &broker_origin("ReportFull"), COMMAND_TIMEOUT).await.map(drop)
 }
 
-/// Reports the total disk size, once the feature level allows it.
+/// Reports this broker's total disk size, if the cluster's feature level supports that report.
 async fn report_disk_size(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let bytes = broker.0.log_dirs.disk_bytes();
     let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
@@ -258,8 +258,8 @@ async fn report_offline(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> R
     broker.submit(&request, &broker_origin("TakeOffline"), COMMAND_TIMEOUT).await.map(drop)
 }
 
-/// Requests unfencing if the broker is fenced and has applied its own registration. If this is not the first unfencing,
-/// waits for a successful heartbeat first, to avoid being fenced again immediately.
+/// Requests unfencing if the broker is fenced and has applied its own registration. A broker that was unfenced before
+/// first waits for a successful heartbeat, so that it is not fenced again immediately.
 async fn request_unfence(
     broker: &Broker,
     image: &Image,
@@ -358,7 +358,7 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
     }
 }
 
-/// Waits for a session to open, and marks the controller as a suspect if that takes too long.
+/// Waits for a session to open, and marks the controller as unresponsive if that takes too long.
 async fn wait_for_open<T>(
     link: &ControllerLink,
     address: &str,
@@ -429,8 +429,8 @@ impl IndirectProber {
     }
 }
 
-/// Proposes this node's local settings as cluster settings where the cluster has no value, and warns about conflicts.
-/// Never enables unclean leader election, because an operator may have disabled it for the cluster.
+/// Proposes each local setting as the cluster-wide value if the cluster has none, and warns about conflicts. Never
+/// enables unclean leader election, because an operator may have disabled it for the cluster.
 pub(crate) async fn sync_cluster_settings(broker: &Broker, image: &Image) -> Result<(), SubmitError> {
     let mut operations = Vec::new();
     for (key, value) in cluster_settings(broker.settings()) {

@@ -1,4 +1,4 @@
-//! State that wakes the coordinator driver task: the earliest shard deadline and pending topic changes.
+//! Tracks when the coordinators' background task must wake up: at the next deadline, or after a topic change.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

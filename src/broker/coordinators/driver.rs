@@ -12,7 +12,7 @@ use crate::base::ids::PartitionIndex;
 use crate::base::limits::{COORDINATOR_LOAD_THREADS, STANDBY_REPLAY_INTERVAL};
 use crate::broker::Broker;
 
-/// The sleep time when no shard has a deadline.
+/// How long the driver task sleeps when no coordinator shard has a timer pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
 /// Drives the group and transaction coordinators for as long as the broker runs.
@@ -94,7 +94,7 @@ impl<C: ShardStateMachine> Driver<'_, C> {
         loader.submit(Box::new(move || shard.advance())).await;
     }
 
-    /// Runs a short job for a shard on the `ticker` worker.
+    /// Runs a short job for a shard on the worker thread that handles coordinator timers.
     async fn run_job(&self, shard: &Arc<Shard<C>>, job: impl FnOnce(&Shard<C>) + Send + 'static) {
         let shard = Arc::clone(shard);
         self.ticker.submit(Box::new(move || job(&shard))).await;

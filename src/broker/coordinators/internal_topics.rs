@@ -59,8 +59,8 @@ impl Broker {
         Ok(())
     }
 
-    /// Chooses an internal topic's replication factor from the number of active brokers. First waits briefly for enough
-    /// brokers: the configured factor, capped at the cluster size (the larger of the voter and broker counts).
+    /// Chooses an internal topic's replication factor: the configured value, capped at the number of active brokers.
+    /// First waits briefly for more brokers to become active, if the cluster is known to have more.
     async fn choose_replication_factor(&self, topic: &InternalTopic) -> Result<i16, SubmitError> {
         let configured = usize::try_from(self.settings().number(topic.replicas)).unwrap_or(1);
         let max_wait = INTERNAL_TOPIC_TIMEOUT;
@@ -115,7 +115,7 @@ fn configs(topic: &InternalTopic, settings: &ResolvedConfig, replication_factor:
     fixed.chain([segment_bytes]).chain(min_isr).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// Returns the configured segment size, clamped to the valid range. Kafka allows smaller sizes for internal topics.
+/// Returns an internal topic's configured segment size, clamped to the range that `segment.bytes` accepts.
 fn segment_bytes(topic: &InternalTopic, settings: &ResolvedConfig) -> i64 {
     let configured = settings.number(topic.segment_bytes);
     let nearest = topic_key("segment.bytes").and_then(|key| key.parse_stored(&configured.to_string()));

@@ -45,7 +45,7 @@ pub struct Coordinators<C: ShardStateMachine> {
     context: Arc<BrokerContext>,
     /// The resources that the shards' state machines share.
     shared: Arc<C::Context>,
-    /// Notifications for standby shards that have new records to replay.
+    /// The queue that reports which standby shards have new records to replay.
     updates: Arc<WatchQueue>,
     shards: Mutex<Shards<C>>,
     /// The topic changes that the driver has not handled yet.
@@ -62,7 +62,7 @@ impl<C: ShardStateMachine> Coordinators<C> {
         Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm }
     }
 
-    /// Keeps one coordinator per local partition of the internal topic. Must run before `image` is published.
+    /// Adds and removes shards to match the internal topic's local replicas. Must run before `image` is published.
     pub(super) fn sync_shards(&self, image: &Image, partitions: &Partitions, images: &watch::Sender<Arc<Image>>) {
         let topic = image.topics().named(C::TOPIC.name);
         let all = topic.into_iter().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));

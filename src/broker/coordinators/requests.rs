@@ -104,8 +104,8 @@ impl<C: ShardStateMachine> Shard<C> {
         Submission::Queued(receiver)
     }
 
-    /// Waits for the result of a queued request. A timeout returns COORDINATOR_LOAD_IN_PROGRESS only if the coordinator
-    /// is still loading, because that error makes some clients (kafkajs) start over.
+    /// Waits for the result of a queued request. On timeout, returns COORDINATOR_LOAD_IN_PROGRESS only if the shard is
+    /// still loading. That error is otherwise avoided, because it makes some clients (kafkajs) start over.
     async fn wait_for_result<T>(&self, submission: Submission<T>) -> Result<T, ErrorCode> {
         let result = match submission {
             Submission::Done(result) => return Ok(result),

@@ -36,9 +36,9 @@ pub struct Shard<C: ShardStateMachine> {
 pub(super) struct ShardState<C: ShardStateMachine> {
     pub phase: ShardPhase,
     pub machine: C,
-    /// The offset up to which (exclusive) the log has been applied to the state machine.
+    /// The offset of the next record to apply to the state machine.
     replayed: Offset,
-    /// How many times the partition's log had been truncated when it was last replayed.
+    /// The log's truncation count at the time of the last replay.
     truncations: u64,
     /// Requests that arrived before the shard was loaded.
     pub queued: Vec<QueuedRequest<C>>,
@@ -248,8 +248,8 @@ impl<C: ShardStateMachine> Shard<C> {
         true
     }
 
-    /// Locks the state, or returns `None` if another thread holds the lock. The lock can be held for a long time, and
-    /// waiting for it on the heartbeat thread would delay heartbeats. On `None`, the caller uses a worker instead.
+    /// Locks the state, or returns `None` if it is already locked, in which case the caller uses a worker thread. The
+    /// lock can be held for a long time, so the thread that sends heartbeats must not wait for it.
     fn try_lock(&self) -> Option<MutexGuard<'_, ShardState<C>>> {
         match self.state.try_lock() {
             Ok(state) => Some(state),
@@ -307,7 +307,7 @@ impl<C: ShardStateMachine> Shard<C> {
         self.partition.epoch_if_leader() == Some(epoch)
     }
 
-    /// Runs `action` on the state machine, and delivers the responses to deferred requests that it produces.
+    /// Runs `action` on the state machine, then delivers any responses that `action` produced for deferred requests.
     pub(super) fn step<T>(
         &self,
         state: &mut ShardState<C>,
@@ -344,7 +344,7 @@ impl<C: ShardStateMachine> Shard<C> {
     }
 }
 
-/// The maximum size of a coordinator record, excluding its key and value.
+/// The maximum number of bytes that a coordinator record needs in addition to its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 24;
 
 /// The `CoordinatorLog` through which an active shard appends to its partition.
@@ -426,7 +426,7 @@ impl CoordinatorLog for PartitionLog<'_> {
     }
 }
 
-/// Converts a partition error to an append error. The partition's own error code would mislead coordinator clients.
+/// Converts a partition error to an `AppendError`, because partition error codes would mislead clients here.
 fn append_error(error: &PartitionError) -> AppendError {
     match error {
         PartitionError::Record(RecordError::TooLarge { .. }) => AppendError::TooLarge,

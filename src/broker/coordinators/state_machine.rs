@@ -1,4 +1,4 @@
-//! The trait that group and transaction coordinators implement, and its implementation for groups.
+//! Defines the state machine trait for group and transaction coordinators, and implements it for groups.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -79,7 +79,7 @@ pub struct StepContext<'a, C: ShardStateMachine> {
 pub struct GroupContext {
     settings: GroupSettings,
     member_budget: MemberBudget,
-    /// The earliest time, in ms, to repeat the warning that the memory for group members is exhausted.
+    /// The earliest time, in ms, at which to warn again that group members have used up their memory budget.
     next_warning_ms: AtomicU64,
 }
 

@@ -16,7 +16,7 @@ use crate::base::time::Millis;
 use crate::metadata::Image;
 use crate::partition::Suspects;
 
-/// Waits a bounded time until no active broker in the image is suspected to be dead.
+/// Waits, with a timeout, until no broker that the metadata lists as active is suspected to be dead.
 pub(crate) async fn wait_for_suspects(
     mut images: watch::Receiver<Arc<Image>>,
     suspects: &Suspects,

@@ -136,7 +136,7 @@ enum StepOutcome {
     Finished,
 }
 
-/// Runs one step of a compaction pass. Also returns the pass if it can continue.
+/// Runs one step of a compaction pass. Returns the pass, unless it has ended, and the outcome of the step.
 fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>, Result<StepOutcome, String>) {
     let outcome = match pass.step() {
         Ok(CompactionStep::More { bytes }) => Ok(StepOutcome::Progress { bytes, replaced: None }),

@@ -18,7 +18,7 @@ pub(crate) type PartitionKey = (TopicId, PartitionIndex);
 /// Partitions become available in groups of this size while a large topic is being created.
 const OPENS_PER_BATCH: usize = 256;
 
-/// The directories that are waiting to be created or removed. It holds at most one entry of each kind per replica.
+/// The queue of directories to create or remove. A replica has at most one creation and one removal queued.
 #[derive(Default)]
 pub(crate) struct DirectoryQueue(watch::Sender<Pending>);
 

@@ -105,8 +105,8 @@ impl LogDirs {
         }
     }
 
-    /// Looks up the saved id of each log directory that failed to open, so that its disk does not count as lost. Then
-    /// saves all ids for the next start. Must be called before the node registers.
+    /// Looks up the saved ids of log directories that failed to open, so that those disks are not reported as lost.
+    /// Then saves all directory ids for the next start. Must be called before the node registers.
     pub fn with_saved_ids(mut self, data_dir: &Path) -> Self {
         let disk = &*self.world.disk;
         let saved = saved_ids::read(disk, data_dir);
@@ -301,8 +301,8 @@ impl LogDirs {
         Ok(holder)
     }
 
-    /// Reads the topic id from a partition's directory in `dir`, if the directory exists. Fails if the id is missing or
-    /// looks like a corrupted copy of `topic`, so that a valid log is not overwritten or discarded by mistake.
+    /// Reads the topic id from a partition's directory in `dir`, if that directory exists. To avoid discarding a valid
+    /// log, fails if the stored id is missing or is so similar to the expected id `topic` that it looks corrupted.
     fn read_topic_id(
         &self,
         dir: &Dir,
@@ -380,7 +380,7 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Marks a replica's directory for deletion by renaming it. `remove_discarded` syncs the rename and deletes it.
+    /// Renames a replica's directory to mark it for deletion. `remove_discarded` later syncs and deletes it.
     fn discard(&self, dir: &Dir, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         let discarded = dir.files.discard(name, index, self.world.entropy.uuid());
         self.has_discarded.store(true, Ordering::Relaxed);
@@ -487,8 +487,8 @@ impl LogDirs {
     }
 }
 
-/// Builds the error for a partition that exists in two log directories, where either log may be the current one. This
-/// happens if a replica was moved off an unwritable directory and later recreated in another directory.
+/// Builds the error for a partition that has a log in two log directories. Either log may be the current one. This
+/// happens if a removed replica's log directory was unwritable, and the replica was later recreated in another.
 fn duplicate_log_error(dirs: [&Dir; 2], name: &str, index: PartitionIndex) -> PartitionError {
     let [first, second] = dirs.map(|dir| dir.files.partition_path(name, index).display().to_string());
     PartitionError::Storage(format!(

@@ -102,7 +102,7 @@ impl LogMaintenance {
         self.remove_later(outcome.obsolete);
     }
 
-    /// Schedules files that are no longer part of a log for deletion after their delay.
+    /// Schedules the deletion of files that are no longer part of a log. They are deleted after a delay.
     pub(crate) fn remove_later(&mut self, obsolete: Vec<(DeletedFiles, Duration)>) {
         let now = Instant::now();
         for (obsolete, delay) in obsolete.into_iter().filter(|(obsolete, _)| !obsolete.is_empty()) {

@@ -27,8 +27,8 @@ pub(crate) fn warn_about_wiped(image: &Image, me: NodeId, log_dirs: &LogDirs) {
     }
 }
 
-/// Fails if a replica's directory is gone although the replica may still be elected leader. If it were recreated empty
-/// and elected, the followers would truncate all their records. Blocks on disk I/O.
+/// Fails if a replica's directory is gone but the replica may still be elected leader. If the replica were recreated
+/// empty and then elected, the followers would truncate all their records. Blocks on disk I/O.
 pub(crate) fn check_not_wiped(
     topic: &Topic,
     index: PartitionIndex,

@@ -50,7 +50,7 @@ struct Permits {
     retry: Semaphore,
 }
 
-/// Completes transactions for as long as the broker runs. Prefers a reactor thread, to avoid delaying Raft.
+/// Completes transactions until the broker stops. Runs on a reactor thread, if any, to avoid delaying Raft.
 pub(in crate::broker) async fn run(broker: Broker, completions: Arc<CompletionQueue>) {
     let Some(reactor) = broker.0.context.next_reactor() else { return complete_all(&broker, &completions).await };
     // Cancelling this task drops `_running`, which stops the task that is spawned on the reactor below.
@@ -123,7 +123,7 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
     }
 }
 
-/// Returns whether `image` includes this leader epoch of the partition, or the partition's deletion.
+/// Returns whether the partition has reached leader epoch `epoch` in `image`, or has been deleted.
 fn has_reached(image: &Image, partition: &Partition, epoch: LeaderEpoch) -> bool {
     let assigned = image.topics().get(partition.topic).and_then(|topic| topic.partition(partition.index));
     assigned.map_or_else(|| partition.is_removed(), |it| it.state.leader_epoch >= epoch)

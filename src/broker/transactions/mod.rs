@@ -1,4 +1,4 @@
-//! The broker's part in transactions: writing markers and verifying partitions. `coordinators` runs the coordinator.
+//! Writes transaction markers and verifies transactional writes. The coordinator runs in the `coordinators` module.
 //!
 //! ```text
 //!   coordinator decides ─► send markers to the leaders ─► each leader appends its marker ─► marker committed

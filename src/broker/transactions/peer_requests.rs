@@ -1,4 +1,4 @@
-//! Sends and handles the Kafka requests that brokers exchange for transactions, including requests to themselves.
+//! Sends and handles transaction-related Kafka requests between brokers. A broker may send a request to itself.
 
 use std::error::Error;
 use std::future::Future;
@@ -15,7 +15,7 @@ use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use crate::wire::messages::write_txn_markers::WriteTxnMarkersRequest;
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
 
-/// A Kafka request that brokers send to each other. It is handled the same way when a client sends it.
+/// A Kafka request that brokers send to each other. One handler serves both brokers and clients.
 pub(super) trait PeerRequest: Request {
     /// The version that brokers use.
     const VERSION: i16;

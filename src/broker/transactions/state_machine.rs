@@ -1,4 +1,4 @@
-//! Adapts the transaction coordinator's state machine to a shard, and queues the transactions that need markers.
+//! Implements `ShardStateMachine` for the transaction coordinator, and queues the transactions that need markers.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

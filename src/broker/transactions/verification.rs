@@ -1,4 +1,4 @@
-//! Verifies with the coordinator that a partition is part of a transaction before its first batch is appended.
+//! Asks the coordinator whether a partition is in a transaction, before appending the transaction's first batch.
 //!
 //! Otherwise a delayed batch could reopen a transaction that has already ended, leaving it hanging (KIP-890). Older
 //! clients add the partition to the transaction themselves. For newer clients, the verification request adds it.
@@ -25,8 +25,8 @@ use crate::wire::messages::add_partitions_to_txn::{
 use crate::wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::wire::{ErrorCode, Text};
 
-/// Maximum number of attempts to verify that a batch belongs to an open transaction. An attempt must be repeated if the
-/// previous transaction's marker arrives during the attempt, which can happen only once.
+/// Maximum number of attempts to verify that a batch belongs to an open transaction. If the marker of the previous
+/// transaction arrives during an attempt, verification starts over. That can happen only once.
 const MAX_ATTEMPTS: usize = 3;
 
 /// The first version of TxnOffsetCommit that supports TRANSACTION_ABORTABLE.
@@ -35,7 +35,7 @@ const MIN_ABORTABLE_VERSION: i16 = 4;
 /// The first version of TxnOffsetCommit in which the broker adds the offsets partition to the transaction.
 const MIN_IMPLICIT_ADD_VERSION: i16 = 5;
 
-/// The transaction that a producer claims a batch belongs to.
+/// The transaction that a batch belongs to, according to its producer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TransactionClaim {
     pub transactional_id: Text,
@@ -82,8 +82,8 @@ impl Broker {
         codes
     }
 
-    /// Verifies that a group's offsets partition is part of the producer's transaction before offsets are committed in
-    /// it. This broker must be the group's coordinator.
+    /// Verifies that the producer's transaction includes the group's `__consumer_offsets` partition, before offsets are
+    /// committed. This broker must be the group's coordinator.
     pub(crate) async fn verify_txn_offsets(
         &self,
         version: i16,
@@ -173,8 +173,8 @@ impl PeerRequest for AddPartitionsToTxnRequest {
 }
 
 impl Shard<TxnCoordinatorShard> {
-    /// Adds partitions to a transaction, or verifies that they are in it. The request runs before this function
-    /// returns, unless the shard is loading.
+    /// Adds partitions to a transaction, or verifies that the transaction includes them. Unless the coordinator shard
+    /// is loading, it processes the request during this call, before the returned future is polled.
     pub(crate) fn add_partitions(
         self: &Arc<Self>,
         version: i16,

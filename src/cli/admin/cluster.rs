@@ -124,7 +124,7 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     format!("{}\n{}{}", info.render(), format_nodes(&status.nodes), rebalance_hint(status).unwrap_or_default())
 }
 
-/// Returns a hint to run a rebalance if an active broker has no replicas while another has several.
+/// If one active broker has no replicas while another has several, returns a hint that suggests rebalancing.
 fn rebalance_hint(status: &ClusterStatus) -> Option<String> {
     let mut eligible = status.nodes.iter().filter(|node| node.state() == NodeState::Active && !node.draining);
     let idle = eligible.clone().find(|node| node.replicas == 0)?.node_id;

@@ -1,4 +1,4 @@
-//! `dohle health`: a readiness check for supervisors and containers that have no HTTP client.
+//! `dohle health`: checks whether a node is ready. Useful in supervisors and containers that lack an HTTP client.
 
 use axum::body::{Body, to_bytes};
 use clap::Args;

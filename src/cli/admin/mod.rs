@@ -132,7 +132,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
 }
 
 impl AdminCommand {
-    /// Returns the kind of resource that this command looks up, for the hint "run `dohle <resource> list`".
+    /// Returns the kind of resource that this command looks up. "Not found" errors suggest `dohle <resource> list`.
     fn resource(&self) -> Option<&'static str> {
         match self {
             Self::Quorum(WithTarget { command: QuorumCommand::Recover(_), .. }) => None,

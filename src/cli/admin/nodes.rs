@@ -183,7 +183,7 @@ pub(super) async fn evacuate(
     remove_voter(admin, node_id, progress).await
 }
 
-/// Waits for an evacuated node to stop, then unregisters it.
+/// Waits for a drained node to stop, then unregisters it.
 pub(super) async fn unregister(
     admin: &AdminClient,
     node_id: i32,
@@ -202,7 +202,7 @@ async fn describe(admin: &AdminClient, node_id: i32) -> Result<Node, CliError> {
     admin.call(NodesClient::new(admin.channel()).describe(DescribeNodeRequest { node_id })).await
 }
 
-/// Moves all replicas off a node. Fails if no other broker can take some of them.
+/// Moves all replicas off a node. Fails if any replica has no other broker to move to.
 async fn move_replicas(
     admin: &AdminClient,
     node_id: i32,
@@ -236,7 +236,7 @@ async fn ensure_other_node(admin: &AdminClient, node_id: i32) -> Result<(), CliE
     Err(CliError { exit: Exit::Unsafe, message })
 }
 
-/// Removes the node from the quorum if it is a voter. A spare controller, if any, becomes a voter in its place.
+/// Removes the node from the quorum if it is a voter. A non-voting controller, if there is one, takes its place.
 async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
     let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;
     if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
@@ -291,7 +291,7 @@ pub(super) fn format_removed(node: &RemovedNode) -> String {
     format!("removed node {}{suffix}\n", node.node_id)
 }
 
-/// Describes how partitions are affected until the removed node is replaced. Returns `None` if it has no replicas.
+/// Describes how removing the node affects its partitions. Returns `None` if the node has no replicas.
 fn removal_impact(node: &RemovedNode) -> Option<String> {
     let RemovedNode { replicas, under_min_isr, offline, .. } = node;
     (*replicas > 0).then(|| {

@@ -24,7 +24,7 @@ pub(in crate::cli) struct Operator {
 }
 
 impl Operator {
-    /// Creates an operator for the admin port at `address`. That node must stay up while commands run.
+    /// Creates an operator that connects to the admin port at `address`. The node there must stay up during commands.
     pub(in crate::cli) fn new(address: String, world: &World, timeout: Duration) -> Self {
         Self { world: world.clone(), address, timeout }
     }
@@ -56,7 +56,7 @@ impl Operator {
         self.retry(evacuate).await
     }
 
-    /// Runs the second half of `dohle node decommission`: waits for the node to stop, then unregisters it.
+    /// Waits for the node to stop, then unregisters it. These are the final steps of `dohle node decommission`.
     pub(in crate::cli) async fn unregister(&self, node: NodeId) -> Result<(), CliError> {
         let unregister =
             async |admin: &AdminClient| nodes::unregister(admin, node.0, &mut Progress::default()).await.map(drop);
@@ -66,8 +66,8 @@ impl Operator {
         }
     }
 
-    /// Retries `command` until the timeout while the cluster is not ready, for example during a controller election.
-    /// The effects of failed attempts are not rolled back.
+    /// Runs `command`, retrying if the cluster is not ready, for example during a controller election. Gives up when
+    /// the timeout expires. The effects of failed attempts are not rolled back.
     async fn retry(&self, command: impl AsyncFn(&AdminClient) -> Result<(), CliError>) -> Result<(), CliError> {
         let deadline = Instant::now() + self.timeout;
         loop {

@@ -112,7 +112,7 @@ pub(super) async fn change_voters(
     wait_for_change(admin, change, progress).await
 }
 
-/// Waits until the quorum has a leader and its voters reflect `change`.
+/// Waits until the quorum has a leader and `change` has been applied to the set of voters.
 pub(super) async fn wait_for_change(
     admin: &AdminClient,
     change: &ChangeQuorumRequest,

@@ -188,7 +188,7 @@ pub(super) async fn reassign(
     }
 }
 
-/// Selects the reassignments to start, up to `limit`. Partitions that are already moving are always included.
+/// Returns the planned moves of partitions that are already moving, plus as many new moves as `limit` allows.
 fn next_moves(plan: Vec<Reassignment>, moving: &BTreeSet<(String, i32)>, limit: MoveLimit) -> Vec<Reassignment> {
     let (mut next, new): (Vec<_>, Vec<_>) =
         plan.into_iter().partition(|m| moving.contains(&(m.topic.clone(), m.partition)));

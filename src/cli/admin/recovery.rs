@@ -129,7 +129,7 @@ pub(super) async fn recover(
     finish(&recovery, (!yes).then_some(unconfirmed), world, output, console)
 }
 
-/// Prints the recovery summary and commits the recovery. If `unconfirmed` holds an error message, fails instead.
+/// Prints a summary of the recovery, then commits it. If `unconfirmed` is set, returns that error without committing.
 fn finish(
     recovery: &PreparedRecovery,
     unconfirmed: Option<&str>,

@@ -1,4 +1,4 @@
-//! `dohle cluster restart --rolling`: restarts a lab's nodes one at a time, waiting for all replicas to be in sync.
+//! `dohle cluster restart --rolling`: restarts each `dohle lab` node in turn, waiting for replicas to catch up.
 //!
 //! The command sends SIGTERM to local processes, and relies on the lab to start each node again. Other clusters can
 //! follow the same steps with systemd or Kubernetes as the supervisor.

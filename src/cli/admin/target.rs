@@ -52,7 +52,7 @@ impl Target {
     }
 }
 
-/// Returns the admin address configured in `env`. In a container, the CLI shares the node's environment.
+/// Returns the admin address that a local node would use if started with the environment variables in `env`.
 fn local_address(env: Vec<(String, String)>) -> String {
     let (NodeConfig { admin_listen, .. }, _) = NodeConfig::load(None, env, &[]);
     match admin_listen {
@@ -195,7 +195,7 @@ fn connect_error(address: &str, error: &io::Error) -> CliError {
     CliError { exit: Exit::CannotConnect, message: format!("cannot connect to {address}: {error}\nhint: {hint}") }
 }
 
-/// Returns the innermost cause of an error, because the outer errors add only the names of library layers.
+/// Returns the innermost cause of an error. The outer errors only say which library passed the error on.
 fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -241,7 +241,7 @@ pub(super) fn not_found(kind: &str, id: &str, existing: &[Text]) -> CliError {
     CliError { exit: Exit::NotFound, message }
 }
 
-/// Formats `value` in the requested output format, using `as_text` for tables.
+/// Formats `value` as JSON or as text, depending on `output`. `as_text` produces the text form.
 pub(super) fn render<T: Serialize>(value: &T, output: Output, as_text: impl FnOnce(&T) -> String) -> String {
     match output {
         Output::Table => as_text(value),

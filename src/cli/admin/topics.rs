@@ -105,7 +105,7 @@ pub(super) async fn run(command: TopicCommand, admin: &AdminClient, output: Outp
     }
 }
 
-/// Returns a client with a raised message size limit, since a topic with many partitions is sent as one message.
+/// Returns a client that accepts large responses, because all partitions of a topic arrive in one message.
 fn new_client(admin: &AdminClient) -> TopicsClient<Channel> {
     TopicsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }

@@ -44,7 +44,7 @@ pub(super) struct ResponseStats {
     pub(super) bytes: u64,
 }
 
-/// The pipelining depth and measurement window of a benchmark phase.
+/// The settings of a benchmark phase: how many requests to keep in flight, and when to measure.
 #[derive(Clone, Copy)]
 pub(super) struct PhaseConfig {
     pub(super) in_flight: usize,

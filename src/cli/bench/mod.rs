@@ -177,7 +177,7 @@ struct Bench<'a> {
     world: &'a World,
 }
 
-/// The broker address and the partitions assigned to one connection.
+/// The plan for one connection: which broker it connects to and which partitions it uses.
 struct ConnectionPlan {
     address: String,
     partitions: Vec<PartitionIndex>,
@@ -389,7 +389,7 @@ struct CpuTimes {
 }
 
 impl CpuTimes {
-    /// Returns the CPU time used since `before`. Subtracts per thread, because write-back threads start and exit.
+    /// Returns the CPU time used since `before`. Write-back threads come and go, so each is compared separately.
     fn since(mut self, before: &Self) -> Self {
         self.server = self.server.saturating_sub(before.server);
         for (thread, time) in &mut self.write_back {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::driver::PhaseStats;
 use crate::cli::console::TextTable;
 
-/// The benchmark settings, repeated in the report.
+/// The benchmark settings that are shown in the report.
 #[derive(Clone, Serialize)]
 pub(super) struct BenchPlan {
     pub(super) partitions: i32,
@@ -36,7 +36,7 @@ pub(super) struct PhaseResult {
     pub(super) usage: Option<ResourceUsage>,
 }
 
-/// The brokers' CPU time during the measurement window, and their resident memory at its end.
+/// The brokers' CPU time during the measurement window, and their resident memory when the window ends.
 #[derive(Clone, Copy)]
 pub(super) struct ResourceUsage {
     pub(super) cpu: Duration,

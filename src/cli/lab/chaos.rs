@@ -34,7 +34,7 @@ const WARM_UP: Duration = Duration::from_secs(1);
 /// The range of the random delay between two steps.
 const STEP_DELAY_MS: std::ops::Range<u64> = 100..1_500;
 
-/// Returns the steps for a seed, in time order. The last steps restore every node that is still down.
+/// Generates a fault schedule from `seed`, in time order. The last steps restore every node that is still down.
 pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) -> Vec<ChaosStep> {
     let mut rng = Rng::new(seed);
     let mut down: BTreeMap<NodeId, FaultReport> = BTreeMap::new();

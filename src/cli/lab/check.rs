@@ -27,7 +27,7 @@ pub(super) struct ProducerPartition {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct SeqNo(pub(super) u64);
 
-/// The contents of a lab record's value, which identify the record.
+/// The identifying fields that the lab writes into the value of each record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct RecordStamp {
     pub(super) run: RunId,
@@ -145,7 +145,7 @@ impl ReadHistory {
         }
     }
 
-    /// Tracks a consumed record. Returns its origin and sequence number, or `None` if unexpected or duplicated.
+    /// Tracks a consumed record. Returns its producer, partition and sequence, unless it is unexpected or a duplicate.
     pub(super) fn on_record(
         &mut self,
         partition: PartitionIndex,
@@ -241,9 +241,9 @@ pub(super) struct Findings {
     pub(super) reordered: u64,
     /// Records stored at a different offset than the acknowledged one.
     pub(super) wrong_offset: u64,
-    /// Records that the two consumers read at different offsets, or whose offset is not the previous offset plus one.
+    /// Records on which the live consumer and the final read disagree, plus records with a non-consecutive offset.
     pub(super) inconsistent: u64,
-    /// The number of records found in a partition that this lab run never sent them to.
+    /// The number of records that are not from this lab run or were found in the wrong partition.
     pub(super) unexpected: u64,
     pub(super) first_lost: Vec<LostRecord>,
 }

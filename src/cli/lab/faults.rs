@@ -20,7 +20,7 @@ use crate::wire::messages::metadata::MetadataRequest;
 /// The timeout for looking up the active controller.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Injects a fault into a node, waits until the node is down, and records both in the timeline.
+/// Injects a fault into a node and waits until the node is down. Records both events in the timeline.
 pub(super) async fn inject_fault(
     node: NodeId,
     fault: FaultReport,

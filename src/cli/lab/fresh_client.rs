@@ -16,13 +16,13 @@ use crate::base::ids::{NodeId, PartitionIndex};
 use crate::client::{KafkaCluster, Producer, ProducerOptions};
 use crate::wire::Text;
 
-/// The topic that fresh clients write to.
+/// The topic that a `FreshClient` writes to when it measures failover time.
 pub(super) const TOPIC: Text = Text::from_static("lab-newcomers");
 
 /// The interval between metadata requests while waiting for new leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A client that avoids connecting to the paused node, and writes to the partitions which that node led.
+/// A client that measures failover by writing to the partitions a paused node led, without contacting that node.
 pub(super) struct FreshClient {
     node: NodeId,
     led: BTreeSet<PartitionIndex>,

@@ -22,7 +22,7 @@ use crate::cli::admin::{CliError, Operator};
 use crate::client::KafkaCluster;
 use crate::host;
 
-/// The refresh interval of the view on a terminal. Without a terminal, `PRINT_INTERVAL` applies.
+/// How often the live view is redrawn on a terminal. Without a terminal, it is printed every `PRINT_INTERVAL`.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -113,7 +113,7 @@ impl LiveCommand {
 enum NodeChange {
     /// Waits for the node to join, then rebalances the partitions over all nodes.
     Join,
-    /// Moves the node's leaders, replicas and voter role to other nodes.
+    /// Moves the node's partition leaderships, replicas and quorum voter role to other nodes.
     Drain,
     /// Removes the stopped node from the cluster metadata.
     Remove,

@@ -47,7 +47,7 @@ pub(super) fn partitions() -> impl Iterator<Item = TopicPartition> {
     (0..PARTITIONS).map(|index| TopicPartition::new(&TOPIC, PartitionIndex(index)))
 }
 
-/// A running client load. Dropping it aborts the load, and [`Load::finish`] stops it gracefully.
+/// The lab's running clients. Call [`Load::finish`] to stop them gracefully. Dropping this value aborts them.
 pub(super) struct Load {
     recorder: Recorder,
     cluster: KafkaCluster,
@@ -249,7 +249,7 @@ async fn poll_metadata(cluster: KafkaCluster) {
     }
 }
 
-/// Reads the whole topic from offset 0 over new connections. Also returns the error if the read is incomplete.
+/// Reads the whole topic over new connections. Returns the records read, plus an error if the read stopped early.
 pub(super) async fn read_back(
     world: &World,
     bootstrap: Vec<String>,

@@ -112,7 +112,7 @@ impl Scenario {
         }
     }
 
-    /// Returns the fault to inject, for scenarios that use only one kind.
+    /// Returns the fault that this scenario injects. Applies only to scenarios that use a single kind of fault.
     fn fault(self) -> FaultReport {
         match self {
             Self::RollingRestart => FaultReport::Stopped,
@@ -133,7 +133,7 @@ pub(super) fn run(arguments: &LabArguments, world: &World, console: &mut Console
     })
 }
 
-/// Runs the lab until it finishes or a signal such as Ctrl-C arrives. Dropping the lab's future cleans up.
+/// Runs the lab until it finishes or a signal such as Ctrl-C arrives. The lab is cleaned up in either case.
 async fn run_until_signal(arguments: &LabArguments, world: &World, console: &mut Console) -> Result<Exit, LabError> {
     let signal = tokio::select! {
         biased;

@@ -18,9 +18,9 @@ pub(super) struct FailoverPhases {
     pub(super) new_controller_ms: Option<u64>,
     /// The time until the first broker took over a partition from the failed node.
     pub(super) new_leader_ms: Option<u64>,
-    /// The time until the new leaders acknowledged a fresh client's writes, if the scenario measures this.
+    /// The time until the new leaders acknowledged writes from a newly created client, if the scenario measures this.
     pub(super) fresh_write_ms: Option<u64>,
-    /// The time until creating a topic succeeded, which requires a reachable active controller. `None` if unmeasured.
+    /// The time until a topic could be created, which shows that a controller was reachable. `None` if not measured.
     pub(super) create_topic_ms: Option<u64>,
 }
 

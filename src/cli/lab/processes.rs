@@ -208,7 +208,7 @@ impl LabNodes {
         LabManifest::new(&self.dir.path, self.nodes.iter().filter_map(entry).collect())
     }
 
-    /// Restarts the first node that was stopped gracefully from outside the lab, if any, and returns its id.
+    /// Restarts a node that something other than the lab shut down gracefully. Returns its id, if there is such a node.
     pub(super) fn supervise(&mut self) -> Result<Option<NodeId>, LabError> {
         for node in self.ids() {
             if self.has_stopped(node)? {
@@ -319,8 +319,8 @@ async fn probe(world: &World, admin: &str) -> io::Result<String> {
     Ok(response)
 }
 
-/// Finds `count` consecutive free ports. Avoids ephemeral ports, because an outgoing connection could take such a port
-/// before the node binds it, or connect to itself on that port while the node is down.
+/// Finds `count` consecutive free ports outside the ephemeral range. An outgoing connection could take an ephemeral
+/// port before the node binds it. A client could also connect to itself on that port while the node is down.
 async fn find_free_addresses(world: &World, count: u16) -> io::Result<Vec<String>> {
     let mut last_error = io::Error::other("no ports were tried");
     for _ in 0..MAX_PORT_ATTEMPTS {

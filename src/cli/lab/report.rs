@@ -86,7 +86,7 @@ pub(super) enum LabEvent {
         node: NodeId,
         fault: FaultReport,
         led_partitions: usize,
-        /// Whether the node was the active controller, or `None` if the scenario did not check.
+        /// Whether the failed node was the active controller, or `None` if the scenario did not check.
         #[serde(skip_serializing_if = "Option::is_none")]
         was_controller: Option<bool>,
     },
@@ -126,7 +126,7 @@ pub(super) enum LabEvent {
     Voters {
         nodes: Vec<i32>,
     },
-    /// The CPU load ended. Counts how often nodes were fenced, went silent or became the active controller.
+    /// The CPU stress phase ended. Holds the counts of fencings, unresponsive nodes and controller changes.
     SaturationEnded {
         fenced: usize,
         suspected: usize,
@@ -141,7 +141,7 @@ struct Outage {
     node: NodeId,
     fault: FaultReport,
     since: Duration,
-    /// When the node was confirmed down. The node may still have acknowledged records that were sent earlier.
+    /// The time when the node was confirmed down. Only writes sent after this time count as a recovery.
     down_at: Option<Duration>,
     /// The partitions that have not recovered yet, each with the time of its latest acknowledgement.
     waiting: BTreeMap<PartitionIndex, Duration>,
@@ -228,7 +228,7 @@ impl Timeline {
         self.outage.is_some()
     }
 
-    /// Returns the gap of every completed failover.
+    /// Returns how long writes were interrupted in each completed failover.
     pub(super) fn gaps(&self) -> Vec<Duration> {
         let gap = |(_, event): &(Duration, LabEvent)| match event {
             LabEvent::Recovered { gap, .. } => Some(*gap),
@@ -244,7 +244,7 @@ impl Timeline {
         self.events.iter().filter(|(_, event)| matches!(event, LabEvent::FaultInjected { .. })).count()
     }
 
-    /// Returns the duration of one phase in every failover for which it was measured.
+    /// Returns the duration of the selected `phase` in each failover. Skips failovers that did not measure it.
     fn phase(&self, phase: impl Fn(&FailoverPhases) -> Option<u64>) -> Vec<Duration> {
         let duration = |(_, event): &(Duration, LabEvent)| match event {
             LabEvent::Failover { phases, .. } => phase(phases).map(Duration::from_millis),
@@ -538,8 +538,16 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let gap = last_gap(&timeline);
-        assert_eq!(gap, (at(100), at(110), 0), "a gap that began before the change should count in full");
-        assert_eq!(last_gap(&stalled), (at(200), at(190), 0), "a gap that outlasts the change should be counted");
+        assert_eq!(
+            gap,
+            (at(100), at(110), 0),
+            "a write gap that began before the membership change should count in full"
+        );
+        assert_eq!(
+            last_gap(&stalled),
+            (at(200), at(190), 0),
+            "a write gap that is still open when the membership change ends should be counted"
+        );
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl<'a> ScaleScenario<'a> {
         self.wait_healthy(node, check).await.map(drop)
     }
 
-    /// Waits until the cluster is healthy and `extra_check` reports no problem. Polls a node other than `changing`.
+    /// Waits until the cluster is healthy and `extra_check` passes. Avoids querying the node being changed.
     async fn wait_healthy(
         &self,
         changing: NodeId,

@@ -81,7 +81,7 @@ pub(super) async fn run_headless(
     Ok(exit)
 }
 
-/// Returns the first panic in the nodes' logs. A crash could otherwise go unnoticed, as scenarios restart nodes.
+/// Returns the first panic in the nodes' logs. Scenarios restart nodes, which could otherwise hide a crash.
 fn first_panic(logs: &[String]) -> Option<String> {
     let line = logs.iter().flat_map(|log| log.lines()).find(|line| line.contains(" panicked at "))?;
     Some(format!("a node crashed: {line}"))
@@ -139,7 +139,7 @@ impl ScenarioRunner<'_> {
         Ok(None)
     }
 
-    /// Saturates the CPUs, then counts how often nodes were fenced, went silent or became the active controller.
+    /// Saturates the CPUs, then counts the fencings, unresponsive nodes and controller changes in the logs.
     async fn run_saturated(
         &mut self,
         plan: &ScenarioPlan,
@@ -225,7 +225,7 @@ impl ScenarioRunner<'_> {
         Ok(None)
     }
 
-    /// Runs the `chaos` schedule for the plan's seed.
+    /// Runs the `chaos` scenario, which injects faults on a random schedule generated from `plan.seed`.
     async fn run_chaos(&mut self, plan: &ScenarioPlan) -> Result<Option<String>, LabError> {
         let started = Instant::now();
         let nodes: Vec<NodeId> = self.nodes.ids().into_iter().collect();
@@ -244,7 +244,7 @@ impl ScenarioRunner<'_> {
         self.wait_in_sync().await
     }
 
-    /// Retries creating a topic until it succeeds. Returns the milliseconds elapsed since the fault.
+    /// Retries creating a topic. Returns the milliseconds from `since` until success, or `None` on timeout.
     async fn time_create_topic(&self, since: Instant) -> Option<u64> {
         let name = Text::from(format!("accepted-{:016x}", self.world.entropy.next_u64()));
         let topic = CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };

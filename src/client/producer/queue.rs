@@ -1,4 +1,4 @@
-//! The producer's state for one partition: queued records and unacknowledged batches. `sender` does all the I/O.
+//! The producer's queued records and unacknowledged batches for one partition. The `sender` module does the I/O.
 //!
 //! ```text
 //!  waiting records ──take──► outstanding batches, in sequence order ──► delivered or failed
@@ -113,7 +113,7 @@ impl PartitionQueue {
         self.needs_epoch_bump = false;
     }
 
-    /// Returns whether there is a batch to retry, or a new batch can be created.
+    /// Returns whether the queue has a batch to retry or can create a new batch.
     pub(super) fn has_sendable(&self) -> bool {
         self.has_retry() || self.can_create_batch()
     }

@@ -167,7 +167,7 @@ impl Sender {
         }
     }
 
-    /// If a request has stalled, closes the connections to former leaders that still have batches in flight.
+    /// If any response is overdue, closes the connection to each former leader that still has batches in flight.
     fn close_stalled(&mut self, now: Instant) {
         if !now.checked_sub(STALL_TIMEOUT).is_some_and(|cutoff| self.pool.has_request_before(cutoff)) {
             return;

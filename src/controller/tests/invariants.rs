@@ -23,7 +23,7 @@ pub(crate) struct InvariantChecker {
     /// The replicas that restarted with an empty disk and have not caught up since.
     wiped: BTreeMap<PartitionKey, ReplicaSet>,
     pub elections: usize,
-    /// The number of elections of a replica that may lack committed records.
+    /// The number of elections in which the new leader may have lacked committed records.
     pub unclean_elections: usize,
     /// The number of completed reassignments, excluding cancelled ones.
     pub reassignments: usize,
@@ -174,7 +174,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Marks replicas as unflushed: the ISR if the topic does not use `fsync`, or all after an unclean election.
+    /// Marks the ISR as unflushed if the topic does not use `fsync`. An unclean election marks every replica unflushed.
     fn clear_flushed(&mut self, image: &Image, key: PartitionKey, old: &Partition, new: &Partition) {
         let on_disk = self.on_disk.entry(key).or_default();
         if !image.configs().commits_are_flushed(key.0) {
@@ -185,7 +185,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Simulates a commit if the ISR is large enough, after which only ISR members have every committed record.
+    /// Simulates a commit if the ISR is large enough. After a commit, only ISR members have every committed record.
     fn commit(&mut self, key: PartitionKey, partition: &Partition, min_isr: usize) {
         let state = &partition.state;
         if state.leader.is_some() && state.isr.len() >= min_isr {

@@ -1,4 +1,4 @@
-//! Tests that replicas are spread evenly across nodes and racks, and that survivors share a failed node's load.
+//! Tests that replicas are spread evenly across nodes and racks, and that a failed node's load is shared by the rest.
 
 use super::world::{World, registration};
 use crate::base::ids::NodeId;

@@ -96,7 +96,7 @@ fn register(rng: &mut Rng, world: &World, node: NodeId, restarts: &mut usize) ->
     Command::Register(Register { cluster: CLUSTER, node, previous_epoch, registration })
 }
 
-/// Generates a report that some of a node's replicas are offline, including a nonexistent replica.
+/// Generates a report that some of a node's replicas are offline. The report also names a nonexistent replica.
 fn take_offline(rng: &mut Rng, world: &World, node: NodeId) -> Command {
     let hosted = world.image.topics().hosted_by(node).map(|(topic, index, _)| (topic.id, index));
     let mut replicas: Vec<_> = hosted.filter(|_| rng.one_in(2)).collect();
@@ -125,7 +125,7 @@ fn grow(rng: &mut Rng) -> Command {
     Command::CreatePartitions(CreatePartitions { topics: vec![topic], validate_only: false })
 }
 
-/// Generates a request to replace one replica, move to random replicas, or cancel a reassignment.
+/// Generates a request that replaces one replica, moves a partition to random nodes, or cancels a reassignment.
 fn reassign(rng: &mut Rng, world: &World) -> Command {
     let Some((topic, partition, it)) = any_partition(rng, world) else { return create(rng) };
     let mut nodes: Vec<NodeId> = match rng.below(4) {

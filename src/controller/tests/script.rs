@@ -149,8 +149,8 @@ impl ScriptRunner {
         (topic.to_owned(), PartitionIndex(index.parse().expect("invalid partition index")))
     }
 
-    /// Parses `log-ends NODE orders-0=EPOCH/OFFSET`, `strays NODE orders-0=EPOCH/OFFSET`, `adopt orders` and
-    /// `purge orders`. Before a recovery, the id of a stray topic is derived from its name.
+    /// Parses `log-ends NODE orders-0=EPOCH/OFFSET`, `strays NODE orders-0=EPOCH/OFFSET`, `adopt orders` and `purge
+    /// orders`. Until the script runs a metadata recovery, a stray topic's id is derived from its name.
     fn log_command(&self, verb: &str, args: &Args<'_>) -> Command {
         let existing =
             |name: &str| self.world.image.topics().named(name).filter(|_| self.world.recovery.has_happened());

@@ -28,7 +28,7 @@ pub(crate) struct World {
     pub connected: Vec<NodeId>,
     pub controllers: Vec<ControllerLevel>,
     pub now: WallMillis,
-    /// The time between commands. The default is long enough that no node counts as recently registered.
+    /// The simulated time between commands. By default, enough time passes that no node counts as newly registered.
     pub pace_ms: i64,
     pub recovery: RecoveryId,
     commands: u128,

@@ -58,7 +58,7 @@ pub struct GroupSettings {
     pub consumer: ConsumerSettings,
 }
 
-/// Settings of consumer groups (KIP-848). A group can override the session timeout and the two intervals.
+/// Settings of consumer groups (KIP-848). Some of them can be overridden for an individual group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumerSettings {
     pub session_timeout_ms: u64,

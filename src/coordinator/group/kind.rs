@@ -16,7 +16,7 @@ use crate::wire::Text;
 pub(crate) struct Group {
     pub kind: GroupKind,
     pub offsets: GroupOffsets,
-    /// The deadline under which the group is registered in the coordinator's timer queue.
+    /// The time of the group's entry in the coordinator's timer queue, if it has an entry.
     pub scheduled_at: Option<Millis>,
     /// The group's share of the member memory budget. Set only while this broker is the group's coordinator.
     pub charge: Option<Charge>,
@@ -79,7 +79,7 @@ impl Group {
         }
     }
 
-    /// Returns whether the group's subscribed topics are known. If not, offsets of unused topics cannot be deleted.
+    /// Returns whether the coordinator can tell which topics the group subscribes to. Deleting offsets requires this.
     pub fn has_known_subscriptions(&self) -> bool {
         match &self.kind {
             GroupKind::Classic(group) => group.is_empty() || group.has_consumer_protocol(),

@@ -81,7 +81,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Handles Heartbeat. An "unknown member" or "fenced" response is delayed until the group's records are committed.
-    /// Other responses are sent at once, so that slow replication cannot make live members appear dead.
+    /// Other responses are sent at once, because waiting for slow replication could make live members time out.
     pub(crate) fn heartbeat(&mut self, env: &mut Env<'_>, request: &HeartbeatRequest) -> Reply<HeartbeatResponse> {
         let result = match self.find_group(&request.group_id) {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.heartbeat(env.now, request),

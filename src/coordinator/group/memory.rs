@@ -44,7 +44,7 @@ impl MemberBudget {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a request was rejected for exceeding the memory budget since the last call.
+    /// Returns whether the memory budget has caused any request to be rejected since this method was last called.
     pub(crate) fn take_rejection(&self) -> bool {
         self.has_rejected.load(Ordering::Relaxed) && self.has_rejected.swap(false, Ordering::Relaxed)
     }
@@ -57,7 +57,7 @@ impl MemberBudget {
         self.admit_up_to(self.limit_bytes, new_bytes.saturating_sub(old_bytes))
     }
 
-    /// Like [`Self::admit`], but for an existing member. Small increases are allowed until usage is twice the budget.
+    /// Like [`Self::admit`], but for an existing member, which may grow slightly until total use is twice the budget.
     pub(super) fn admit_existing(&self, old_bytes: usize, new_bytes: usize) -> Result<(), AppendError> {
         self.admit_up_to(self.limit_bytes.saturating_mul(2), new_bytes.saturating_sub(old_bytes))
     }
@@ -71,7 +71,7 @@ impl MemberBudget {
         Err(AppendError::NotAvailable)
     }
 
-    /// Sets the charge of a group to `bytes`.
+    /// Records in `charge` that a group now uses `bytes` of the memory budget.
     pub(super) fn update(&self, charge: &mut Option<Charge>, bytes: usize) {
         if charge.as_ref().map_or(0, |charge| charge.bytes) != bytes {
             *charge = None;

@@ -31,7 +31,7 @@ pub struct GroupCoordinatorShard {
     next_cleanup: Option<Millis>,
     /// For each producer with an open transaction, the groups in which it has pending offsets.
     pub(super) open_transactions: BTreeMap<ProducerId, BTreeSet<Text>>,
-    /// The log offset of the latest deletion. A group is reported as missing only after this offset is committed.
+    /// The log offset of the latest deletion. It must be committed before a group is reported as missing.
     pub(super) deleted_at: Option<Offset>,
 }
 
@@ -62,7 +62,7 @@ impl GroupCoordinatorShard {
         group.into_iter().chain(self.next_cleanup).min()
     }
 
-    /// Handles session and rebalance timeouts, and expires offsets. Visits a group at most once per call, for fairness.
+    /// Handles session and rebalance timeouts, at most once per group for fairness. Also deletes expired offsets.
     pub fn tick(&mut self, env: &mut Env<'_>) {
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
             let result = self.by_id.get_mut(&id).map_or(Ok(()), |group| group.tick(env));
@@ -203,7 +203,7 @@ impl GroupCoordinatorShard {
     }
 }
 
-/// The first DescribeGroups version that reports a missing group with GROUP_ID_NOT_FOUND as well as the state `Dead`.
+/// The first DescribeGroups version that returns GROUP_ID_NOT_FOUND for a missing group.
 const MIN_NOT_FOUND_VERSION: i16 = 6;
 
 fn to_listed_group(id: &Text, group: &Group) -> ListedGroup {

@@ -115,8 +115,8 @@ pub fn compact(records: &[LogEntry]) -> Vec<LogEntry> {
     records.iter().enumerate().filter(is_kept).map(|(_, it)| it.clone()).collect()
 }
 
-/// Runs a test with many seeds and prints the seed that fails. `{name}_SEED=17` replays one seed, and
-/// `{name}_SEEDS=5000` runs 5000. Returns the sum of the runs' results, so that callers can check for progress.
+/// Runs a test with many seeds and prints any failing seed. Set `{name}_SEED` to replay one seed, or `{name}_SEEDS` to
+/// choose the number of seeds. Returns the sum of the counts that `run` returns.
 pub fn for_seeds(name: &str, default_count: u64, run: impl Fn(u64) -> u64) -> u64 {
     let number = |key: String| std::env::var(key).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds = match number(format!("{name}_SEED")) {

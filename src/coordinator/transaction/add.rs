@@ -16,7 +16,7 @@ use crate::wire::{ErrorCode, Text};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// The first AddPartitionsToTxn version sent by brokers, which add partitions only for transaction version 2 clients.
+/// The first AddPartitionsToTxn version that brokers send. They add partitions only under transaction version 2.
 const MIN_BROKER_REQUEST_VERSION: i16 = 4;
 
 impl TxnCoordinatorShard {

@@ -43,7 +43,7 @@ impl TxnCoordinatorShard {
         self.submit(env, id, TxnRequest::InitProducerId(version, body.clone()));
     }
 
-    /// Handles AddPartitionsToTxn for one transaction. The caller converts requests older than version 4 to this form.
+    /// Handles AddPartitionsToTxn for one transaction. The caller converts older requests to the version 4 format.
     pub(crate) fn add_partitions(
         &mut self,
         env: &mut Env<'_>,

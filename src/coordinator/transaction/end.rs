@@ -1,4 +1,4 @@
-//! Records the outcome of a transaction, on EndTxn or when the coordinator aborts the transaction.
+//! Records the outcome of a transaction that is ended by an EndTxn request or aborted by the coordinator.
 
 use super::env::Env;
 use super::init::allocate_id;
@@ -14,8 +14,8 @@ use crate::wire::{ErrorCode, Text};
 const MIN_EPOCH_BUMP_VERSION: i16 = 5;
 
 impl TxnCoordinatorShard {
-    /// Handles EndTxn. The response carries the producer ID and epoch for the next transaction, and does not wait for
-    /// the markers to be written. A retry gets the same response.
+    /// Handles EndTxn, without waiting for the transaction markers to be written. The response carries the producer ID
+    /// and epoch for the next transaction. A retried request gets the same response.
     pub(super) fn handle_end_txn(
         &mut self,
         env: &mut Env<'_>,
@@ -53,7 +53,7 @@ impl TxnCoordinatorShard {
         self.write_end(env, id, &prepared, outcome)
     }
 
-    /// Writes the Prepare record, or the Complete record directly if the transaction has no partitions.
+    /// Writes the transaction's `Prepare` state to the log, or skips to `Complete` if it has no partitions.
     fn write_end(
         &mut self,
         env: &mut Env<'_>,

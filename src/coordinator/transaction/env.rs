@@ -27,7 +27,7 @@ pub struct Env<'a> {
     pub new_producer_id: &'a mut dyn FnMut() -> Option<ProducerId>,
     /// The responses that this step produces, including those to earlier requests.
     pub replies: &'a mut Vec<DelayedTxnReply>,
-    /// The markers that the caller must write to the partitions of ending transactions.
+    /// The commit and abort markers that the caller must write to data partitions.
     pub markers: &'a mut Vec<MarkerRequest>,
 }
 
@@ -43,8 +43,8 @@ pub enum TxnResponse {
     EndTxn(EndTxnResponse),
 }
 
-/// A transaction marker and its target partitions. While this broker is the coordinator, the caller retries until each
-/// partition has the marker or has been deleted.
+/// A request to write a transaction marker to a set of partitions. The caller retries until each partition has the
+/// marker or is deleted, or until this broker stops being the coordinator.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MarkerRequest {
     pub transactional_id: Text,

@@ -9,8 +9,8 @@ use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProduce
 use crate::wire::{ErrorCode, Text};
 
 impl TxnCoordinatorShard {
-    /// Handles InitProducerId. Any ongoing transaction is first aborted with an epoch that no producer ever receives,
-    /// so the old producer can neither continue the aborted transaction nor mistake a later transaction for its own.
+    /// Handles InitProducerId. First aborts any ongoing transaction, using an epoch that is never given to a producer.
+    /// The old producer thus cannot continue that transaction or mistake a later transaction for its own.
     pub(super) fn handle_init_producer_id(
         &mut self,
         env: &mut Env<'_>,
@@ -50,14 +50,14 @@ fn expected_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerI
     }
 }
 
-/// Checks that the current producer requested the epoch bump. A request with the previous epoch counts as a retry after
-/// a lost response, unless an ongoing transaction proves that the producer already has the new epoch.
+/// Checks that a request to bump the epoch comes from the current producer. The previous epoch is accepted as a retry,
+/// unless a transaction is ongoing, which proves that the producer already received the new epoch.
 fn check_epoch_bump(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
     let is_retry = txn.state != TxnState::Ongoing && is_already_bumped(txn, producer);
     if producer == txn.producer || is_retry { Ok(()) } else { Err(ErrorCode::ProducerFenced) }
 }
 
-/// Returns whether the current epoch resulted from an earlier request by this same producer.
+/// Returns whether `producer` already requested the bump that led to the current epoch.
 fn is_already_bumped(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> bool {
     txn.last_epoch == Some(producer.epoch) && txn.follows(producer)
 }

@@ -16,7 +16,7 @@ use crate::wire::{ErrorCode, Text};
 /// The filters of a ListTransactions request.
 pub struct TransactionFilter {
     states: BTreeSet<Text>,
-    /// Whether the request filters by state, even if all the states that it names are unknown.
+    /// Whether the request has a state filter. This is true even if the filter names only unknown states.
     filters_by_state: bool,
     producer_ids: BTreeSet<i64>,
     longer_than_ms: Option<i64>,

@@ -18,7 +18,7 @@ const NO_TIMEOUT: i32 = i32::MAX;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TxnMetadata {
     pub producer: ProducerIdAndEpoch,
-    /// The producer ID before the last state change. It differs from the current ID only after epoch exhaustion.
+    /// The producer ID before the last state change. The ID changes only when it runs out of epochs.
     pub previous_id: ProducerId,
     /// The producer ID to switch to when the transaction completes, if the current ID's epochs are exhausted.
     pub next_id: Option<ProducerId>,
@@ -34,7 +34,7 @@ pub(crate) struct TxnMetadata {
     pub version: i16,
 }
 
-/// The classification of a valid EndTxn request as a first attempt or a retry.
+/// Whether a valid EndTxn request is a first attempt or a retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EndAttempt {
     First,
@@ -86,7 +86,7 @@ impl TxnMetadata {
         if is_current { Ok(()) } else { Err(ErrorCode::ProducerFenced) }
     }
 
-    /// Returns whether the current producer ID and epoch are exactly one bump after `client`.
+    /// Returns whether one epoch bump from `client` leads to the current producer ID and epoch.
     pub fn follows(&self, client: ProducerIdAndEpoch) -> bool {
         let current = self.producer;
         let has_next_epoch = current.id == client.id && current.epoch.0.checked_sub(1) == Some(client.epoch.0);
@@ -94,8 +94,8 @@ impl TxnMetadata {
         has_next_epoch || has_new_id && current.id != client.id && self.previous_id == client.id
     }
 
-    /// Returns whether the last transaction ended by bumping the epoch from `client`'s to the current epoch. Without
-    /// such a bump, a request with the previous epoch must come from a fenced producer.
+    /// Returns whether ending the last transaction bumped the epoch of `client` to the current epoch. If not, a request
+    /// that carries the previous epoch must come from a fenced producer.
     fn was_bumped_from(&self, client: ProducerIdAndEpoch) -> bool {
         self.version >= TXN_VERSION_2 && self.follows(client)
     }
@@ -175,7 +175,7 @@ impl TxnMetadata {
         }
     }
 
-    /// Returns the Prepare state with a bumped epoch. `next_id` is set if the producer's epochs are exhausted.
+    /// Returns the `Prepare` state with a bumped epoch. Pass `next_id` if the producer ID has run out of epochs.
     pub fn prepare_end(&self, outcome: TxnOutcome, next_id: Option<ProducerId>, now: WallMillis) -> Self {
         Self {
             producer: self.producer.bump(),
@@ -250,8 +250,8 @@ pub(crate) enum TxnState {
     Complete(TxnOutcome),
 }
 
-/// Kafka's transaction states, indexed by their ID in the log. The last two are never written: Kafka uses them in
-/// memory while deleting a transactional ID or fencing a producer, and Dohle needs no such intermediate states.
+/// Kafka's transaction states, indexed by their ID in the log. `Dead` and `PrepareEpochFence` are never written. Kafka
+/// uses them only in memory, and this broker does not need them.
 const STATES: [(&str, Option<TxnState>); 8] = [
     ("Empty", Some(TxnState::Empty)),
     ("Ongoing", Some(TxnState::Ongoing)),

@@ -30,7 +30,7 @@ pub struct TxnCoordinatorShard {
     timers: BTreeSet<(Millis, Text)>,
     /// The time of the next check for expired IDs, or `None` if this broker does not lead the partition.
     next_cleanup: Option<Millis>,
-    /// The log offset of the latest tombstone. An ID is reported as unknown only after this offset is committed.
+    /// The log offset of the latest tombstone. It must be committed before a transactional ID is reported as unknown.
     deleted_at: Option<Offset>,
 }
 
@@ -138,7 +138,8 @@ impl TxnCoordinatorShard {
         self.by_id.get(id).map_or(self.deleted_at, |entry| Some(entry.written_at))
     }
 
-    /// Appends and applies the new state of a transactional ID, then starts its timeout or requests its markers.
+    /// Appends and applies a transactional ID's new state. Starts the transaction timeout or requests markers if
+    /// needed.
     pub(super) fn write(&mut self, env: &mut Env<'_>, id: &Text, transaction: TxnMetadata) -> Result<(), AppendError> {
         let record = records::to_record(id, Some(&transaction));
         let offset = match transaction.state {
@@ -204,7 +205,7 @@ impl TxnCoordinatorShard {
         self.reschedule(id, env.now);
     }
 
-    /// Stops waiting for partitions that have the marker or were deleted. Completes the transaction if none remain.
+    /// Marks `partitions` as done (marker written or partition deleted). Completes the transaction once all are done.
     pub fn on_markers_written(
         &mut self,
         env: &mut Env<'_>,

@@ -25,7 +25,7 @@ pub(super) struct KeyScan {
     pub map: OffsetMap,
     pub aborted: AbortedRanges,
     cursor: ScanCursor,
-    /// A second scan that reads ahead to find aborted transactions. It starts at the first transactional batch.
+    /// A scan that runs ahead of the key scan to find aborted transactions. It starts at the first transactional batch.
     lookahead: Option<TxnLookahead>,
     end: Option<Offset>,
 }
@@ -37,7 +37,7 @@ struct TxnLookahead {
     open: BTreeMap<ProducerId, Offset>,
 }
 
-/// The first offset and marker offset of each producer's aborted transactions, in ascending order.
+/// Each producer's aborted transactions, as (first offset, abort marker offset) pairs in ascending order.
 #[derive(Default)]
 pub(super) struct AbortedRanges(BTreeMap<ProducerId, Vec<(Offset, Offset)>>);
 

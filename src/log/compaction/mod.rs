@@ -99,13 +99,13 @@ pub(crate) struct CleanerInput {
     pub max_map_bytes: usize,
     pub config: CleanerConfig,
     pub producers: BTreeMap<ProducerId, LastBatch>,
-    /// Whether every replica has copied the range being compacted. If not, transaction markers are kept, because a
-    /// replica that missed a marker would wrongly end the transaction with the producer's next marker.
+    /// Whether every replica has copied the range being compacted. If not, transaction markers are kept. A replica that
+    /// missed a marker would treat the producer's next marker as the outcome of the earlier transaction.
     pub is_fully_replicated: bool,
 }
 
 impl Log {
-    /// Returns the range to compact. Below `bound`, all records must be committed and all transactions complete.
+    /// Returns the range to compact. `bound` must not exceed the high watermark or the last stable offset.
     pub(crate) fn dirty_range(
         &mut self,
         config: &CleanerConfig,
@@ -162,8 +162,8 @@ impl Log {
         self.cleaning_to = self.cleaning_to.max(self.active_base());
     }
 
-    /// Records a compaction pass that has swapped in all its segments, and returns whether the compacted offset
-    /// advanced. Does nothing if the log was truncated meanwhile, as the scanned offsets may now hold other records.
+    /// Advances the compacted offset after a pass has installed all its segments, and returns whether the offset moved.
+    /// Does nothing if the log was truncated during the pass, as the scanned offsets may now hold different records.
     pub(crate) fn finish_compaction(&mut self, pass: &Compaction, cleaned_to: Offset) -> bool {
         let has_advanced = self.generation == pass.generation && cleaned_to > self.cleaned_to;
         if has_advanced {

@@ -20,7 +20,7 @@ pub(super) struct OffsetMap {
 }
 
 impl OffsetMap {
-    /// Creates a map that uses at most `max_bytes` bytes, or less if that is enough for `keys` keys.
+    /// Creates a map that is large enough for `keys` keys, but limited to `max_bytes` bytes.
     pub(super) fn new(max_bytes: usize, keys: usize) -> Self {
         let needed = keys.saturating_add(keys / 2).saturating_add(1);
         let slots = (max_bytes / SLOT_BYTES).min(needed).max(2);
@@ -50,7 +50,7 @@ impl OffsetMap {
         self.words[index + 2].checked_sub(1).map(|offset| Offset(offset as i64))
     }
 
-    /// Returns the word index of the slot that holds `hash`, or of the empty slot where it would be inserted.
+    /// Returns the index in `words` of the slot that holds `hash`, or of the empty slot where `hash` belongs.
     fn find(&self, hash: [u64; 2]) -> usize {
         let slots = self.words.len() / SLOT_WORDS;
         let mut slot = (hash[0] % slots as u64) as usize;

@@ -40,7 +40,7 @@ pub enum CompactionStep {
     More { bytes: u64 },
     /// A cleaned segment is ready. The caller must swap it into the log, and may continue only if the swap succeeds.
     Swap(Box<CleanedSegment>),
-    /// The pass is complete up to `cleaned_to`, which is unchanged if the pass could not make progress.
+    /// The pass has finished, and the log is compacted up to `cleaned_to`. This offset may not have advanced.
     Done { cleaned_to: Offset },
 }
 
@@ -181,7 +181,7 @@ impl SourceReader {
         }
     }
 
-    /// Reads the next batch and verifies its checksum, so that compaction never gives corrupt data a valid checksum.
+    /// Reads the next batch and verifies its checksum. Otherwise, rewriting a corrupt batch would hide the corruption.
     pub(super) fn read_batch(
         &self,
         scan: &mut BatchScanner,

@@ -26,7 +26,7 @@ pub(super) struct Rewrite {
     end: Offset,
     cursor: ScanCursor,
     group: Option<SegmentGroup>,
-    /// The base offset of the latest cleaned segment, whose `.cleaned` files are deleted if the pass is aborted.
+    /// The base offset of the latest output segment. If the pass is aborted, that segment's files are deleted.
     unfinished: Option<Offset>,
     /// The producers for which a transactional batch has been read since their last marker.
     open_txns: BTreeSet<ProducerId>,
@@ -141,7 +141,7 @@ impl Rewrite {
         Ok(read + group.written - written)
     }
 
-    /// Returns the retained part of a batch. The last batch of a cleaned segment (`is_end`) is kept even if empty.
+    /// Returns the part of a batch to keep. If `is_end`, the batch ends the output segment and is kept even if empty.
     fn filter(&mut self, batch: &Batch, input: &CleanerInput, is_end: bool) -> Result<Option<Batch>, RecordError> {
         let header = batch.header();
         if header.base_offset >= self.end {
@@ -155,7 +155,7 @@ impl Rewrite {
         Ok(retained.or_else(|| must_keep.then(|| batch.without_records())))
     }
 
-    /// Keeps a transaction marker until the transaction's records are gone and the marker's delete horizon has passed.
+    /// Returns the transaction marker to keep, if any. A marker stays until its transaction is empty and it expires.
     fn filter_marker(&mut self, marker: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
         let has_records = self.open_txns.remove(&marker.header().producer_id);
         if has_records || marker.header().count == 0 {
@@ -221,7 +221,7 @@ fn new_horizon(input: &CleanerInput) -> WallMillis {
     WallMillis(input.now.0.saturating_add(input.config.delete_retention_ms))
 }
 
-/// Returns whether this is its producer's last batch, which preserves the producer's sequence number.
+/// Returns whether a batch is the last from its producer. Compaction keeps that batch for its sequence number.
 fn is_last_of_producer(header: &BatchHeader, input: &CleanerInput) -> bool {
     let known = input.producers.get(&header.producer_id).filter(|_| header.has_producer());
     known.is_some_and(|last| match last.last_offset {

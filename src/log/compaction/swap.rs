@@ -37,7 +37,7 @@ impl CleanedSegment {
         self.segment.base()
     }
 
-    /// Renames the segment's files. The log file is renamed last, so its presence implies that the indexes exist.
+    /// Renames the segment's files, ending with the log file. A renamed log file thus implies renamed indexes.
     fn rename(&self, from: &SegmentDir, to: &SegmentDir) -> Result<(), LogError> {
         let aborted = self.segment.has_aborted().then_some(FileKind::TxnIndex);
         let indexes = [FileKind::OffsetIndex, FileKind::TimeIndex].into_iter().chain(aborted);
@@ -100,12 +100,12 @@ impl Log {
         })
     }
 
-    /// Deletes the staged swap files. Otherwise, the next startup would swap them in even if the log has changed.
+    /// Deletes the pending `.swap` files. Otherwise, the next startup would install them even if the log has changed.
     pub(crate) fn cancel_swap(&mut self) -> Result<(), LogError> {
         self.guard_removal(Self::drop_staged)
     }
 
-    /// Returns the index of the first source segment, if all sources still exist, unchanged and closed.
+    /// Returns the index of the first source segment, or `None` if any source is missing, changed or still active.
     fn find_sources(&self, cleaned: &CleanedSegment) -> Option<usize> {
         if self.generation != cleaned.generation {
             return None;

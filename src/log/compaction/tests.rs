@@ -77,7 +77,7 @@ impl TestLog {
         self.append(marker.batch(ProducerId(1), ProducerEpoch(0), self.now));
     }
 
-    /// Runs enough passes to remove obsolete records, and then their transaction markers.
+    /// Runs enough compaction passes to remove both obsolete records and their transaction markers.
     fn compact_past_delete_retention(&mut self) {
         for _ in 0..3 {
             self.put("filler", Some("value"));
@@ -581,7 +581,7 @@ fn staged_swap_is_dropped_if_cancelled_or_the_log_changes() {
     assert_eq!(test.records(), [entry(0, "k", Some("0")), entry(1, "k", Some("1"))]);
 }
 
-/// After a truncation, both unswapped segments and new records at already scanned offsets must stay dirty.
+/// If the log is truncated during a compaction pass, the offsets that the pass scanned must be compacted again.
 #[test]
 fn truncation_during_a_pass_discards_its_progress() {
     for swaps_before in 0..3 {
@@ -616,7 +616,7 @@ fn truncation_during_a_pass_discards_its_progress() {
     }
 }
 
-/// Crashes at every disk call of a pass, with and without a torn write and a power loss.
+/// Simulates a crash at each disk call of a compaction pass, with and without torn writes and power loss.
 #[test]
 fn crash_at_any_point_loses_no_retained_record() {
     let prepared = || {

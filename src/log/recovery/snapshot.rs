@@ -29,7 +29,7 @@ const ENTRY_LEN: usize = 46;
 pub struct ProducerEntry {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,
-    /// The last sequence number, or -1 if only a transaction marker is known.
+    /// The producer's last sequence number, or -1 if only a transaction marker has been seen for this producer.
     pub last_sequence: i32,
     pub last_offset: Offset,
     /// The last offset minus the base offset of the producer's last batch.

@@ -39,7 +39,7 @@ impl FileKind {
     }
 }
 
-/// Suffixes of files that compaction is still writing, and of finished files that are about to replace a segment.
+/// Compaction writes `.cleaned` files, and renames them to `.swap` when they are ready to replace a segment.
 pub(crate) const CLEANED: &str = ".cleaned";
 pub(crate) const SWAP: &str = ".swap";
 
@@ -224,7 +224,7 @@ pub(crate) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicI
     }
 }
 
-/// Durably deletes a partition directory's topic id. Its other files are deleted when the directory is reused.
+/// Durably deletes `partition.metadata`. The remaining files are deleted when the directory is reused.
 pub(crate) fn remove_topic_id(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     let removed = remove_if_exists(disk, &dir.join(METADATA_FILE)).and_then(|()| disk.sync_dir(dir));
     removed.map_err(LogError::io(dir))

@@ -59,7 +59,7 @@ pub(crate) struct Workload {
     history: BTreeMap<i64, KeyValue>,
     /// The end offset of each batch, by base offset.
     ends: BTreeMap<i64, Offset>,
-    /// The producer of each transactional batch, and the outcome if it is a marker, by base offset.
+    /// Maps the base offset of each transactional batch to its producer and, for a marker, the transaction outcome.
     transactions: BTreeMap<i64, (ProducerId, Option<TxnOutcome>)>,
     /// The expected log end. While an operation is in progress, the log may end anywhere in `end..=end_max`.
     end: Offset,
@@ -359,7 +359,7 @@ fn count_disk_calls(seed: u64) -> usize {
     run.disk.calls() - before
 }
 
-/// Crashes a workload at disk call `call` and checks the recovered log. Returns whether recovery truncated it.
+/// Crashes a workload at disk call `call` and checks the recovered log. Returns whether the log was truncated.
 fn run_with_crash(seed: u64, call: usize, crash: CrashKind) -> Result<bool, String> {
     let mut run = Workload::new(seed);
     run.disk.crash_at(Some(call), crash == CrashKind::Torn);

@@ -25,7 +25,7 @@ struct DiskState {
     files: Vec<FileContent>,
     /// The number of mutating calls so far.
     calls: usize,
-    /// The call at which the process crashes, and whether a write is torn by the crash.
+    /// The number of the disk call at which the process crashes, and whether the crash leaves a partial write.
     crash_point: Option<(usize, bool)>,
     /// The number of bytes that can still be written before the disk is full.
     free_bytes: Option<usize>,
@@ -112,7 +112,7 @@ impl MemoryDisk {
         self.state().calls
     }
 
-    /// Crashes the process after `call` more calls, halfway through a write if `tear_write`. `None` clears the fault.
+    /// Schedules a crash after `call` more calls, or cancels it if `None`. `tear_write` leaves a write half done.
     pub(crate) fn crash_at(&self, call: Option<usize>, tear_write: bool) {
         let mut state = self.state();
         state.crash_point = call.map(|call| (state.calls + 1 + call, tear_write));

@@ -55,7 +55,7 @@ struct Model {
     log: Log,
     /// The batches that are expected on disk, by base offset.
     batches: BTreeMap<i64, Batch>,
-    /// Every transactional batch that was appended and not truncated, with the outcome if it is a marker.
+    /// Every transactional batch that was appended and not truncated. Markers also have their transaction's outcome.
     history: BTreeMap<i64, (BatchHeader, Option<TxnOutcome>)>,
     txns: TxnTracker,
     start: Offset,
@@ -192,7 +192,7 @@ impl Model {
         self.log_start = self.log_start.min(end);
     }
 
-    /// Adds the empty batch that the log writes when it is truncated inside a compaction gap.
+    /// Adds to the model the empty batch that the log writes after a truncation inside a compaction gap.
     fn add_gap_batch(&mut self) {
         let last = self.batches.values().last().map(|batch| batch.header().next_offset());
         let first = self.log.segments().next().expect("a segment exists").0;
@@ -402,7 +402,7 @@ impl Model {
         self.reopen(LastShutdown::ProcessCrash);
     }
 
-    /// Reopens the log after a torn append and adds the surviving batches, which are unacknowledged but harmless.
+    /// Reopens the log after a torn append. Adds the batches that survived to the model, although none was acked.
     fn recover_torn_append(&mut self, batches: &[Batch]) {
         self.reopen(LastShutdown::ProcessCrash);
         let end = self.log.log_end();

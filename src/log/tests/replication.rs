@@ -53,7 +53,7 @@ fn compact(log: &mut Log) {
     }
 }
 
-/// Replicates from the leader to the follower as a new stream would, using at most `max_reads` reads.
+/// Copies batches from the leader to the follower in at most `max_reads` reads, like a new replication stream.
 fn replicate(leader: &mut Log, follower: &mut Log, max_reads: usize) {
     follower.expect_epochs(leader.epochs_from(follower.log_end()));
     for _ in 0..max_reads {

@@ -184,7 +184,7 @@ impl Partition {
         Ok((start, state.log.epoch_at(start).unwrap_or_else(|| leader.leader_epoch())))
     }
 
-    /// Returns the offset for ListOffsets(LATEST). Fails on an isolated leader, because a newer leader may have more.
+    /// Returns the offset for ListOffsets(LATEST). Fails if this leader is isolated, as its answer could be stale.
     pub fn latest_offset(&self, isolation: Isolation) -> Result<(Offset, LeaderEpoch), PartitionError> {
         let state = self.lock();
         let leader = state.active_leader(self, self.context.now())?;
@@ -213,8 +213,8 @@ impl Partition {
         Ok(state.log.max_timestamp())
     }
 
-    /// Returns the largest epoch at or below `epoch` and its end offset, for OffsetForLeaderEpoch. For an epoch older
-    /// than all known epochs, the offset is an upper bound.
+    /// Answers OffsetForLeaderEpoch with the largest epoch at or below `epoch` and that epoch's end offset. If `epoch`
+    /// is older than all epochs in the log, the returned offset is only an upper bound on where `epoch` ended.
     pub fn epoch_end(
         &self,
         current: Option<LeaderEpoch>,
@@ -256,13 +256,13 @@ impl PartitionInner {
         self.txn_watches.fire(after);
     }
 
-    /// Returns the watch list for a consumer with this isolation level that has run out of records.
+    /// Returns the list in which a consumer with this isolation level waits for more records.
     fn watch_list(&mut self, isolation: Isolation) -> &mut Watches {
         let is_blocked = self.read_limit(isolation) < self.role.high_watermark();
         if is_blocked { &mut self.txn_watches } else { &mut self.watches }
     }
 
-    /// Starts the read and, for `read_committed`, the lookup of aborted transactions.
+    /// Starts reading the requested records. For `read_committed`, also starts looking up aborted transactions.
     fn locate(&mut self, request: &ReadRequest, isolation: Isolation) -> Result<(LogRead, AbortedSearch), LogError> {
         let reading = self.log.locate(request)?;
         let search = match isolation {

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 /// The minimum length of a watch list before dropped watches are pruned from it.
 const MIN_PRUNE_LEN: usize = 16;
 
-/// One reader's queue of fired watches, which identify the partitions that changed.
+/// The queue through which one reader learns which partitions have changed.
 #[derive(Default)]
 pub struct WatchQueue {
     tags: Mutex<Vec<u32>>,
@@ -26,12 +26,12 @@ pub struct WatchQueue {
 }
 
 impl WatchQueue {
-    /// Removes and returns the tags of the watches that have fired.
+    /// Empties the queue and returns the tag that the reader chose for each changed partition.
     pub fn take(&self) -> Vec<u32> {
         mem::take(&mut *self.tags())
     }
 
-    /// Waits for a watch to fire. May return spuriously, with no tags queued.
+    /// Waits for a watched partition to change. May return spuriously while the queue is empty.
     pub(crate) async fn wait(&self) {
         self.notify.notified().await;
     }
@@ -64,7 +64,7 @@ impl Watch {
     }
 }
 
-/// The armed watches of one partition.
+/// The subscriptions of the readers that are waiting for one partition to change.
 #[derive(Default)]
 pub(crate) struct Watches {
     armed: Vec<Arc<Watch>>,
@@ -83,13 +83,13 @@ impl Watches {
         self.armed.push(Arc::clone(watch));
     }
 
-    /// Removes and returns all armed watches.
+    /// Removes and returns all watches in this list.
     pub fn take(&mut self) -> impl Iterator<Item = Arc<Watch>> {
         self.armed.drain(..)
     }
 }
 
-/// When a partition is dropped, its watches fire, so that their readers look for it elsewhere.
+/// Wakes the waiting readers when a partition is dropped, so that they can look for the partition elsewhere.
 impl Drop for Watches {
     fn drop(&mut self) {
         self.armed.iter().for_each(|watch| watch.fire());

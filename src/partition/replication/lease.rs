@@ -18,14 +18,14 @@ pub struct Lease {
 }
 
 impl Default for Lease {
-    /// Creates a lease that is neither held nor expired until the first contact with the active controller.
+    /// Creates a lease that has not been granted yet. It counts as neither held nor expired until it is first renewed.
     fn default() -> Self {
         Self { expires_at: AtomicU64::new(u64::MAX), renewed: Notify::new() }
     }
 }
 
 impl Lease {
-    /// Extends the lease after contact with an active controller that a quorum has confirmed.
+    /// Extends the lease. Call this after contact with an active controller whose leadership a quorum has confirmed.
     pub fn renew(&self, now: Millis, session_timeout_ms: u32) {
         self.expires_at.store(now.plus(session_timeout_ms.into()).0, Ordering::Relaxed);
         self.renewed.notify_waiters();

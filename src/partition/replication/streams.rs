@@ -28,7 +28,7 @@ pub(crate) struct OutgoingData {
     pub records: ReadOutcome,
 }
 
-/// A read that has been started for a stream, with its request and the metadata to send with the records.
+/// A log read in progress for a stream, the read's parameters, and the metadata to send with the records.
 type PendingPull = (LogRead, ReadRequest, OutgoingData);
 
 impl Partition {
@@ -114,7 +114,7 @@ impl Partition {
         Ok(Some((reading, request, OutgoingData { leader_epoch, base_offset, marks, records })))
     }
 
-    /// Records that `stream` has been sent everything before `end`, and queues it again if more remains.
+    /// Notes that all records before `end` were sent on `stream`, and queues the stream again if it has more to send.
     pub(crate) fn mark_sent(self: &Arc<Self>, stream: StreamId, end: Offset) {
         self.with_state(|state, after| {
             if let Role::Leading(leader) = &mut state.role
@@ -133,7 +133,7 @@ impl Partition {
         state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)))
     }
 
-    /// Makes this replica discard its log and replicate it again, once a leader confirms having a complete copy.
+    /// Makes this replica discard and refetch its log, but only after a leader confirms that its own log is complete.
     pub(crate) fn require_fresh_copy(&self) {
         self.lock().follower().core.require_fresh_copy();
     }

@@ -16,7 +16,7 @@ use crate::base::ids::NodeId;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 
-/// How much unused quota may be saved up for a burst, expressed as sending time at the full rate.
+/// The maximum burst size, expressed as the time that it takes to send the burst at the configured rate.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The broker-wide rate limiter for data sent to replicas that a reassignment is adding.
@@ -51,8 +51,8 @@ impl ReassignmentThrottle {
         self.set_rates(leader_rate.into_iter().chain(follower_rates).collect());
     }
 
-    /// Sets the rate limits. A limit whose rate changes forgets the bytes already sent. Otherwise, bytes sent under a
-    /// very low old rate could block sending for a long time.
+    /// Sets the rate limits. Changing a rate resets the usage counted against that limit. Without the reset, bytes sent
+    /// while the rate was very low could block sending for a long time.
     fn set_rates(&self, rates: BTreeMap<LimitScope, u64>) {
         let mut limits = self.limits();
         limits.retain(|receiver, limit| rates.get(receiver) == Some(&limit.bytes_per_second));

@@ -87,9 +87,9 @@ impl Partition {
         })
     }
 
-    /// Returns a receiver that completes when offset `last`, appended in `epoch`, is committed, or `None` if it already
-    /// is. The receiver gets an error if this replica stops leading first, although the next leader may still commit
-    /// it.
+    /// Returns a receiver that completes when the record at offset `last`, appended in `epoch`, is committed. Returns
+    /// `None` if the record is already committed. If this replica loses leadership first, the receiver gets an error,
+    /// although the next leader may still commit the record.
     pub fn commit_waiter(
         &self,
         epoch: LeaderEpoch,

@@ -1,5 +1,5 @@
-//! Handles produce requests: appends under the partition lock, then waits for the high watermark without it. A follower
-//! that may be about to become the leader parks the request instead (see [`ParkedAppend`]).
+//! Handles produce requests: appends under the partition lock, releases the lock, and waits for the high watermark. A
+//! follower that may soon become the leader holds the request until the election ends (see [`ParkedAppend`]).
 
 use std::sync::Arc;
 use std::{io, slice};
@@ -38,7 +38,7 @@ impl Partition {
         self.with_state(|state, after| state.produce_each(self, &mut batches, acks, after))
     }
 
-    /// Returns whether the leader may have just failed, in which case requests should be parked instead of rejected.
+    /// Returns whether the leader may have just failed. If so, requests should wait for the election rather than fail.
     pub fn awaits_leader(&self) -> bool {
         self.leader().is_some_and(|(leader, _)| self.context.suspects.contains(leader, self.context.now()))
     }
@@ -177,7 +177,7 @@ impl PartitionInner {
         Ok((leader.leader_epoch(), verdict))
     }
 
-    /// Returns the leader state machine, unless this replica is not the leader or is isolated with an expired lease.
+    /// Returns the leader state machine. Fails if this replica is not the leader, or is isolated and its lease expired.
     pub(crate) fn active_leader(&self, partition: &Partition, now: Millis) -> Result<&Leader, PartitionError> {
         let leader = self.role.as_leader(self.leader_hint)?;
         match leader.is_isolated() && partition.context.lease.is_expired(now) {
@@ -309,8 +309,8 @@ impl PartitionInner {
         Ok(appended)
     }
 
-    /// Marks the log directory as failed after an I/O error, because the data on disk is then unknown. A full disk only
-    /// sets `is_disk_full` and is reported once.
+    /// Handles a failed append. An I/O error marks the log directory as failed, because the state of the data on disk
+    /// is unknown. If the disk is merely full, this sets `is_disk_full` and reports the problem once.
     fn on_failed_append(&mut self, error: &LogError, partition: &Arc<Partition>, after: &mut PostUnlock) {
         match error {
             LogError::Io { path, source } => {

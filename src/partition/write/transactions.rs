@@ -1,5 +1,5 @@
 //! Tracks idempotent producers (`replica/producers.rs`), verifies transactional appends and writes transaction markers.
-//! Transaction coordinators decide the outcome.
+//! The transaction coordinator, not this module, decides whether a transaction commits or aborts.
 //!
 //! ```text
 //!   produce:  begin_verification ──► query the coordinator ──► mark_verified ──► produce opens the transaction
@@ -128,7 +128,7 @@ impl PartitionInner {
         Ok(())
     }
 
-    /// Rejects a batch that would overtake an earlier, rejected batch of its transaction, which must be retried first.
+    /// Rejects a batch if an earlier batch of the same transaction was rejected and has to be retried first.
     ///
     /// Known producers skip this check, because their exact next sequence is already enforced. For them, the lowest
     /// verified sequence could be wrong: it may come from a delayed duplicate of an earlier transaction's batch.
@@ -216,7 +216,7 @@ fn header_info(header: &BatchHeader, marker: Option<EndTxnMarker>) -> BatchInfo 
     }
 }
 
-/// A log visitor that rebuilds producer state during recovery, before the first produce is accepted (R14).
+/// Rebuilds producer state from the log during recovery, before any produce is accepted (replication rule R14).
 pub struct ProducerLoader {
     pub producers: Producers,
     moment: Moment,
@@ -275,8 +275,8 @@ mod tests {
     use crate::base::time::Millis;
     use crate::record::BatchBuilder;
 
-    /// The high watermark is unknown after a crash. Even so, recovering a log with many short-lived producers must be
-    /// fast and must not keep all of them in memory.
+    /// Recovering a log with many short-lived producers must be fast and must not keep every producer in memory, even
+    /// though the high watermark is unknown after a crash.
     #[test]
     fn recovery_respects_the_producer_limit() {
         let mut loader = ProducerLoader::new(Moment { now: Millis(1_000_000), wall: WallMillis(0) });

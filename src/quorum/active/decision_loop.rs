@@ -38,7 +38,7 @@ use crate::quorum::membership::reconciler::VoterReconciler;
 use crate::quorum::raft::handle::{LeaderTerm, ProposeError, Quorum};
 use crate::quorum::raft::log::RaftLog;
 
-/// The reply to a command, with the metadata log index of the state that the reply reflects.
+/// The reply to a command, and the metadata log index on which the reply is based.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedReply {
     pub reply: Reply,
@@ -99,7 +99,7 @@ impl PendingCommand {
     }
 }
 
-/// Returns the origin to record for a command that the controller issues itself.
+/// Returns the `RecordOrigin` for a command that the controller itself issues.
 pub(crate) fn internal_origin(api: &str) -> RecordOrigin {
     RecordOrigin { api: api.to_owned(), ..RecordOrigin::default() }
 }
@@ -238,7 +238,7 @@ impl DecisionLoop {
         true
     }
 
-    /// Decides commands until the entry is full. Each command sees the records of the previous ones.
+    /// Builds a Raft entry from waiting commands until it is full. Each command sees the effects of earlier commands.
     fn build_entry(&self, waiting: &mut VecDeque<PendingCommand>) -> PendingEntry {
         let image = Image::clone(&self.image.borrow());
         let (records, origins, replies) = (Vec::new(), Vec::new(), Vec::new());

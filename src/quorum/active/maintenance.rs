@@ -18,7 +18,7 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
 
-/// Spawns the maintenance tasks, which idle while another controller is active. Dropping them stops them.
+/// Spawns the maintenance tasks, which only work while this controller is active. Drop the handles to stop them.
 pub(crate) fn spawn_maintenance(world: &World, controller: &Controller, settings: &ResolvedConfig) -> Vec<Task> {
     let spawn = |name, task| world.executor.spawn_essential(name, task);
     let internal_topics = InternalTopicExpander { controller: controller.clone(), settings: settings.clone() };
@@ -63,7 +63,7 @@ impl LeaderBalancer {
         }
     }
 
-    /// Elects preferred leaders for a limited number of partitions. Returns `false` on error or if none need it.
+    /// Elects preferred leaders for a limited number of partitions. Returns `false` on error or if there is no work.
     async fn rebalance(&self) -> bool {
         let partitions = find_imbalanced(&self.controller.image(), self.world.clock.now());
         if partitions.is_empty() {

@@ -20,7 +20,7 @@ impl Roster {
         self.controllers.iter().find(|member| member.directory == directory)
     }
 
-    /// Returns this directory's position in the order in which the initial voters try to initialize Raft.
+    /// Returns the position of the voter that has `directory`. Initial voters try to initialize Raft in this order.
     pub(crate) fn position_of(&self, directory: DirectoryId) -> usize {
         self.controllers.iter().take_while(|member| member.directory != directory).count()
     }

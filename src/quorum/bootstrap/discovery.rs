@@ -117,7 +117,7 @@ impl Bootstrap {
         Self { me, persist, state, started_empty, early_caller: Arc::default(), older_caller: watch::Sender::new(None) }
     }
 
-    /// Creates the identity of a new cluster whose initial voters all support `level`.
+    /// Creates the identity of a new cluster. `level` is a feature level that every initial voter supports.
     pub fn new_identity(&self, world: &World, level: FeatureLevel) -> ClusterIdentity {
         let id = self.me.cluster.unwrap_or_else(|| ClusterId(world.entropy.uuid()));
         let bootstrap = match level >= FeatureLevel::DATA_PROTECTION && !Mutant::BootstrapIdOmitted.is_enabled() {
@@ -155,8 +155,8 @@ impl Bootstrap {
         }
     }
 
-    /// Waits until a peer from an older cluster sends a controller request to this node, which has since bootstrapped a
-    /// new cluster. Returns the peer's address, which may be empty.
+    /// Waits until a peer from an older cluster contacts this node as its controller, even though this node has
+    /// bootstrapped a new cluster. Returns the peer's address, which may be empty.
     pub async fn wait_for_older_cluster(&self) -> String {
         let mut callers = self.older_caller.subscribe();
         let caller = callers
@@ -177,7 +177,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Records that Raft accepts requests on this node, which `on_prepare` waits for.
+    /// Records that Raft now accepts requests on this node. `on_prepare` waits for this call.
     pub fn mark_listening(&self) {
         self.state.send_if_modified(|state| match state {
             BootstrapState::Bootstrapping { is_listening, .. } => !std::mem::replace(is_listening, true),
@@ -309,7 +309,7 @@ impl Bootstrap {
         }
     }
 
-    /// Waits briefly for requests from a former cluster, in case this sole seed was wiped. Returns `None` if none come.
+    /// Waits briefly for an existing cluster to contact this node, which is the only seed and may have lost its data.
     async fn look_for_former_cluster(&self, world: &World) -> Option<RoundOutcome> {
         sleep(SOLE_SEED_WAIT).await;
         let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
@@ -377,7 +377,7 @@ impl Bootstrap {
         result
     }
 
-    /// Queries the seeds and the controllers in `ours` for a disaster recovery that this node has missed.
+    /// Asks the seeds and the controllers in `ours` whether the cluster went through disaster recovery without us.
     pub async fn find_missed_recovery(&self, world: &World, ours: &Roster) -> Option<Roster> {
         let others = ours.controllers.iter().filter(|member| member.directory != self.me.directory);
         let addresses = others.map(|member| &member.address).chain(&self.me.seeds);
@@ -500,7 +500,7 @@ enum RoundOutcome {
     Wait(String),
 }
 
-/// Returns whether `seed` has the address of a controller in `ours`, but bootstrapped a newer one-voter cluster.
+/// Returns whether `seed` is at the address of one of our controllers but has since formed a new one-voter cluster.
 fn has_replaced_controller(ours: &Roster, theirs: &Roster, seed: &str) -> bool {
     let [voter] = &theirs.controllers[..] else { return false };
     let was_ours = ours.controllers.iter().any(|member| member.address == seed || member.address == voter.address);

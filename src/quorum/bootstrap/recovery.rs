@@ -1,4 +1,4 @@
-//! Reads and creates metadata stores without running Raft, encodes backups, and finds peers that have been recovered.
+//! Disaster recovery: reads and creates metadata stores without Raft, encodes backups and detects missed recoveries.
 //!
 //! `node/recovery.rs` describes the whole procedure.
 
@@ -42,8 +42,8 @@ pub struct StoredMetadata {
 }
 
 impl StoredMetadata {
-    /// Reads a store's snapshot and applies its whole log, including entries not known to be committed. The lost voters
-    /// may have committed those entries, and the brokers may have acted on them.
+    /// Reads a store's snapshot and applies its whole log, including entries not known to be committed. Voters that
+    /// have since been lost may have committed those entries, and the brokers may have acted on the entries.
     pub fn read(store: &dyn Store) -> io::Result<Self> {
         let mut stored = Self::default();
         let mut next = 0;
@@ -128,7 +128,7 @@ impl Backup {
     }
 }
 
-/// Probes `addresses`, and returns the newest recovery of cluster `ours` that this node has missed, if any.
+/// Probes `addresses` for disaster recoveries of cluster `ours` that this node missed. Returns the newest roster.
 ///
 /// This waits for all replies, because the first ones may come from former voters that also missed the recovery.
 pub(crate) async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTreeSet<String>) -> Option<Roster> {

@@ -77,7 +77,7 @@ impl Seed {
     }
 }
 
-/// Makes one RPC to a seed. The timeout is doubled, because `Prepare` also waits for the seed's Raft to start.
+/// Makes one RPC to a seed. Allows twice `SEED_TIMEOUT`, because a `Prepare` RPC waits for the seed to start Raft.
 pub(crate) async fn call<T, F>(peer: &Peer, send: impl FnOnce(Channel) -> F) -> Result<T, PeerError>
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,

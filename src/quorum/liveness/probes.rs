@@ -24,7 +24,7 @@ pub(crate) struct SuspectProber {
     me: NodeId,
     suspects_tx: watch::Sender<Vec<NodeId>>,
     probes: Prober,
-    /// The nodes that have been logged as suspects since their last heartbeat.
+    /// The nodes whose missed heartbeats have already been logged. A new heartbeat removes a node from this set.
     logged: BTreeSet<NodeId>,
 }
 
@@ -33,7 +33,7 @@ impl SuspectProber {
         Self { me, suspects_tx, probes: Prober::new(network), logged: BTreeSet::new() }
     }
 
-    /// Records a heartbeat from `node`, so that the node is logged again if it becomes a suspect.
+    /// Records a heartbeat from `node`. If the node misses heartbeats later, that will be logged again.
     pub fn on_heartbeat(&mut self, node: NodeId) {
         self.logged.remove(&node);
     }

@@ -80,7 +80,7 @@ struct MonitorState {
     streams: BTreeMap<NodeId, StreamInfo>,
     /// The nodes with a `Fence` command in flight.
     fencing: BTreeSet<NodeId>,
-    /// When the quorum last confirmed this leader. Only a Raft heartbeat sent after this time can confirm it again.
+    /// When a quorum last confirmed this node's leadership. The next confirmation needs a Raft heartbeat sent later.
     confirmed_at: Instant,
 }
 
@@ -194,7 +194,7 @@ impl SessionMonitor {
         }
     }
 
-    /// Returns whether the node's stream has its latest broker epoch. Heartbeats from older epochs do not count.
+    /// Returns whether the node's session uses the node's latest broker epoch. If not, its heartbeats are ignored.
     fn has_latest_epoch(&self, state: &MonitorState, node: NodeId) -> bool {
         let registered = self.image.borrow().nodes().get(node).map(|node| node.epoch);
         let stream_epoch = state.streams.get(&node).map(|current| current.epoch);
@@ -304,7 +304,7 @@ pub(crate) struct Session<S> {
     pub requests: S,
     pub quorum: Quorum,
     pub events: mpsc::Sender<SessionEvent>,
-    /// The nodes that have missed heartbeats, which the brokers are requested to probe.
+    /// The nodes that have missed heartbeats. The controller asks the brokers to probe these nodes.
     pub suspects: SuspectsReceiver,
     pub stream: SessionId,
     pub session_timeout: Duration,

@@ -9,14 +9,14 @@ use tokio::time::Instant;
 use crate::base::ids::{BrokerEpoch, NodeId};
 use crate::controller::liveness::FenceReason;
 
-/// The failover times since this controller started, grouped by how the failure was detected. Clones share them.
+/// The durations of failovers since this controller started, grouped by detection method. Clones share the data.
 #[derive(Clone, Default)]
 pub(crate) struct FailoverStats(Arc<Mutex<BTreeMap<FenceReason, FailoverTimes>>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct FailoverTimes {
     pub count: u64,
-    /// The total duration of all failovers, each from the last contact with a node until new leaders were committed.
+    /// The total failover time. A failover lasts from the last contact with a node until new leaders are committed.
     pub total: Duration,
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct MemberProgress {
 pub struct VoterSets {
     /// The term, leader and index of the log entry that set this membership.
     pub entry: (u64, RaftId, MetadataIndex),
-    /// The sets that must each provide a majority. There are two during a membership change (joint consensus).
+    /// The voter sets. A quorum needs a majority of each set. There are two sets during a membership change.
     pub sets: Vec<BTreeSet<RaftId>>,
 }
 
@@ -153,8 +153,8 @@ impl Quorum {
         while self.levels().iter().any(|(_, level)| level.is_none()) && reports.changed().await.is_ok() {}
     }
 
-    /// Returns the voters to show to operators. During a change, these are the old voters, because the quorum may need
-    /// them until the change is fully committed.
+    /// Returns the voters to show to operators. During a membership change, returns the old voters, because the quorum
+    /// may need them until the change is fully committed.
     pub(crate) fn committed_voters(&self) -> BTreeSet<RaftId> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -173,8 +173,8 @@ impl Quorum {
         added.map(drop).map_err(|error| ProposeError::Unknown(error.to_string()))
     }
 
-    /// Replaces the voters with `voters`, which must be members. Removed voters become learners, so that they receive
-    /// the change.
+    /// Replaces the voter set with `voters`, which must already be Raft members. Removed voters become learners, so
+    /// that they still receive the log entry that removes them.
     pub(crate) async fn change_voters(&self, voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
         let changed = self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true).await;
         changed.map(drop).map_err(|error| ProposeError::Unknown(error.to_string()))

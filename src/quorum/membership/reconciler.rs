@@ -40,7 +40,7 @@ struct ReconcilerState {
     known_since: BTreeMap<RaftId, Instant>,
     /// The nodes that run Raft and have requested to join.
     join_requests: BTreeMap<RaftId, Member>,
-    /// When the quorum began to have a voter that is marked for removal, or `None` if it has no such voter.
+    /// The time since which some voter has been marked for removal, or `None` if no voter is marked.
     unwanted_since: Option<Instant>,
 }
 
@@ -55,8 +55,8 @@ impl VoterReconciler {
         Self { quorum, image, settings, state: Arc::default() }
     }
 
-    /// Handles a join request, and returns whether there is a voter slot for the node. A node that already runs Raft is
-    /// added as a learner even without a slot, so that it finds out whether it is a voter.
+    /// Handles a join request, and returns whether the quorum has room for the node as a voter. A node that already
+    /// runs Raft is always added as a learner, so that the replicated log tells it whether it is a voter.
     pub fn on_join(&self, member: Member, runs_raft: bool) -> bool {
         let node = member.node;
         self.quorum.update_addresses(std::slice::from_ref(&member)); // its address may have changed
@@ -146,8 +146,8 @@ impl VoterReconciler {
         Ok(())
     }
 
-    /// Takes one step towards the voter set `voters`. A leader that is not in `voters` transfers leadership to a node
-    /// that is. If no such node can lead yet, the leader applies the new set but remains a voter itself.
+    /// Takes one step towards the voter set `voters`. If this leader is not in `voters`, it transfers leadership to a
+    /// node in that set. If none of them can lead yet, it changes the voter set to `voters` plus itself.
     async fn step_towards(&self, before: &BTreeSet<RaftId>, mut voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
         let me = self.quorum.me();
         if !voters.contains(&me) && self.quorum.transfer_leadership_to(|target| voters.contains(&target)).await {

@@ -42,7 +42,7 @@ pub(crate) struct VoterPolicy<'a> {
     pub voter_count: usize,
     /// How long a voter must be unreachable before a learner may replace it.
     pub lost_after: Duration,
-    /// Whether to delay removing a voter that is set to `Never`, because a replacement may still join.
+    /// Whether to delay removing a voter whose mode is `VoterMode::Never`, because a replacement may still join.
     pub awaits_replacement: bool,
     /// How long a member may go without responding before it counts as unresponsive.
     pub unresponsive_after: Duration,
@@ -101,7 +101,7 @@ impl VoterPolicy<'_> {
         if next != current && self.can_commit(&next, members) { next } else { current }
     }
 
-    /// Returns the voter that `candidate` should replace to improve the spread over racks, if any.
+    /// Returns a voter that `candidate` should replace to spread the voters more evenly across racks, if any.
     fn crowded_voter(&self, candidate: NodeId, members: &[MemberStatus]) -> Option<RaftId> {
         if !voters(members).all(|voter| self.is_responsive(voter) && voter.id.node() != candidate) {
             return None;
@@ -122,7 +122,7 @@ impl VoterPolicy<'_> {
         members.iter().filter(counts).count() > next.len() / 2
     }
 
-    /// Returns whether a voter slot is or will be free for `candidate`, which should then start Raft.
+    /// Returns whether there is or will be room for `candidate` as a voter. If so, the candidate should start Raft.
     pub fn has_slot_for(&self, candidate: NodeId, members: &[MemberStatus]) -> bool {
         let is_returning = || voters(members).any(|voter| voter.id.node() == candidate && !self.is_responsive(voter));
         let kept =
@@ -188,7 +188,7 @@ mod tests {
         }
     }
 
-    /// Returns the node ids of the next voters when every node is set to `Auto`.
+    /// Returns the node ids of the voters that the policy chooses when every node has `VoterMode::Auto`.
     fn next(members: &[MemberStatus]) -> Vec<i32> {
         next_with(members, &|_| VoterMode::Auto)
     }

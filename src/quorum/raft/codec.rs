@@ -203,7 +203,7 @@ pub(crate) fn decode_vote_reply(reply: proto::VoteReply) -> io::Result<VoteRespo
     Ok(VoteResponse::new(vote, reply.last_log_id.map(decode_log_id), reply.granted))
 }
 
-/// Splits a snapshot into the messages of an install stream.
+/// Splits a snapshot into a header message and data chunks, for streaming to a follower.
 pub(crate) fn encode_install(
     to: RaftId,
     vote: &VoteOf<Types>,
@@ -227,7 +227,7 @@ pub(crate) fn encode_install(
     std::iter::once(Part::Header(head)).chain(pieces).map(|part| proto::InstallPart { part: Some(part) })
 }
 
-/// Reassembles a snapshot from the head of an install stream and its concatenated data.
+/// Reassembles a streamed snapshot from its header message and its concatenated data chunks.
 pub(crate) fn decode_install(
     head: proto::InstallHeader,
     state: Bytes,

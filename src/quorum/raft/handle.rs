@@ -35,7 +35,7 @@ use crate::rpc::raft as proto;
 pub struct Quorum {
     pub(crate) cluster: ClusterIdentity,
     pub(crate) me: RaftId,
-    /// This node with its current address. The Raft membership may still contain an older one.
+    /// This node's identity and current address. The Raft membership may still list a previous address.
     pub(crate) myself: Arc<Member>,
     pub(crate) raft: Raft,
     pub(crate) log: RaftLog,
@@ -98,7 +98,7 @@ pub enum ProposeError {
     /// This node is not the leader, so the records were not committed.
     #[error("not the quorum leader{}", .leader.as_ref().map(|at| format!("; the leader is {at}")).unwrap_or_default())]
     NotLeader { leader: Option<String> },
-    /// The records may or may not have been committed. The log will show which.
+    /// The records may or may not have been committed. The caller must check the log to find out.
     #[error("the outcome of the proposal is unknown: {0}")]
     Unknown(String),
 }
@@ -201,7 +201,7 @@ impl Quorum {
         }
     }
 
-    /// Waits for the next term in which this node is the leader. Only the `StaleProposal` mutant uses this.
+    /// Waits until this node leads a term after `last`. Used only by the deliberately injected bug `StaleProposal`.
     async fn next_term_as_leader(&self, last: LeaderTerm) -> LeaderTerm {
         let mut leader_term = self.leader_term();
         while !(leader_term.is_leader && leader_term.term > last.term) && self.leader_term_changed(leader_term).await {
@@ -222,7 +222,7 @@ impl Quorum {
         Ok(())
     }
 
-    /// Returns openraft's leader id for `leader_term`, or an error if this node is not its leader.
+    /// Returns openraft's leader id for `leader_term`, or an error if this node is not the leader in that term.
     fn leader_id(&self, leader_term: LeaderTerm) -> Result<LeaderId<u64, RaftId>, ProposeError> {
         match leader_term.leader {
             Some(leader) if leader_term.is_leader => Ok(LeaderId { term: leader_term.term, node_id: leader }),
@@ -266,8 +266,8 @@ impl Quorum {
         self.leader_term().is_leader && is_confirmed()
     }
 
-    /// Returns whether this node is a confirmed leader or has had recent contact with the leader. Knowing the leader is
-    /// not enough, because an unreachable node remembers its last leader indefinitely.
+    /// Returns whether this node is a leader that a quorum recently acknowledged, or recently heard from the leader.
+    /// Knowing who leads is not enough, because an isolated node remembers its last leader indefinitely.
     pub(crate) fn is_participating(&self) -> bool {
         let window = MAX_VOTER_SILENCE + self.slack();
         if self.leader_term().is_leader {
@@ -399,7 +399,7 @@ impl Quorum {
         }
     }
 
-    /// Installs a snapshot from the leader, which has purged the entries that this node needs.
+    /// Installs a snapshot from the leader. The leader sends one when it has purged entries that this node needs.
     pub(crate) async fn on_install(
         &self,
         parts: impl Stream<Item = Result<proto::InstallPart, tonic::Status>> + Unpin,
@@ -443,7 +443,7 @@ impl Quorum {
         let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, self.me, None)).await;
     }
 
-    /// Transfers leadership to another voter, if this node is the leader. Takes no longer than an election.
+    /// Transfers leadership to another voter, if this node is the leader. Waits at most as long as an election takes.
     pub async fn transfer_leadership(&self) {
         self.transfer_leadership_to(|_| true).await;
     }
@@ -469,7 +469,7 @@ impl Quorum {
 /// The adaptive timeout of a request can grow to this multiple of its configured minimum.
 const RPC_DEADLINE_FACTOR: u64 = 7;
 
-/// The number of entries to purge at a time, because each purge costs a write.
+/// The number of log entries to purge at a time. Purges are batched because each one costs a disk write.
 const PURGE_BATCH_ENTRIES: u64 = 256;
 
 fn raft_config(tuning: RaftTuning) -> Result<Config, openraft::ConfigError> {
@@ -510,7 +510,7 @@ pub(crate) struct Freshness {
     contact_at: Option<Instant>,
     /// The last time at which the local metadata was known to be up to date.
     fresh_at: Option<Instant>,
-    /// A commit index that this follower has not applied yet, and when it arrived from the leader.
+    /// A commit index received from the leader but not yet applied locally, and the time at which it was received.
     awaited: Option<(Instant, u64)>,
 }
 

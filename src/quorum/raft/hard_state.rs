@@ -33,7 +33,7 @@ pub(crate) const HARD_STATE_FILE: &str = "hard_state";
 
 const SLOT_BYTES: usize = 4096;
 const MAGIC: u32 = 0xd041_f100;
-/// The offset of the checksummed part of a slot, which follows the magic number and the checksum.
+/// The offset at which checksummed data starts in each of the file's two slots, after the magic number and checksum.
 const CHECKSUMMED_OFFSET: usize = 8;
 const HEADER_BYTES: usize = CHECKSUMMED_OFFSET + 12;
 
@@ -52,7 +52,7 @@ pub(crate) struct AckedState {
 pub struct HardState {
     file: Arc<dyn File>,
     acked: AckedState,
-    /// The sequence number of the next write. Even numbers go to the first slot, and odd ones to the second.
+    /// The sequence number of the next write. The file has two slots: even writes use the first, and odd the second.
     sequence: u64,
     written_at: Option<Instant>,
 }
@@ -101,7 +101,7 @@ impl HardState {
         ))
     }
 
-    /// Moves the recorded log end back to `last`. Must be called before the store truncates its log.
+    /// Lowers the recorded last log id to `last`. Must be called before the metadata store truncates its log.
     pub(crate) fn rewind(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         if self.acked.last <= last {
             return Ok(());
@@ -109,7 +109,7 @@ impl HardState {
         self.write(AckedState { last, ..self.acked })
     }
 
-    /// Records a synced vote and log end. If only the log end changed, writes the file at most once per `MAX_LAG`.
+    /// Records the synced vote and last log id. If the vote is unchanged, writes the file at most once per `MAX_LAG`.
     pub(crate) fn advance(&mut self, acked: AckedState) -> io::Result<()> {
         let is_due = || self.written_at.is_none_or(|written_at| written_at.elapsed() >= MAX_LAG);
         if acked.vote != self.acked.vote || acked.last != self.acked.last && is_due() {
@@ -129,8 +129,8 @@ impl HardState {
     }
 }
 
-/// Moves the hard state file from its old location in the store's directory to `path`. If both files exist, the old
-/// file is current, because nothing new is recorded at `path` until the old file has been durably removed.
+/// Moves the hard state file from its old location in the store's directory to `path`. If a crash left both files, the
+/// old file is still up to date, because new state is written to `path` only after the old file is durably removed.
 fn migrate_file(disk: &dyn Disk, store: &Path, path: &Path) -> io::Result<()> {
     let former = store.join(HARD_STATE_FILE);
     let Some(bytes) = disk.read(&former)? else { return Ok(()) };
@@ -156,7 +156,7 @@ fn encode_slot(sequence: u64, acked: AckedState) -> Vec<u8> {
     slot
 }
 
-/// Decodes a slot into its sequence number and state. Returns `None` if the slot is unwritten or torn.
+/// Decodes one of the file's two slots into a sequence number and state. Returns `None` if it is unwritten or torn.
 fn decode_slot(slot: &[u8]) -> Option<(u64, AckedState)> {
     if slot.len() < SLOT_BYTES {
         return None;

@@ -44,7 +44,7 @@ pub struct RaftLog {
     store: Arc<dyn Store>,
     worker: Arc<dyn Worker>,
     inner: Arc<Mutex<LogInner>>,
-    /// The hard state file, which only the worker accesses.
+    /// The hard state file. Only jobs that run on `worker` access it.
     hard_state: Arc<Mutex<HardState>>,
 }
 
@@ -69,7 +69,7 @@ struct LogInner {
     writing_since: Option<Instant>,
 }
 
-/// A callback to complete after the next sync.
+/// A caller that is waiting to be notified after the next sync to disk.
 enum SyncWaiter {
     Append(IOFlushed<Types>),
     Caller(oneshot::Sender<io::Result<()>>),
@@ -95,12 +95,12 @@ impl RaftLog {
         Ok(Self { store, worker, inner: Arc::new(Mutex::new(inner)), hard_state: Arc::new(Mutex::new(hard_state)) })
     }
 
-    /// Returns the index that the next appended entry will get, unless another leader appends first.
+    /// Returns the index after the last log entry. This node's next entry gets it, unless another leader appends first.
     pub(crate) fn end(&self) -> MetadataIndex {
         MetadataIndex(self.lock().last.map_or(0, |last| last.index() + 1))
     }
 
-    /// Returns the current vote and the id of the last entry. Either may not be durable yet.
+    /// Returns the current vote and the id of the last entry. These values might not be durable yet.
     pub(crate) fn vote_and_last_id(&self) -> (Option<VoteOf<Types>>, Option<LogIdOf<Types>>) {
         let inner = self.lock();
         (inner.vote, inner.last)
@@ -149,7 +149,7 @@ impl RaftLog {
         result.await.map_err(|_| io::Error::other("the node stopped before its vote was synced"))?
     }
 
-    /// Writes and syncs the pending batch. Runs on the worker.
+    /// Writes the pending changes to the store and syncs them. Runs as a background job on `worker`.
     fn flush(&self) {
         let (batch, waiters, acked, truncation, written_end) = {
             let mut inner = self.lock();
@@ -179,7 +179,7 @@ impl RaftLog {
         }
     }
 
-    /// Writes and syncs a batch. The hard state is rewound before a truncation, and advanced after the sync.
+    /// Writes and syncs `batch`, then updates the hard state file. A truncation is recorded in that file first.
     fn write(
         &self,
         batch: StoreBatch,
@@ -390,7 +390,7 @@ struct LogTail {
 }
 
 impl LogTail {
-    /// Creates an empty tail that starts after the last entry in the store.
+    /// Creates an empty cache that starts after `last`, the last entry in the store.
     fn after(last: Option<LogIdOf<Types>>) -> Self {
         let end = last.map_or(0, |id| id.index() + 1);
         Self { end, written_end: end, ..Self::default() }

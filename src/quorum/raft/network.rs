@@ -149,7 +149,7 @@ impl MemberClient {
         self.connections.peer(self.to, &self.connections.address(self.to, &self.address))
     }
 
-    /// Returns the connection for large messages, which would delay heartbeats on the main one.
+    /// Returns the connection for large messages. Sending them on the main connection would delay heartbeats.
     fn bulk(&self) -> Arc<Peer> {
         self.connections.bulk(self.to, &self.connections.address(self.to, &self.address))
     }

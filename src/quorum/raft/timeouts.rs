@@ -78,7 +78,7 @@ impl Timeouts {
         }
     }
 
-    /// Records that the leader of `term` is alive, which may be this node.
+    /// Records that the leader of `term` is alive. The leader may be this node.
     pub(crate) fn on_leader_contact(&mut self, term: u64, now: Instant) {
         if let Some((_, previous)) = self.leader_contact.filter(|(previous_term, _)| *previous_term == term) {
             self.record_latency((now - previous).saturating_sub(self.heartbeat_interval), now);

@@ -29,8 +29,8 @@ use crate::base::network::Network;
 use crate::quorum::liveness::probes::{PortStatus, probe_port};
 use crate::quorum::membership::raft_members::PeerVoter;
 
-/// How long a leader may go without an acknowledgement from a quorum before it steps down, in multiples of the minimum
-/// election timeout. The allowance for recent latency (`slack`) is added on top.
+/// A leader steps down if no quorum has acknowledged it for this many minimum election timeouts, plus the extra time
+/// that `slack` allows for recent disk and network latency.
 const STEP_DOWN_TIMEOUTS: u32 = 4;
 
 /// Runs the timers until Raft stops.
@@ -149,7 +149,7 @@ impl Quorum {
     }
 }
 
-/// Watches the other voters, for as long as this node is a controller.
+/// Watches the other voters to detect crashes. Runs for as long as this node is a controller.
 ///
 /// Each voter keeps a connection open to every other voter, which elections also reuse. The operating system closes the
 /// connection when the remote process dies. If the leader's port then refuses two connection attempts, an election

@@ -11,8 +11,8 @@ use openraft_rt_tokio::TokioRuntime;
 use crate::base::ids::{DirectoryId, NodeId};
 
 openraft::declare_raft_types!(
-    /// The openraft type configuration. With openraft's advanced (`adv`) leader ids, two candidates in the same term do
-    /// not split the vote, because the greater id wins. openraft's random numbers come from a seeded generator.
+    /// The openraft type configuration. It uses a seeded random number generator and openraft's advanced (`adv`) leader
+    /// ids. With these ids, two candidates in the same term do not split the vote, because the greater id wins.
     pub Types:
         D = EncodedRecords,
         R = (),
@@ -28,12 +28,12 @@ pub(crate) type Runtime = DeterministicRng<TokioRuntime>;
 
 pub(crate) type Raft = openraft::Raft<Types, crate::quorum::StateMachine>;
 
-/// The Raft id of a voter or learner, which combines its node id with a hash of its directory id.
+/// The Raft id of a voter or learner. It combines the member's node id with a hash of the member's directory id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct RaftId(pub u64);
 
 impl RaftId {
-    /// Derives the id. A node with a new disk gets a new id, because its votes and log were on the old disk.
+    /// Derives the Raft id. A node with a new disk has lost its vote and log, so it gets a different id.
     pub fn new(node: NodeId, directory: DirectoryId) -> Self {
         let bits = u128::from_be_bytes(directory.0.0);
         let folded = (bits ^ bits >> 32 ^ bits >> 64 ^ bits >> 96) as u32;

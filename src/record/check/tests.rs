@@ -315,7 +315,7 @@ fn invalid_compressed_data_is_rejected_unless_validation_is_disabled() {
     }
 }
 
-/// Uses records of many sizes, including some that are larger than a decompression chunk.
+/// The test batch has records of many sizes. Some exceed the amount of data that is decompressed at a time.
 #[test]
 fn large_compressed_batch_is_deferred_and_validated_in_chunks() {
     let mut large = BatchBuilder::new();

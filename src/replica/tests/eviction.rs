@@ -1,5 +1,5 @@
-//! Tests of the producer limit. Followers and recovery must evict as many producers as the leader does, and never one
-//! with an uncommitted batch.
+//! Tests of the producer limit. Followers and log recovery must evict as many producers as the leader does. They must
+//! never evict a producer that has an uncommitted batch.
 
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::time::Millis;

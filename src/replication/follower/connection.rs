@@ -68,7 +68,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Serves the connection until it drops, goes idle or is outdated by new metadata. Returns whether it dropped.
+    /// Serves the connection until it is lost, idle or no longer matches the metadata. Returns `true` if it was lost.
     pub(super) async fn serve(mut self, lane: &mut FollowerLane, target: &ConnectTarget) -> bool {
         loop {
             let next_due = self.open_due(lane);

@@ -106,7 +106,7 @@ impl FollowerLane {
         }
     }
 
-    /// Returns the connection details, if the metadata contains both the leader and this broker's current incarnation.
+    /// Returns the details for connecting to the leader, once both it and this broker process are registered.
     pub(super) fn connect_target(&self) -> Option<ConnectTarget> {
         let image = self.shared.broker_view.image();
         let leader = image.nodes().get(self.route.leader)?;
@@ -126,7 +126,7 @@ impl FollowerLane {
         self.shared.with_lane(self.route, |entry| entry.pending_opens.retain(is_ours));
     }
 
-    /// Waits for a partition to request a stream. Returns `true` if none did in time and this task must exit.
+    /// Waits for a partition to request a stream. Returns `true` if the wait timed out and this task must exit.
     async fn linger(&self) -> bool {
         tokio::select! {
             biased;

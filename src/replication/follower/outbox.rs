@@ -15,8 +15,8 @@ use crate::replication::frames::{self, StreamHandle};
 use crate::rpc::replication as proto;
 use crate::rpc::replication::follower_frame::Frame as FollowerMessage;
 
-/// The minimum flow control credit, in bytes, that a follower returns in one frame. The leader's window is larger, so
-/// withholding smaller amounts cannot stall the leader.
+/// The minimum flow control credit, in bytes, that a follower returns in one frame. It is smaller than the leader's
+/// flow control window, so the leader cannot stall while the follower accumulates this amount.
 const MIN_CREDIT_GRANT_BYTES: u32 = REPLICATION_CREDIT_BYTES / 8;
 
 pub(super) struct Outbox {
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
     use crate::base::ids::Offset;
 
-    /// Acknowledgements are queued after the partition lock is released, so threads can deliver them out of order.
+    /// Threads queue acknowledgements after releasing the partition lock, so an older one can follow a newer one.
     #[tokio::test]
     async fn an_older_acknowledgement_does_not_replace_a_newer_one() {
         let (outbox, stream) = (Outbox::new(proto::Hello::default()), StreamId(1));

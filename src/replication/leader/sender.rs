@@ -1,5 +1,5 @@
-//! Produces the frames that a leader sends to one follower: responses first, then records while there is credit, then
-//! watermark updates.
+//! Produces the frames that a leader sends to one follower. Responses go first, then records (as far as flow control
+//! allows), then watermark updates.
 //!
 //! One task produces all frames of a connection, so a stream's data always comes after its Open response and never
 //! after its rejection. Each stream has at most one disk read in flight.
@@ -41,11 +41,11 @@ pub(super) struct FrameSender {
     /// The queue of partitions that have data to send.
     queue: Arc<SendQueue>,
     cold_reads: FuturesUnordered<BoxFuture<'static, ColdReadResult>>,
-    /// The streams with a disk read in flight, and whether each was queued again during the read.
+    /// The streams with a disk read in flight. The value is `true` if the stream was asked to send during the read.
     reading: BTreeMap<StreamId, bool>,
     marks: BTreeMap<StreamHandle, Watermarks>,
     marks_due: Option<Instant>,
-    /// The throttled reassignment streams, which are queued again at `throttled_until`.
+    /// The streams paused by the reassignment throttle. They return to the send queue at `throttled_until`.
     throttled: Vec<(StreamId, Arc<Partition>)>,
     throttled_until: Option<Instant>,
     _receive_task: Task,

@@ -101,7 +101,7 @@ impl proto::controller_server::Controller for ControllerService {
 }
 
 impl ControllerService {
-    /// Returns the controller after checking that the caller belongs to the same cluster.
+    /// Returns this node's controller, or an error if the caller belongs to a different cluster.
     fn controller_for(&self, cluster: &Bytes) -> Result<&Controller, Status> {
         self.bootstrap.record_call(cluster, "");
         let controller = self.controller.get()?;

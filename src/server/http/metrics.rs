@@ -263,8 +263,8 @@ pub(crate) fn write_coordinators(
     count_by_key(states).into_iter().for_each(|(state, count)| metric.sample(&[("state", &state)], count));
 }
 
-/// Calls `read` on every active coordinator of type `C` and concatenates the results. Runs on a reactor, because
-/// waiting for a busy coordinator on the admin port's thread would also block Raft.
+/// Calls `read` on every active coordinator of type `C` and concatenates the results. Runs on a reactor thread: the
+/// admin port shares its thread with Raft, so waiting there for a busy coordinator would block Raft.
 async fn read_all<C: HostedCoordinator, T: Send + 'static>(broker: &Broker, read: fn(&C) -> Vec<T>) -> Vec<T> {
     let Some(reactor) = broker.reactor() else { return Vec::new() };
     let (shards, (sender, receiver)) = (broker.coordinators::<C>(), oneshot::channel());

@@ -96,7 +96,7 @@ pub enum Resource<'a> {
     Cluster,
 }
 
-/// Proof that a request was authorized and its forbidden parts were rejected. Only this module can create one.
+/// Proof that the authorization checks for a request have run. Only this module can create this value.
 pub(crate) struct Authorized(());
 
 /// A view of the cluster metadata that shows only the topics that the client may access in this request.
@@ -186,8 +186,8 @@ impl MetadataView {
         Self { image, access, permission }
     }
 
-    /// Looks up a topic by name or id. An unauthorized name gets the same error whether or not the topic exists, but
-    /// ids are not treated as secret. Unknown names and unknown ids have different error codes.
+    /// Looks up a topic by name or id. A lookup by name never reveals whether an unauthorized topic exists, but a
+    /// lookup by id does, because ids are not secret. Unknown names and unknown ids have different error codes.
     pub fn topic(&self, topic_ref: TopicRef<'_>) -> Result<&Topic, PartitionError> {
         match topic_ref {
             TopicRef::Name(name) if !self.is_visible(name) => Err(PartitionError::TopicUnauthorized),
@@ -212,7 +212,7 @@ impl MetadataView {
         self.image.topics().iter_by_name().filter(|topic| self.is_visible(&topic.name))
     }
 
-    /// Returns whether the client may see a topic. A cluster-level API shows either all topics or none.
+    /// Returns whether the client may see a topic. If the API requires a cluster permission, only that is checked.
     fn is_visible(&self, topic: &str) -> bool {
         let is_cluster_api = matches!(self.permission, Permission::Required(_, ResourceType::Cluster));
         self.access

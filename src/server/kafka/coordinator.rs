@@ -27,7 +27,7 @@ impl RequestContext {
         ready(self.group_coordinator(group).map(|shard| shard.submit(act))).try_flatten()
     }
 
-    /// Like `call_group`, for requests that the coordinator may complete much later.
+    /// Runs `act` on the group's coordinator. Unlike with `call_group`, the coordinator may defer its response.
     pub(crate) fn call_group_deferred<F>(
         &self,
         group: &str,
@@ -84,5 +84,5 @@ impl RequestContext {
     }
 }
 
-/// Write permission on a transactional id, which a producer needs in addition to its API's own permission.
+/// Write permission on a transactional id. Transactional requests need this in addition to their usual permission.
 pub(crate) const TXN_WRITE: Permission = Permission::Required(Operation::Write, ResourceType::TransactionalId);

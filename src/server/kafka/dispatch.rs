@@ -103,7 +103,7 @@ pub(crate) struct Dispatcher {
     client: Rc<Client>,
     /// The produce requests collected for execution as one group.
     produces: Vec<(RequestContext, ProduceRequest)>,
-    /// The produce requests that are being decompressed or verified. The following request waits in `next`.
+    /// The produce requests being decompressed or verified. The request that arrived after them waits in `next`.
     preparing: Option<LocalBoxFuture<'static, ProduceGroup>>,
     next: Option<DecodedRequest>,
     times: ReactorTimes,
@@ -112,7 +112,7 @@ pub(crate) struct Dispatcher {
     closing: watch::Receiver<()>,
 }
 
-/// The header and body of a request other than Produce, or the error from decoding a request.
+/// A decoding result: either the header and body of a non-Produce request, or the reason to disconnect.
 type DecodedRequest = Result<(RequestHeader, Bytes), DisconnectReason>;
 
 impl Dispatcher {

@@ -82,8 +82,8 @@ impl KafkaPort {
         Self { metrics, peer_handler, acceptors, _limits_task: limits_task, open }
     }
 
-    /// Stops accepting connections, and waits briefly so that each open connection can close just after a response.
-    /// This avoids most lost requests, which some applications treat as errors.
+    /// Stops accepting connections, and waits briefly so that each open connection can close just after a response. Few
+    /// requests are then left unanswered, which matters because some applications treat those as errors.
     pub async fn close(self) {
         drop(self.acceptors);
         self.open.send_replace(());
@@ -165,8 +165,8 @@ fn detach(stream: Connection) -> io::Result<(SocketAddr, Box<dyn DetachedStream>
     Ok((stream.peer_addr()?, stream.detach()?))
 }
 
-/// Runs a connection's future and catches its panics, so that a client cannot crash every broker by retrying one
-/// request. A panic that leaves a partition half updated still stops the node (`partition/state.rs`).
+/// Runs a connection's future and catches its panics. Otherwise a client could crash every broker in turn by retrying a
+/// request that panics. A panic during a partition update still stops the node (`partition/state.rs`).
 async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
     if AssertUnwindSafe(connection).catch_unwind().await.is_err() {
         error!(event = "kafka.panicked", %from, "closed a connection after its handler panicked; this is a bug");

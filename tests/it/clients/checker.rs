@@ -38,7 +38,7 @@ pub enum Violation {
     Lost(Record),
     /// The record was read twice.
     Duplicated { first: Record, again: Record },
-    /// The record was read after a record of the same partition that was sent later.
+    /// The record was read out of order: a newer record in the same partition was read first.
     Reordered(Record),
     /// The record was acked at one position and read at another.
     Moved { acked: Record, found: Record },

@@ -22,7 +22,7 @@ use crate::process::{DOHLE, poll_until};
 /// The size of the file system that the tests fill up. The node's metadata uses part of it.
 const DISK_MIB: usize = 200;
 
-/// Keeps lag from shrinking the ISR, so the test passes only if a follower with a full disk leaves the ISR at once.
+/// Lets a lagging follower stay in the ISR for an hour. The test checks that a full disk still removes it at once.
 const LAG_TIME_OF_ONE_HOUR: &str = "replica.lag.time.max.ms=3600000";
 
 /// Creates a topic on all nodes and starts a producer and a consumer for it.

@@ -30,10 +30,10 @@ use crate::process::{Server, TIMEOUT, poll_until, wait_for_count};
 const INPUT: &str = TOPIC;
 const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
 
-/// How many records to produce per kill. Our copiers take 1 ms per record, so a kill is likely to interrupt them.
+/// Records to produce per node kill. Our programs copy one record per ms, so the kill is likely to interrupt them.
 const INPUTS_PER_KILL: usize = 1_000;
 
-/// How many records are produced first, to check that all copier programs have started.
+/// The number of warm-up records, which are produced to check that every program under test has started.
 const WARMUP: usize = 100;
 
 #[test]
@@ -124,7 +124,7 @@ fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_kil
     }
 }
 
-/// Waits until both readers have read `count` records. Returns the time that each one took, in milliseconds.
+/// Waits until both consumers have read `count` records. Returns the time that each consumer took, in milliseconds.
 fn wait_until_copied(readers: &[Reader; 2], count: u64) -> [u128; 2] {
     let (started, mut waited, count) = (Instant::now(), [None; 2], count as usize);
     wait_for_count("the input is copied", 2 * count, || {
@@ -143,7 +143,7 @@ struct Programs {
     reader: BaseConsumer,
     /// The number of output records read, by topic.
     counts: BTreeMap<&'static str, usize>,
-    /// The last number read, keyed by topic, partition and the number's last digit.
+    /// The most recent record number read for each combination of topic, partition and last digit of the number.
     latest: BTreeMap<(String, i32, u64), u64>,
 }
 
@@ -205,8 +205,8 @@ impl Program {
         Self { output, command, process }
     }
 
-    /// Restarts Kafka's copier, which exits after copying the records that remained at its last rebalance. Panics if
-    /// any other program has exited.
+    /// Restarts Kafka's `TransactionalMessageCopier` if it has exited. It exits once it has copied the records that
+    /// were unread at its last rebalance. Panics if any other program has exited.
     fn keep_running(&mut self) {
         if let Some(status) = self.process.exit_status() {
             assert!(self.output == "kafka" && status.success(), "{} exited with {status}", self.output);
@@ -215,7 +215,7 @@ impl Program {
     }
 }
 
-/// Starts a Kafka Streams program that counts numbers by last digit and derives each output from the count alone.
+/// Starts a Kafka Streams program that counts input numbers by last digit. Each output depends only on the count.
 fn start_streams(cluster: &Cluster, state: &Path) -> Program {
     let mut command = Command::new(install_client("kafka-tools.sh"));
     command.arg(client_path("java/Counting.java")).args([&cluster.bootstrap(), INPUT, "counts"]).arg(state);
@@ -233,7 +233,7 @@ fn start_kafka_copier(cluster: &Cluster) -> Program {
     Program::start("kafka", command)
 }
 
-/// Starts one of our copier programs. `program` holds the launcher script, the program name and any extra arguments.
+/// Starts one of our programs that copy a topic. `program` holds the launcher script, program name and arguments.
 fn start_copier(cluster: &Cluster, output: &'static str, program: &[&str]) -> Program {
     let mut command = Command::new(install_client(program[0]));
     command.args([program[1], &cluster.bootstrap(), INPUT, output]).args(&program[2..]);

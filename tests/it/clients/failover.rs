@@ -37,8 +37,8 @@ const SEGMENT_BYTES: &str = "1048576";
 /// The minimum number of acks before the first kill, and between a restart and the next kill.
 const ACKS_PER_KILL: usize = 500;
 
-/// The number of acks between kills (10 s of load) when outages are measured. librdkafka's reconnect backoff doubles
-/// with each attempt and resets only after 10 s without one, so faster kills would measure that backoff instead.
+/// The number of acks between kills when measuring outages, equal to 10 s of load. librdkafka doubles its reconnect
+/// backoff on each attempt and resets it after 10 idle seconds. More frequent kills would measure that backoff.
 const MEASURED_ACKS_PER_KILL: usize = 5_000;
 
 #[test]
@@ -159,7 +159,7 @@ fn assert_no_violations(acked: &[Record], found: &[Record], reader: &str) {
     assert!(count == 0, "{reader} found {count} lost, duplicated, reordered or moved records; the first are:\n{first}");
 }
 
-/// Returns the generator that picks which node to kill and when, and prints its seed.
+/// Returns the random number generator that decides which node to kill and when. Prints the random seed.
 fn rng_from_env() -> Rng {
     let now = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos() as u64;
     let seed = std::env::var("DOHLE_SEED").map_or_else(|_| now(), |seed| seed.parse().unwrap());
@@ -167,7 +167,7 @@ fn rng_from_env() -> Rng {
     Rng::new(seed)
 }
 
-/// Returns the nodes to kill. Each round covers every node, in a randomly rotated order.
+/// Returns the order in which to kill nodes. It consists of rounds, each a random rotation of all the nodes.
 fn pick_victims(rng: &mut Rng) -> Vec<usize> {
     let count = kill_count();
     let mut round: Vec<usize> = (1..=NODES).collect();

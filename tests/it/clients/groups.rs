@@ -150,7 +150,7 @@ impl MemberLog {
         }
     }
 
-    /// Returns the longest interval between two commits, ignoring intervals that ended by `from`.
+    /// Returns the longest interval between consecutive commits, counting only intervals that end after `from`.
     fn gap(&self, from: Instant) -> Duration {
         let commits = self.commits.lock().unwrap();
         let gaps = commits.windows(2).filter(|pair| pair[1] > from).map(|pair| pair[1] - pair[0]);
@@ -187,7 +187,7 @@ impl TestGroup {
         Self { id, consumers: Consumers::Threads(stop, threads), members }
     }
 
-    /// Starts a group of Java consumers. The group id is the name of the protocol.
+    /// Starts a group of Java consumers that use the rebalance protocol `protocol`, which is also the group id.
     fn java(client: &ClientConfig, protocol: &'static str) -> Self {
         let mut command = Command::new(install_client("kafka-tools.sh"));
         command.args([&client_path("java/Readers.java"), protocol, client.get("bootstrap.servers").unwrap(), TOPIC]);

@@ -198,8 +198,8 @@ impl Acks {
         wait_for_count("more records are acknowledged", count, || self.count());
     }
 
-    /// Waits until every partition has acknowledged a record numbered `number` or higher. Progress is counted only up
-    /// to `number` in each partition, so that a fast partition cannot hide a stuck one.
+    /// Waits until every partition has acknowledged a record numbered `number` or higher. A partition that is past
+    /// `number` no longer counts as making progress, so the wait times out if another partition is stuck.
     #[track_caller]
     pub fn wait_for_every_partition_past(&self, number: u64) {
         let per_partition = number as usize + 1;

@@ -38,7 +38,7 @@ fn kafka_tools_verify_deletion_retention_and_compaction() {
     );
 }
 
-/// Returns `records` similar `key:value` lines of about 100 bytes each.
+/// Generates `key:value` lines of about 100 bytes each, with similar contents. `records` is the number of lines.
 fn lines(records: usize) -> String {
     let filler = "x".repeat(80);
     (0..records).map(|number| format!("key {}:value {number} {filler}\n", number % KEYS)).collect()

@@ -101,7 +101,7 @@ fn settings(old: &Cluster, new: &Cluster, extra: &[(&str, &str)]) -> Value {
     settings
 }
 
-/// Returns the settings of the source connector. Small polls force many transactions.
+/// Returns the settings of the source connector. It reads few records per poll, which causes many transactions.
 fn source_settings(old: &Cluster, new: &Cluster) -> Value {
     let extra = [
         ("topics", TOPIC),
@@ -127,7 +127,7 @@ fn checkpoint_settings(old: &Cluster, new: &Cluster) -> Value {
     settings(old, new, &extra)
 }
 
-/// Returns a consumer of the group, which restarts from the beginning if its offsets were lost.
+/// Returns a consumer in the migrated group. If the group's offsets were lost, it reads from the beginning.
 fn member(client: &ClientConfig) -> BaseConsumer {
     let mut config = client.clone();
     config.set("group.id", GROUP).set("auto.offset.reset", "earliest").create().unwrap()

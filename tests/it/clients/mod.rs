@@ -91,7 +91,7 @@ fn flush<C: ProducerContext>(producer: &impl Producer<C>) {
     });
 }
 
-/// Returns a client for queries only. On a fetching consumer, each query would wait half a second behind a fetch.
+/// Returns a client that never fetches records, so that its queries do not wait half a second behind a fetch.
 fn observer(client: &ClientConfig) -> BaseConsumer {
     let mut config = client.clone();
     config.set("enable.sparse.connections", "false").set("reconnect.backoff.max.ms", "200").create().unwrap()
@@ -138,7 +138,7 @@ fn count_records(consumer: &BaseConsumer, topic: &str) -> usize {
     eventually(&format!("{topic} is counted"), || try_count(Duration::from_secs(5), consumer, topic))
 }
 
-/// Makes one attempt to count a topic's records. It times out if librdkafka's cached leader has died.
+/// Tries once to count a topic's records. Times out if librdkafka still treats a dead broker as the leader.
 fn try_count(timeout: Duration, consumer: &BaseConsumer, topic: &str) -> KafkaResult<usize> {
     let count = |partition| {
         let (start, end) = consumer.fetch_watermarks(topic, partition, timeout)?;

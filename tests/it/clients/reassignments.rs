@@ -144,8 +144,8 @@ fn follower_throttle_limits_the_total_rate_from_two_leaders() {
     assert_throttled(&[1, 2], "follower.replication.throttled.rate", "3");
 }
 
-/// Checks only a lower bound, which also holds on a slow machine: moving 8 MB at 4 MB/s takes at least 2 s. The unit
-/// tests of `ReassignmentThrottle` check the upper bound with a paused clock.
+/// Asserts that moving 8 MB at 4 MB/s takes about 2 s or more. A slow machine can take longer, so the upper bound on
+/// the time is left to the unit tests of `ReassignmentThrottle`, which use a paused clock.
 fn assert_throttled(leaders: &[i32], key: &'static str, node: &'static str) {
     let seconds = seconds_to_move(leaders, key, node);
     // The bound is below 2 s because each leader sends its first megabyte without delay.

@@ -88,7 +88,7 @@ fn check_verifiable_producer(cluster: &Cluster) {
     );
 }
 
-/// Consumes with a group, then describes, resets and deletes the group. Kafka's formatter must parse the commits.
+/// Consumes with a group, then describes, resets and deletes it. Also checks that Kafka can parse the stored commits.
 fn check_consumer_groups(cluster: &Cluster) {
     let use_tool = |name, arguments: &[&str]| run_tool(name, &cluster.bootstrap(), arguments, "").output;
     for protocol in ["classic", "consumer"] {
@@ -175,7 +175,7 @@ fn check_log_level(cluster: &Cluster) {
     assert!(done.contains("Completed updating config for broker-logger 1."), "{done}");
 }
 
-/// Sets and deletes a config key of a group without members. The deletion also describes the group's config.
+/// Sets and deletes a config key of a group without members. To delete it, the tool first reads the group's config.
 fn check_group_configs(cluster: &Cluster) {
     for change in
         [["--add-config", "consumer.session.timeout.ms=50000"], ["--delete-config", "consumer.session.timeout.ms"]]
@@ -242,8 +242,8 @@ fn check_log_files(cluster: &Cluster) {
     }
 }
 
-/// Runs `kafka-dump-log` and fails on any error that it writes to stderr, except for the offset gap that the tool
-/// wrongly reports at the start of every file but the oldest.
+/// Runs `kafka-dump-log` and fails if it writes an error to stderr. One false error is ignored: the tool reports an
+/// offset gap at the start of every file except the oldest.
 pub(super) fn dump_log(arguments: &[&str]) -> String {
     dump(arguments, |line| line.starts_with("  -1 is followed by "))
 }
@@ -315,8 +315,8 @@ fn grpcurl_discovers_and_calls_the_admin_services() {
     assert_eq!(found["partitions"].as_array().map(Vec::len), Some(3), "{found}");
 }
 
-/// Returns whether to skip the test because one of `programs` is missing. Panics instead if `CI=true`. If `programs`
-/// includes Java, also waits until the test may run a JVM.
+/// Returns true if one of `programs` is missing, so the test should be skipped. Panics instead if `CI=true`. If
+/// `programs` includes Java, also waits for a permit to run a JVM.
 pub(super) fn is_missing(programs: &[&str]) -> bool {
     let missing: Vec<_> = programs.iter().filter(|program| !on_path(program)).collect();
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");

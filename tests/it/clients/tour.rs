@@ -29,7 +29,7 @@ fn getting_started_reads_all_records_and_resumes_its_group_after_the_kill() {
     run_page("docs/getting-started.md", 12, &[1000, 1000, 1200, 200]);
 }
 
-/// Runs the commands in `page`. The results of `wc -l` must equal `counts`, both in the page and in the real output.
+/// Runs the commands in `page`. Checks that the documented and the actual results of `wc -l` both equal `counts`.
 ///
 /// `localhost:9xxx` becomes port `<port_prefix>xxx` on this process's own loopback address. These ports are free if
 /// each page has a different prefix below 20, because other tests allocate ports from 20,000.

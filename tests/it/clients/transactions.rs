@@ -32,7 +32,7 @@ const PARTITIONS: i32 = 3;
 const INPUTS: usize = 6_600;
 const MAX_TXN_RECORDS: usize = 50;
 
-/// The number of records copied between two node shutdowns.
+/// How many records must be copied after one node shutdown before the next shutdown begins.
 const COPIES_PER_KILL: usize = 2_000;
 
 type TxnProducer = ThreadedProducer<DefaultProducerContext>;
@@ -234,8 +234,8 @@ fn transactions_get_only_retriable_errors_while_every_node_is_stopped() {
     assert!(errors.is_empty(), "{errors:?}");
 }
 
-/// Shuts down each node in turn under a transactional copier and checks that every input is copied once. Returns the
-/// errors that the copier received.
+/// Shuts down each node in turn while a client copies a topic in transactions. Checks that every input record is copied
+/// exactly once. Returns the errors that the client received.
 fn copy_through_failover(shut_down: fn(&mut Cluster, usize)) -> Vec<KafkaError> {
     let mut cluster = Cluster::start(3, &["min.insync.replicas=2"]);
     let client = cluster.client();
@@ -273,7 +273,7 @@ fn copy_through_failover(shut_down: fn(&mut Cluster, usize)) -> Vec<KafkaError> 
     errors
 }
 
-/// Produces `numbers`, keyed by their last digit. Batches are small, so that no consumer reads them all at once.
+/// Produces `numbers`, keyed by last digit. Uses small batches so that no consumer reads all the records at once.
 pub(super) fn produce_numbers(client: &ClientConfig, topic: &str, numbers: Range<usize>) {
     let mut config = client.clone();
     config.set("enable.idempotence", "true").set("batch.num.messages", "100");
@@ -379,7 +379,7 @@ fn poll(consumer: &BaseConsumer<DefaultConsumerContext>, wait: Duration) -> Kafk
     }
 }
 
-/// Commits the transaction, retrying on retriable errors because they leave the outcome unknown.
+/// Commits the transaction. Retries after a retriable error, since the commit may or may not have succeeded.
 fn commit(producer: &TxnProducer) -> KafkaResult<()> {
     eventually("the outcome of the commit is known", || match producer.commit_transaction(TIMEOUT) {
         Err(KafkaError::Transaction(error)) if error.is_retriable() => Err(error),

@@ -17,7 +17,7 @@ use crate::process::{http_text, poll_until};
 
 const MAX_LEVEL_1: &str = "dohle.feature.level.max=1";
 
-/// Returns the number of brokers that report their disk size, which feature level 1 does not support.
+/// Returns the number of brokers that report their disk size. Brokers do not report it at feature level 1.
 fn disk_size_count(admin: &str) -> usize {
     json_at(admin, "node list").as_array().unwrap().iter().filter(|node| node["disk_bytes"].is_u64()).count()
 }

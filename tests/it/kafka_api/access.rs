@@ -147,7 +147,7 @@ async fn start(data: &TempDir) -> RunningNode {
     node
 }
 
-/// Opens another Kafka port on the node and returns it with its address.
+/// Opens an additional Kafka port on the node. Returns the port and its address.
 async fn add_port(node: &RunningNode, authorizer: Arc<dyn Authorizer>) -> (KafkaPort, String) {
     let broker = node.broker().expect("the node is a broker");
     let listener = broker.world().network.listen("127.0.0.1:0").await.unwrap();

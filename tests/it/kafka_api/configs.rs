@@ -145,7 +145,7 @@ fn min_isr_added_to_config_files_applies_after_a_rolling_restart() {
     });
 }
 
-/// A key that is declared but never read would be accepted and silently have no effect.
+/// If the code never reads a declared config key, users can set the key but it silently has no effect.
 #[test]
 fn every_key_is_read_or_documented_as_ignored() {
     let is_read = |key: &&Key| {

@@ -101,7 +101,7 @@ fn per_ip_limits_can_be_changed_at_runtime() {
 #[test]
 fn connections_are_accepted_no_faster_than_the_broker_and_the_listener_allow() {
     const PER_SECOND: usize = 50;
-    /// The minimum time to open `2 * PER_SECOND` connections: 1 s, less a margin for when rate tracking began.
+    /// The minimum time to open `2 * PER_SECOND` connections under the rate limit: 1 s, minus a 50 ms tolerance.
     const SECOND: Duration = Duration::from_millis(950);
     const RATE: &str = "max.connection.creation.rate";
     let cluster = Cluster::start(1, &[]);

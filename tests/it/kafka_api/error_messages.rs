@@ -58,7 +58,7 @@ fn error_messages_start_with_kafkas_wording() {
     assert_eq!(rows.len(), known.len(), "every row of sentences.tsv should be tested");
 }
 
-/// Returns whether an error matches a row of the table. Our message may continue after Kafka's.
+/// Returns whether the error `row` matches `known`, a row of `sentences.tsv`. Dohle may append text to the message.
 fn matches_row(known: &str, row: &str, is_kafka: bool) -> bool {
     match (known.split_once('~'), is_kafka) {
         (Some((code, _)), true) => row == format!("{code}(nothing)"),
@@ -68,7 +68,7 @@ fn matches_row(known: &str, row: &str, is_kafka: bool) -> bool {
     }
 }
 
-/// Errors formatted as rows of `sentences.tsv`.
+/// A list of errors, each in the format of a row of `sentences.tsv`.
 type Rows = Vec<String>;
 
 fn format_row(case: &str, code: ErrorCode, message: Option<&Text>) -> String {

@@ -74,7 +74,7 @@ fn set_for_all_brokers(wire: &mut WireClient, name: &'static str, value: &'stati
     assert!(!response.responses[0].error_code.is_error(), "{response:?}");
 }
 
-/// Returns an excerpt of both texts around their first difference.
+/// Returns excerpts of `ours` and `theirs` around the first position where they differ.
 fn difference(ours: &str, theirs: &str) -> String {
     let same = ours.bytes().zip(theirs.bytes()).take_while(|(one, other)| one == other).count();
     let from = ours[..same].rfind(['{', '[']).unwrap_or(0).saturating_sub(40);

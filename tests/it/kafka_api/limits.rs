@@ -176,7 +176,7 @@ fn garbage_in_a_compressed_batch_is_rejected() {
     cluster.wait_until("the broker applies the topic setting", || produced(LZ4) == ErrorCode::None);
 }
 
-/// Recompressing a batch for its topic's codec must stop at a size limit.
+/// When the broker converts a batch to the topic's codec, it must limit how much data it decompresses.
 #[test]
 fn recompressing_a_decompression_bomb_is_rejected() {
     const DECOMPRESSED: usize = 256 * MIB;
@@ -239,7 +239,7 @@ fn decompression_bombs_use_little_memory_and_block_no_other_client() {
     wire.produce(topic_id, 0, b"and goes on");
 }
 
-/// Returns a zstd batch that expands to about `bytes` bytes and holds valid records up to the decompression limit.
+/// Returns a zstd batch that expands to about `bytes` bytes. Data within the decompression limit is valid records.
 fn zstd_bomb(bytes: usize) -> Bytes {
     const RECORDS: usize = 130;
     const FRAME: usize = 64 * MIB;

@@ -1,4 +1,4 @@
-//! Tests that a client receives the broker addresses for the listener it connected to, when there are several.
+//! Tests of brokers with several listeners. A client must receive the addresses for the listener that it uses.
 
 use std::net::TcpListener;
 use std::process::Command;

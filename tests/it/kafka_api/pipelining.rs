@@ -1,5 +1,5 @@
-//! Tests of pipelined requests that arrive in one socket read. The broker writes their batches together, which must not
-//! change any result.
+//! Tests of pipelined requests that arrive in one socket read. The broker combines their batches into one write, but
+//! each request must get the same result as if it had been handled separately.
 
 use bytes::Bytes;
 use dohle::base::ids::{ProducerEpoch, ProducerId, Uuid};

@@ -41,7 +41,7 @@ fn fetch(session: (i32, i32), topic_id: Uuid, wanted: &[(i32, i64)]) -> FetchReq
     FetchRequest { session_id, session_epoch, topics, min_bytes: 1, max_bytes: 1 << 20, ..Default::default() }
 }
 
-/// Returns each partition in a response with the size of its records in bytes.
+/// Returns (partition index, size of the records in bytes) for each partition in the response.
 fn record_sizes(response: &FetchResponse) -> Vec<(i32, usize)> {
     assert_eq!(response.error_code, ErrorCode::None);
     let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);

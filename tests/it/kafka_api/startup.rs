@@ -14,7 +14,7 @@ use super::admin::{create, topic};
 use super::wire::WireClient;
 use crate::cluster::Cluster;
 
-/// How often the node is started by default. Half of the starts use an empty data directory, and half follow a kill.
+/// The default number of node starts. Half use an empty data directory, and half are restarts after SIGKILL.
 const STARTS: usize = 24;
 
 #[test]

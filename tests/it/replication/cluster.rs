@@ -43,7 +43,7 @@ use tonic::transport::Server;
 pub const TOPIC: TopicId = TopicId(Uuid([7; 16]));
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The running brokers and the metadata that a controller would give them.
+/// A set of running brokers, together with the cluster metadata that a controller would normally provide.
 pub struct Cluster {
     image: Image,
     epochs: i64,
@@ -53,7 +53,7 @@ pub struct Cluster {
     pub topic_name: &'static str,
 }
 
-/// A running broker. Dropping it kills it.
+/// A running broker. Dropping this value kills the broker.
 pub struct Broker {
     pub id: NodeId,
     runtime: Option<Runtime>,

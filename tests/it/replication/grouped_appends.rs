@@ -74,8 +74,8 @@ fn outcome(produced: Result<AppendResult, PartitionError>) -> Outcome {
     produced.map(|produced| (produced.base, produced.committed.is_some()))
 }
 
-/// Appends the batches one at a time. After a producer's batch fails with `NoSpace`, its later out-of-order batches
-/// count as `NoSpace` too.
+/// Appends the batches one at a time. Once a producer has received `NoSpace`, any later `OutOfOrderSequence` error for
+/// that producer is also reported as `NoSpace`.
 fn append_separately(leader: &TestLeader, batches: &[Batch], acks: Acks) -> Vec<Outcome> {
     let mut failed_producers = Vec::new();
     let append = |batch: &Batch| {
@@ -90,7 +90,7 @@ fn append_separately(leader: &TestLeader, batches: &[Batch], acks: Acks) -> Vec<
     batches.iter().map(append).collect()
 }
 
-/// A generator of batches from three idempotent producers and a plain one, with occasional sequence or epoch errors.
+/// Generates batches for three idempotent producers and one non-idempotent producer. Some have a bad sequence or epoch.
 struct Producers {
     random: Rng,
     /// The epoch and next sequence of each idempotent producer.

@@ -178,7 +178,7 @@ fn a_partially_created_partition_is_deleted_before_it_is_created_elsewhere() {
     assert_eq!(dirs.locations(0), ["a"]);
 }
 
-/// Also covers a `partition.metadata` file without a final newline, as Kafka writes it.
+/// Kafka writes `partition.metadata` without a final newline, so this test also covers that format.
 #[test]
 fn a_corrupt_partition_metadata_file_never_deletes_the_log() {
     let dirs = TestDirs::new();
@@ -380,7 +380,7 @@ fn an_idle_follower_with_producer_state_schedules_maintenance() {
     assert!(matches!(dirs.take_effects(&partition)[..], [PartitionEffect::Maintenance(_)]));
 }
 
-/// With the old high watermark, a later truncation would seem to remove committed records and would stop the replica.
+/// If the checkpoint stayed high, a later truncation would seem to remove committed records and would stop the replica.
 #[test]
 fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
     let dirs = TestDirs::new();
@@ -545,7 +545,7 @@ fn a_replica_is_created_once_the_full_disk_has_space() {
     assert_eq!((partitions.failed_replicas(), partitions.no_space_replicas()), (vec![], vec![]));
 }
 
-/// Space freed on a full disk must go to checkpoints first, because deleting records requires writing a checkpoint.
+/// Appends must not take freed space that checkpoints need. Deleting records requires writing a checkpoint.
 #[test]
 fn a_full_partition_rejects_appends_until_it_is_notified_of_free_space() {
     let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
@@ -609,7 +609,7 @@ fn too_many_open_files_is_not_a_disk_failure() {
     produce().unwrap();
 }
 
-/// The log start offset is checkpointed before segments are deleted, so freeing a full disk requires a checkpoint.
+/// To free space on a full disk, the broker deletes segments. It must first checkpoint the new log start offset.
 #[test]
 fn checkpoints_are_written_on_a_full_disk() {
     if !mounts::enter_namespace("replication::log_dirs::checkpoints_are_written_on_a_full_disk") {

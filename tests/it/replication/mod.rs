@@ -425,7 +425,7 @@ fn a_new_follower_copies_a_compacted_log_with_its_gaps() {
     assert_eq!(cluster.broker(2).end_offset(0), Offset(202));
 }
 
-/// Compaction makes no progress if, for example, a transaction in the dirty range ends in the active segment.
+/// A compaction pass can make no progress, for example when it reaches a transaction that ends in the active segment.
 #[test]
 fn a_compaction_without_progress_is_not_retried_until_a_segment_rolls() {
     let mut cluster = Cluster::new(1);

@@ -378,8 +378,8 @@ fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back()
     }
 }
 
-/// A leader epoch must be durable even if it only commits records from earlier epochs. Otherwise, a replica that missed
-/// the epoch could appear more up to date than the replicas that committed those records.
+/// A replica must persist a leader epoch even if the leader only commits records from earlier epochs. Otherwise, a
+/// replica that missed the epoch could appear more up to date than the replicas that committed those records.
 #[test]
 fn an_epoch_that_commits_older_records_survives_a_crash() {
     for leader in [NodeId(1), NodeId(2)] {

@@ -158,7 +158,7 @@ fn voters_return_after_a_recovery(cluster: &mut TestCluster<'_>) -> Outcome {
     }
 }
 
-/// Restores a metadata backup that predates a reassignment, new partitions, a new topic and leader changes.
+/// Restores a metadata backup after a replica has moved, leaders have changed, and partitions and a topic were added.
 fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
     // In half of the runs, the fourth broker is missing from the backup.
     cluster.size += cluster.random_below(2);
@@ -279,7 +279,7 @@ fn hardware_is_slow(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// A client sends a frozen former leader a fetch for an offset that only the new leader has.
+/// A leader freezes and is replaced. A client then asks it for an offset that only the new leader has.
 fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let image = cluster.image();
@@ -366,7 +366,7 @@ fn fill_partition_on(cluster: &mut TestCluster<'_>, nodes: &[usize], durability:
     cluster.write(TOPIC, 1)
 }
 
-/// The voters are restored from copies that predate a reassignment, at first without running `quorum recover`.
+/// Restores the voters from copies taken before a reassignment. They first start without `quorum recover`.
 fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome {
     (cluster.size, cluster.snapshot_entries) = (VOTERS + 1, 10_000);
     cluster.start_all(0..cluster.size)?;
@@ -425,7 +425,7 @@ fn broker_is_restored_from_an_old_copy(cluster: &mut TestCluster<'_>) -> Outcome
     cluster.wait_until_healthy()
 }
 
-/// A wiped voter rejoins over a slow link. The Raft leader is long established, and its other links are fast.
+/// A wiped voter rejoins over slow links, after the other voters have run over fast links for a while.
 fn wiped_voter_returns_over_a_slow_link(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let victim = cluster.random_below(VOTERS);

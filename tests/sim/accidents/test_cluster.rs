@@ -132,7 +132,7 @@ impl TestCluster<'_> {
         FileCopy { index, names, files }
     }
 
-    /// Replaces the files of a stopped node with a copy.
+    /// Restores previously copied files to a stopped node, replacing its current files.
     pub fn restore(&self, copy: &FileCopy) -> Outcome {
         self.delete(copy.index, copy.names);
         let disk: &dyn Disk = &self.hosts.all[copy.index].machine.disk.new_process_handle();
@@ -253,7 +253,7 @@ impl TestCluster<'_> {
         Ok(())
     }
 
-    /// Returns whether some file on some disk contains `value`.
+    /// Returns whether any file on any node's disk contains `value`.
     pub fn is_on_disk(&self, value: &[u8]) -> bool {
         let mut is_found = false;
         for host in &self.hosts.all {
@@ -263,8 +263,8 @@ impl TestCluster<'_> {
         is_found
     }
 
-    /// Runs `metadata restore` on a stopped node, or `quorum recover` if there is no backup. In half of the runs, the
-    /// command is first killed at a random point.
+    /// Runs `metadata restore` on a stopped node, or `quorum recover` if there is no backup. Half of the time, the
+    /// command is killed at a random point and then run again.
     pub fn recover(&mut self, index: usize, backup: Option<&Backup>) -> Outcome {
         if self.rng.chance(50) {
             drop(self.run_recovery(index, backup.cloned(), self.rng.between(1, 40))?);

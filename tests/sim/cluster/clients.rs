@@ -75,7 +75,7 @@ async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientE
     Ok(())
 }
 
-/// Produces to the topic that allows unclean elections. It may lose records, so the results are ignored.
+/// Produces to the topic that allows unclean elections. That topic may lose records, so send results are ignored.
 async fn write_unclean_topic(cluster: &Cluster, client: &Client, rng: SharedRng) {
     let producer = Producer::new(client, OPTIONS);
     let mut deliveries = FuturesUnordered::new();

@@ -23,7 +23,7 @@ enum HeartbeatFields {
     Minimal,
     /// The partitions that the member owns.
     Owned,
-    /// The owned partitions, the subscription and the rebalance timeout.
+    /// Includes the member's partitions, its subscription and its rebalance timeout.
     All,
 }
 

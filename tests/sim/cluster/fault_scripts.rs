@@ -30,7 +30,7 @@ pub fn late_proposal(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     ]
 }
 
-/// Delays a follower's acknowledgements until they are stale (R6).
+/// Delays a follower's acknowledgements until they are stale. This tests replication rule R6.
 ///
 /// During the delay, a replica with a shorter log becomes leader, and the follower truncates its log. The first leader
 /// is then re-elected, without the follower learning of it, and receives the stale acknowledgements.
@@ -71,7 +71,7 @@ pub fn late_acks(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     ]
 }
 
-/// Delays acknowledgements as `late_acks` does, but without a truncation. The follower misses both leader changes, so
+/// Like `late_acks`, but no log is truncated. Leadership moves away and back without the follower learning of it, so
 /// nothing is committed during the delay. The script ends before the follower is fenced.
 fn late_acks_without_truncation(rng: &SharedRng, [leader, next, follower]: [usize; 3]) -> Schedule {
     let (acks, to_next) = ((NAMES[follower], NAMES[leader]), (NAMES[follower], NAMES[next]));
@@ -89,7 +89,7 @@ fn late_acks_without_truncation(rng: &SharedRng, [leader, next, follower]: [usiz
     ]
 }
 
-/// Forces an unclean election (R3).
+/// Forces an unclean leader election. This tests replication rule R3.
 ///
 /// One follower's disk fails and the other follower is killed, so the leader commits alone. Then the leader stops, and
 /// a replica without those records is elected. It gains a follower before the old leader returns with the records.
@@ -127,8 +127,8 @@ pub fn lost_leader(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     ]
 }
 
-/// Reassigns one of a partition's two replicas while the other replica or the new replica is down. Then cancels the
-/// reassignment, either before the stopped node restarts or too late to have an effect.
+/// Moves one of a partition's two replicas to a new node while that node or the other replica's node is down. Then
+/// sends a cancellation, which may arrive before the node restarts or after the move has finished.
 pub fn swapped_replica(rng: &SharedRng, added: usize, removed: usize) -> Schedule {
     let partition = rng.below(PARTITIONS as u64) as usize;
     let down = *rng.pick(&[added, third_host(added, removed)]);
@@ -152,7 +152,7 @@ pub fn slow_disks(rng: &SharedRng, host: usize, duration_ms: u64) -> Schedule {
         .collect()
 }
 
-/// Raises the round trip between all nodes to up to 300 ms.
+/// Slows down all links between nodes, so that a round trip takes 100 to 300 ms.
 pub fn slow_network(rng: &SharedRng, duration_ms: u64) -> Schedule {
     let ms = rng.between(50, 150);
     let links = (0..NAMES.len()).map(|host| (NAMES[host], NAMES[(host + 1) % NAMES.len()]));

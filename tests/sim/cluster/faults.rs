@@ -86,7 +86,7 @@ enum FaultKind {
     MachineCrash,
     Wipe,
     Stop,
-    /// Cuts all links of a node and then kills it, so that peers do not see its connections close.
+    /// Cuts all links of a node and then kills the node, so that its peers do not see the connections close.
     SilentCrash,
     /// Cuts a node off from all other nodes and all clients.
     Isolate,
@@ -173,8 +173,8 @@ pub struct FaultInjector {
     weights: Vec<(u64, FaultKind)>,
     pending: Vec<(Duration, Action)>,
     next: Duration,
-    /// The hosts that lost data, each with its broker epoch at the time of the loss. Such a host counts as having all
-    /// committed records again once its broker is in sync under a newer epoch.
+    /// The hosts that lost data, each with its broker epoch at the time of the loss. A host has recovered all committed
+    /// records once its broker has registered with a newer epoch and is in sync.
     lossy: BTreeMap<usize, Option<BrokerEpoch>>,
     /// The links that queue messages in one direction only.
     held_one_way: Vec<Link>,
@@ -457,7 +457,7 @@ impl FaultInjector {
         *self.counts.entry("machine crashes").or_default() += 1;
     }
 
-    /// Makes the next sync fail. As after a machine crash, the host may then have lost unsynced data.
+    /// Makes the host's next disk sync fail. Like a machine crash, this may lose unsynced data.
     fn fail_sync(&mut self, sim: &Sim<'_>, cluster: &Cluster, monitor: &Monitor, host: usize) {
         if !cluster.plan.is_fsync {
             if !self.can_lose_data(monitor, host) {
@@ -498,7 +498,7 @@ impl FaultInjector {
         monitor.durable_partitions().all(|it| it.isr().chain(it.elr()).any(is_complete))
     }
 
-    /// Delivers the reverse traffic of links that should block one direction only, because turmoil always blocks both.
+    /// Emulates one-way blocking. Turmoil blocks both directions of a link, so this delivers the reverse traffic.
     fn deliver_reverse_traffic(&self, sim: &Sim<'_>) {
         if self.held_one_way.is_empty() {
             return;

@@ -31,7 +31,7 @@ pub struct GroupChecker {
     /// The offset up to which each partition was delivered to any member.
     delivered: Positions,
     owners: BTreeMap<(i32, PartitionIndex), Text>,
-    /// For each partition, the slot of the member that owns it and the earliest time that member's session can expire.
+    /// For each partition, the slot of the owning member and the earliest time at which its session can expire.
     leases: BTreeMap<PartitionIndex, (usize, Instant)>,
     /// The generation of each active member slot, or `None` until the member has an assignment.
     members: BTreeMap<usize, Option<i32>>,
@@ -99,7 +99,7 @@ impl GroupChecker {
         self.committed.clone()
     }
 
-    /// Checks an offset returned by OffsetFetch. `before` holds the committed offsets when the request was sent.
+    /// Checks an offset returned by OffsetFetch. `before` holds the offsets committed before the request was sent.
     pub fn on_offset_fetched(
         &mut self,
         before: &Positions,
@@ -140,7 +140,7 @@ impl GroupChecker {
         self.owners.keys().map(|(generation, _)| *generation).collect::<BTreeSet<_>>().len()
     }
 
-    /// Returns why the group has not converged, or `None` if all members share a generation and committed all records.
+    /// Returns why the group has not converged, or `None` if it is in one generation and has committed all end offsets.
     pub fn convergence_blocker(&self, ends: &Positions) -> Option<String> {
         let generations: BTreeSet<_> = self.members.values().copied().collect();
         if generations.len() != 1 || generations.contains(&None) {

@@ -32,7 +32,7 @@ pub(super) const GROUP: Text = Text::from_static("group");
 
 /// The maximum number of concurrent members. Each slot runs one member at a time.
 const SLOTS: usize = 3;
-/// The session timeout. The nodes are configured with the same value for KIP-848 members, which do not send one.
+/// The session timeout. KIP-848 members do not send a timeout, so the nodes are also configured with this value.
 pub(super) const SESSION_MS: i32 = 2_000;
 pub(super) const REBALANCE_MS: i32 = 3_000;
 /// The transaction timeouts that members choose from.
@@ -98,7 +98,7 @@ pub(super) struct Member<'a> {
     writer: Option<TxnWriter<'a>>,
 }
 
-/// A member's state for one stay in the group, from joining until it must rejoin.
+/// A member's state from the time it joins the group until it must rejoin.
 pub(super) struct GroupSession {
     pub coordinator: BrokerConnection,
     /// The group generation (classic protocol) or the member epoch (KIP-848).
@@ -121,8 +121,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Returns whether this member should now exit without leaving the group, so that only a session timeout can free
-    /// its partitions. The member in the last slot exits this way after new members have stopped joining.
+    /// Returns whether this member should now exit without telling the coordinator, so that only a session timeout can
+    /// free its partitions. The member in the last slot does this during `Phase::Draining`.
     fn exits_silently(&self) -> bool {
         self.slot == SLOTS - 1 && self.cluster.phase() == Phase::Draining
     }
@@ -146,8 +146,8 @@ impl<'a> Member<'a> {
         self.consume(session).await
     }
 
-    /// Starts a transactional producer. It randomly either reuses its predecessor's transactional id, which aborts any
-    /// open transaction immediately, or takes a new id, which leaves that transaction to time out.
+    /// Starts a transactional producer. Half of the time it reuses the previous member's transactional id, which aborts
+    /// any open transaction at once. Otherwise it takes a new id, and the open transaction must time out.
     async fn init_writer(&self) -> Result<TxnWriter<'a>, ClientError> {
         let mut id = format!("seat-{}", self.slot);
         if self.rng.chance(50) {
@@ -284,8 +284,8 @@ impl<'a> Member<'a> {
         Ok(())
     }
 
-    /// Sends OffsetCommit. If no response arrives, the member drops its id, so that a delayed commit cannot undo a
-    /// newer one.
+    /// Sends OffsetCommit. If no response arrives, the member discards its member id, so that the request cannot arrive
+    /// late and overwrite a newer commit.
     async fn commit(&mut self, session: &GroupSession) -> Result<(), ClientError> {
         let position = |(index, offset): (&PartitionIndex, &Offset)| OffsetCommitRequestPartition {
             partition_index: index.0,

@@ -64,10 +64,10 @@ const MAX_LATENCY: Duration = Duration::from_millis(5);
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 const FAULT_DURATION: Duration = Duration::from_secs(28);
-/// The time into the fault phase at which a leader is crashed, if no leader has changed yet.
+/// If no partition leader has changed this long after the fault phase began, the simulation crashes a leader.
 const LEADER_CRASH_AT: Duration = Duration::from_secs(22);
-/// After this much of the fault phase, the next node to be sent a transaction marker is killed. This is the last fault,
-/// because a later coordinator change would resend the marker and hide a missing retry.
+/// This far into the fault phase, the simulation kills the next recipient of a transaction marker. No fault follows,
+/// because a new coordinator would resend the marker and so hide a failure to retry.
 const MARKER_CRASH_AT: Duration = Duration::from_secs(27);
 /// The minimum length of the recovery phase. It lasts longer if the clients have not done enough work yet.
 const MIN_RECOVERY: Duration = Duration::from_secs(3);
@@ -303,7 +303,7 @@ struct Driver {
     rng: SharedRng,
     next_log_check: Duration,
     is_marker_crash_done: bool,
-    /// A summary of the work that clients must still do in the recovery phase, and when the summary last changed.
+    /// A description of the clients' remaining work in the recovery phase, and the time at which it last changed.
     progress: Option<(String, Duration)>,
 }
 
@@ -386,7 +386,7 @@ impl Driver {
         !moved.is_empty() && elapsed <= CONVERGENCE_TIMEOUT
     }
 
-    /// Requests every second that all nodes become voters, including wiped ones. Returns whether to keep waiting.
+    /// Once per second, asks to make every node a voter, including wiped nodes. Returns whether to keep waiting.
     fn restore_voters(&self, elapsed: Duration) -> bool {
         let all_vote = faults::all_nodes_vote(&self.cluster, &self.monitor);
         if !all_vote && elapsed.as_millis().is_multiple_of(1_000) {

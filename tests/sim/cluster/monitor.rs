@@ -30,7 +30,7 @@ use super::transactions::OUTPUT;
 use super::{MIN_INSYNC, PARTITIONS, STEP, TOPIC, UNCLEAN};
 use crate::world::trace::Trace;
 
-/// A broker that is fenced more often than this within `FENCING_WINDOW` is being unfenced too early.
+/// The most times a broker may be fenced within `FENCING_WINDOW`. More fencings mean that it is unfenced too early.
 const MAX_FENCINGS: usize = 5;
 const FENCING_WINDOW: Duration = Duration::from_secs(1);
 
@@ -62,7 +62,7 @@ pub struct Monitor {
     is_compacted: bool,
     /// The hosts that may have lost data, each as (broker epoch at the time of the loss, whether the disk was wiped).
     losses: BTreeMap<usize, (Option<BrokerEpoch>, bool)>,
-    /// For each host, the last time at which it may have had a data loss that the cluster could not yet detect.
+    /// For each host, the last time at which it may have been missing data without the cluster being able to tell.
     undetected_at: BTreeMap<usize, Duration>,
     /// The highest high watermark ever observed for each partition.
     committed: BTreeMap<PartitionIndex, Offset>,
@@ -83,12 +83,12 @@ pub struct ReplicaState {
     flushed_end: Offset,
     pub high_watermark: Offset,
     pub led_epoch: Option<LeaderEpoch>,
-    /// The newest leader epoch that this node knows. A replica can learn it before the node publishes the new metadata.
+    /// The newest leader epoch known on this node. It may be newer than the epoch in the node's published metadata.
     known_epoch: Option<LeaderEpoch>,
-    /// Whether the ISR was large enough to commit, in either this node's metadata or the newest metadata.
+    /// Whether the ISR was large enough to commit records, according to this node's metadata or the newest metadata.
     may_commit: bool,
-    /// Whether this replica may restart copying the log. That is allowed if a reassignment is adding the replica and
-    /// its log has not changed since the process started.
+    /// Whether this replica may start copying the leader's log from scratch. This is allowed if a reassignment is
+    /// adding the replica and the replica's log has not changed since the process started.
     may_start_over: bool,
 }
 
@@ -123,7 +123,7 @@ impl Monitor {
         self.replicas.get(&(host, index)).copied()
     }
 
-    /// Returns the number of leader epochs observed after each partition's first.
+    /// Returns the number of leader epochs observed, not counting the first epoch of each partition.
     pub fn leader_changes(&self) -> usize {
         self.leaders.len().saturating_sub(PARTITIONS as usize)
     }
@@ -330,7 +330,7 @@ impl Monitor {
         }
     }
 
-    /// Compares two observations of a replica within one run of its node.
+    /// Compares two observations of a replica, between which its node has not restarted.
     fn check_progress(&mut self, host: usize, index: PartitionIndex, before: ReplicaState, now: ReplicaState) {
         self.truncations += usize::from(now.end < before.end);
         let name = NAMES[host];
@@ -373,8 +373,8 @@ impl Monitor {
         }
     }
 
-    /// Checks that a leader commits only on acknowledgements from its own epoch. A commit is a violation if some ISR
-    /// member has not yet learned of that epoch.
+    /// Checks that a leader commits records only when they were acknowledged in its current epoch. Reports a violation
+    /// if the leader commits before every ISR member has learned of that epoch.
     fn check_committing(&mut self, nodes: &[(usize, NodeHandle)]) {
         for (index, epoch, leader) in std::mem::take(&mut self.committing) {
             let Some(node) = nodes.iter().find(|(host, _)| *host == leader).map(|(_, node)| node) else { continue };

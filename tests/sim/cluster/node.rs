@@ -40,7 +40,7 @@ pub struct ProcessState {
     pub incarnation: u64,
     /// The node, while it is up.
     pub node: Option<NodeHandle>,
-    /// Whether a disk fault was injected, which allows this process to log errors and exit.
+    /// Whether a disk fault was injected. If so, this process is allowed to log errors and exit.
     pub may_fail: bool,
     /// Whether the process has exited without being killed, or failed to start.
     pub has_exited: bool,
@@ -53,7 +53,7 @@ pub struct ProcessState {
 pub struct NodeHandle {
     pub incarnation: u64,
     pub broker: Broker,
-    /// The node's controller, once it has one. A node whose disk was wiped becomes a controller again later.
+    /// The node's controller, set when it starts. After a disk wipe, a node runs without a controller at first.
     pub controller: SetOnce<Controller>,
 }
 

@@ -30,13 +30,13 @@ const NAME: &str = "again";
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The number of distinct record keys. Some seeds shrink the log cleaner's buffer so that not all keys fit.
 const KEYS: u64 = 80;
-/// How long tombstones are kept. No clock jump expires them, so a replica that was offline still receives them.
+/// Tombstones are kept for a year, longer than any clock jump, so that a replica that was offline still gets them.
 const DELETE_RETENTION_MS: &str = "31536000000";
 
 /// The expected state of the topic that is repeatedly deleted and recreated.
 #[derive(Default)]
 pub struct RecreatedTopic {
-    /// The id of the topic in which each generation of keys was first seen.
+    /// Maps each iteration of the create-and-delete loop to the id of the topic in which its keys were first seen.
     topics: BTreeMap<u32, TopicId>,
     /// The expected contents of the current topic, or `None` while they are unknown.
     expected: Option<ExpectedContents>,

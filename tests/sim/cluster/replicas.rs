@@ -77,7 +77,7 @@ impl LogChecker {
         violations
     }
 
-    /// Returns a violation for each partition in which this host is in the ISR or ELR but lacks a committed batch.
+    /// Reports each partition for which this host is in the ISR or ELR but is missing a committed batch.
     fn find_missing(&self, monitor: &Monitor, i: usize, problem: &str, logs: &Logs) -> Vec<String> {
         let mut violations = Vec::new();
         for (index, assigned) in monitor.partitions() {
@@ -158,7 +158,7 @@ pub fn count_compacted(hosts: &[NodeHost]) -> usize {
 }
 
 /// The contents of each partition's segment files, by path. A compaction swap file holds the same batches as the
-/// segments that it replaces, and sorts directly after the first of them.
+/// segments that it replaces. Its path sorts directly after the path of the first replaced segment.
 type Logs = BTreeMap<PartitionIndex, BTreeMap<PathBuf, Vec<u8>>>;
 
 fn logs_on(disk: &SimDisk) -> Logs {
@@ -221,7 +221,7 @@ fn parse_batches(mut bytes: &[u8]) -> (Vec<BatchId>, Option<String>) {
     (batches, None)
 }
 
-/// Parses the first batch in `bytes`, checks that it can follow `before`, and returns it with its size.
+/// Parses the first batch in `bytes` and its size. Fails if it cannot follow the previous batch, `before`.
 fn parse_batch(bytes: &[u8], before: Option<&BatchId>) -> Result<(BatchId, usize), String> {
     let header = bytes.first_chunk::<HEADER_LEN>().ok_or("the log ends in the middle of a batch")?;
     let int = |pos: usize| i32::from_be_bytes([header[pos], header[pos + 1], header[pos + 2], header[pos + 3]]);

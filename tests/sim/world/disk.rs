@@ -1,4 +1,4 @@
-//! A simulated disk that tracks both the contents visible to processes and the contents that are durable.
+//! A simulated disk that tracks two versions of its contents: what processes see, and what is durable.
 //!
 //! - A *process crash* keeps everything that was written. Only open file handles become invalid.
 //! - A *machine crash* keeps synced data. Each unsynced 4 KiB page survives or is lost independently (torn writes), and
@@ -136,7 +136,7 @@ impl SimDisk {
         }
     }
 
-    /// Lets the current process make `calls` more calls. All later ones fail, as if it had been killed.
+    /// Allows `calls` more disk operations. All later operations fail, as if the current process had been killed.
     #[allow(dead_code, reason = "the integration tests do not use this")]
     pub fn die_after(&self, calls: u64) {
         self.lock().calls_left = Some(calls);

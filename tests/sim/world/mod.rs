@@ -26,9 +26,9 @@ use trace::Trace;
 /// A simulated host, with its own disk, clock and random number generator.
 pub struct Machine {
     pub disk: SimDisk,
-    /// Pauses the machine's process while closed.
+    /// While this gate is closed, the machine's process is paused.
     pub gate: Gate,
-    /// Makes the creation and removal of partition directories hang while closed.
+    /// While this gate is closed, any attempt to create or remove a partition directory hangs.
     pub directory_gate: Gate,
     clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,

@@ -80,7 +80,7 @@ struct Throttle {
 }
 
 impl Throttle {
-    /// Waits until earlier writes have been transmitted. Delays shorter than a timer tick (1 ms) accumulate instead.
+    /// Waits until earlier writes have been transmitted, unless at most one timer tick (1 ms) of delay remains.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.idle_at <= Instant::now() + Duration::from_millis(1) {
             return Poll::Ready(());

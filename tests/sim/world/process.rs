@@ -50,7 +50,7 @@ impl Executor for SimExecutor {
     }
 
     /// Creates a reactor on the simulated host's only thread. Call this from the host's main future, which runs in a
-    /// `LocalSet`. Tasks reach the reactor through a channel, because they are submitted from outside the `LocalSet`.
+    /// `LocalSet`. Code outside the `LocalSet` cannot spawn tasks on it, so the reactor receives tasks over a channel.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
         let (tasks, mut receiver) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
         let (gate, failure) = (self.gate.clone(), self.failure.clone());
@@ -86,7 +86,7 @@ impl Worker for InlineWorker {
     }
 }
 
-/// A worker that simulates disk latency: often none, often a few milliseconds, and occasionally a long stall.
+/// A worker that simulates disk latency. It delays about half of all jobs, usually by a few milliseconds.
 struct SlowWorker(mpsc::Sender<Job>);
 
 impl SlowWorker {

@@ -4,8 +4,8 @@ use std::sync::{Mutex, PoisonError};
 
 use dohle::base::rng::Rng;
 
-/// A generator that tasks can share. Forks are independent streams, so extra draws in one part of the simulation do not
-/// change the numbers that another part gets.
+/// A random number generator that tasks can share. `fork` creates an independent generator, so that drawing more
+/// numbers in one part of the simulation does not change the numbers drawn in another part.
 ///
 /// Changing the arithmetic of these methods would change the run of every known seed.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ use crate::log::{
 
 pub(crate) struct Dir {
     pub files: LogDir,
-    /// The directory's id, which changes with the disk. `None` if the directory failed to open and has no saved id.
+    /// The directory's id. A replacement disk gets a new id. `None` if opening failed and no id was saved.
     pub id: Option<DirectoryId>,
     /// Whether the previous process left a clean shutdown marker here.
     pub was_clean: bool,
@@ -52,7 +52,7 @@ pub(crate) struct CheckpointEntry {
     pub recovery_point: Offset,
     pub log_start: Offset,
     pub cleaned_to: Offset,
-    /// A short form of the topic id. It detects stale entries of deleted topics, which can remain if the disk was full.
+    /// A short form of the topic id, used to detect entries that a deleted topic left behind on a full disk.
     pub topic_fingerprint: Option<Offset>,
     /// Whether the replica was restored after being set aside, and may still need crash recovery. Not stored on disk.
     pub is_restored: bool,
@@ -156,8 +156,8 @@ impl Dir {
         Ok(())
     }
 
-    /// Moves a set-aside (stray) replica back into the log directory. Checkpoints its offsets first, so that recovery
-    /// does not mistake segments deleted earlier for lost data.
+    /// Moves a set-aside (stray) replica back into the log directory. Checkpoints the replica's offsets first. Without
+    /// its log start offset, recovery would mistake deliberately deleted segments for lost data.
     pub fn restore_stray(&self, stray: &PartitionDirEntry, name: &str) -> Result<(), LogError> {
         let StrayOffsets { log_start, recovery_point } = self.files.stray_offsets(&stray.path)?;
         let high_watermark =

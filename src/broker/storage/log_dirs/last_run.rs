@@ -73,7 +73,7 @@ impl LogDirs {
         (run.metadata_index > 0).then(|| (MetadataIndex(run.metadata_index), StateHash(run.metadata_hash)))
     }
 
-    /// Updates `last-run.json` with the next checkpoint. `image` must already contain this process's registration.
+    /// Sets what the next checkpoint writes to `last-run.json`. `image` must contain this process's registration.
     pub fn record_run(&self, epoch: BrokerEpoch, image: Option<&Image>, stopped_cleanly: bool) {
         let mut current = self.last_run();
         let mut new = LastRun { broker_epoch: epoch.0, ..current.clone() };

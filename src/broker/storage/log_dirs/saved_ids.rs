@@ -21,7 +21,7 @@ const FILE: &str = "log_dirs.toml";
 /// The id of each log directory, by path.
 pub(crate) type DirectoryIds = BTreeMap<PathBuf, DirectoryId>;
 
-/// Reads the saved log directory ids, skipping unreadable entries. At worst, an existing disk then counts as lost.
+/// Reads the saved log directory ids. Skips unreadable entries, which at worst makes a disk appear to be lost.
 pub(crate) fn read(disk: &dyn Disk, data_dir: &Path) -> DirectoryIds {
     let bytes = disk.read(&data_dir.join(FILE)).ok().flatten().unwrap_or_default();
     let table = toml::from_slice::<BTreeMap<PathBuf, String>>(&bytes).unwrap_or_default();
@@ -33,7 +33,7 @@ pub(crate) fn write(disk: &dyn Disk, data_dir: &Path, ids: &DirectoryIds) -> io:
     disk.replace(&data_dir.join(FILE), toml::to_string(&table).map_err(io::Error::other)?.as_bytes())
 }
 
-/// The error for an unformatted log directory that was found while a previously used one is missing.
+/// The error raised when one log directory is unformatted and a previously used log directory is missing.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the log directory {} has no meta.properties, and these previously used log directories are missing: {}\nhint: \

@@ -133,7 +133,7 @@ impl LogDirs {
         Ok(None)
     }
 
-    /// Returns whether [`Self::review_strays`] must run. Clears the change flag, so the caller must not skip the run.
+    /// Returns whether [`Self::review_strays`] must run. Each change is reported once, so the caller must run it.
     pub(crate) fn take_stray_review(&self, image: &Image) -> bool {
         let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
         self.are_strays_changed.swap(false, Ordering::Relaxed) || self.strays.borrow().as_ref().is_some_and(is_purged)

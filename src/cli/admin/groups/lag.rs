@@ -109,7 +109,7 @@ impl GroupSummary {
     }
 }
 
-/// Returns `end - committed`, or zero if negative. The offsets are fetched separately, so `end` may be outdated.
+/// Returns `end - committed`, clamped to zero because `end` is fetched separately and may be out of date.
 fn lag(committed: Offset, end: Option<Offset>) -> Option<i64> {
     Some((end?.0 - committed.0).max(0))
 }
@@ -161,7 +161,7 @@ pub(super) fn format_list(groups: &[GroupSummary]) -> String {
     table.render()
 }
 
-/// Formats an optional number as a table cell.
+/// Formats a number for a table cell. `None` becomes an empty string.
 pub(super) fn number(number: Option<i64>) -> String {
     number.map(|number| number.to_string()).unwrap_or_default()
 }

@@ -44,7 +44,7 @@ fn format_member(member: &MemberView) -> String {
     format!("{} on {} ({})", member.client_id, host(member), member.id)
 }
 
-/// Returns the member's host, without the leading slash of Java's address format.
+/// Returns the member's host without the leading slash that Java adds, as in `/10.0.0.1`.
 pub(super) fn host(member: &MemberView) -> &str {
     member.host.as_str().trim_start_matches('/')
 }

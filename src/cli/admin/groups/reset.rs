@@ -94,7 +94,7 @@ pub(in crate::cli) struct ResetTarget {
 pub(super) struct ResetResult {
     pub(super) group: String,
     pub(super) executed: bool,
-    /// Whether the group did not exist before the reset.
+    /// True if the group did not exist before the reset.
     pub(super) is_new_group: bool,
     pub(super) partitions: Vec<OffsetChange>,
 }
@@ -109,7 +109,7 @@ pub(super) struct OffsetChange {
     pub(super) lag: i64,
 }
 
-/// The offsets of a partition's log, as reported by its leader.
+/// The start and end offsets of a partition's log, as reported by the partition's leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogRange {
     pub(super) start: i64,

@@ -28,7 +28,7 @@ fn member(number: i32, assigned: &[i32]) -> MemberView {
     }
 }
 
-/// Returns a group with two of four partitions assigned, a committed offset on a third, and one idle member.
+/// Returns a group with one idle member and one that owns partitions 0 and 1. Partitions 0 and 2 have commits.
 fn billing() -> GroupView {
     let committed = [(0, 90), (2, 5)].map(|(index, offset)| (orders(index), Offset(offset)));
     GroupView {

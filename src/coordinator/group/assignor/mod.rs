@@ -20,7 +20,7 @@ pub use spec::{GroupSpec, MemberSpec, TopicIdPartition};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Assignor {
-    /// Keeps the members' partition counts within one of each other and moves as few partitions as possible.
+    /// Balances partitions so that members' counts differ by at most one, while moving as few partitions as possible.
     Uniform,
     /// Gives each member a contiguous range of every topic, so co-partitioned topics stay on the same member.
     Range,
@@ -84,7 +84,7 @@ fn partition_range(topic: TopicId, indexes: std::ops::Range<usize>) -> impl Iter
     indexes.map(move |index| TopicIdPartition { topic, partition: PartitionIndex(index as i32) })
 }
 
-/// Groups topics and their partition counts by the indexes of the subscriptions that include them.
+/// Groups the topics that belong to the same subscriptions. Each key lists the indexes of those subscriptions.
 fn topics_by_subscriptions(spec: &GroupSpec<'_>) -> BTreeMap<Vec<usize>, Vec<(TopicId, usize)>> {
     let mut subscriptions: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (index, topics) in spec.subscriptions.iter().enumerate() {

@@ -80,8 +80,8 @@ impl ClassicGroup {
         env.member_budget.admit(old_bytes, identity_bytes(join.client.id.as_bytes(), instance) + protocols)
     }
 
-    /// Returns whether the group has room for member `id`. During the join phase only members that have rejoined are
-    /// counted, so a group with more than `max_size` members keeps those that rejoin first.
+    /// Returns whether the group has room for member `id`. During the join phase, only members that have rejoined count
+    /// toward the limit. An oversized group therefore shrinks to the first `max_size` members that rejoin.
     fn has_capacity(&self, id: &Text, max_size: usize) -> bool {
         match self.state {
             ClassicState::Empty { .. } => true,
@@ -224,8 +224,9 @@ impl ClassicGroup {
         self.members.insert(id, Box::new(member));
     }
 
-    /// Sends the current generation to a static member that has rejoined under a new id. To keep a returning leader
-    /// from computing an assignment, newer clients get `skip_assignment` and older clients get the old leader id.
+    /// Sends the current generation to a static member that rejoined under a new id. A rejoining leader must not
+    /// compute an assignment, so the response sets `skip_assignment` or, in versions without that field, names the old
+    /// leader id.
     fn respond_to_replacement(&self, env: &mut Env<'_>, join: &JoinContext<'_>, id: &Text, old_leader: Option<Text>) {
         let mut response = self.join_response(id);
         if join.version >= SKIP_ASSIGNMENT_VERSION {

@@ -31,7 +31,7 @@ pub struct ClassicMember {
     pub parked: Option<ParkedRequest>,
     /// Whether the member has sent SyncGroup in the current generation.
     pub has_synced: bool,
-    /// Whether the member is still waiting for its first generation.
+    /// Whether the member is new and has not yet become part of a group generation.
     pub is_new: bool,
     session_deadline: Millis,
 }
@@ -97,8 +97,8 @@ impl ClassicMember {
         }
     }
 
-    /// Updates the timeouts and protocols from a JoinGroup request. The rebalance timeout defaults to the session
-    /// timeout in versions that lack it.
+    /// Updates the timeouts and protocols from a JoinGroup request. If the request has no rebalance timeout, the
+    /// session timeout is used instead.
     pub(crate) fn update(&mut self, request: &JoinGroupRequest) {
         let rebalance = Some(request.rebalance_timeout_ms).filter(|timeout| *timeout >= 0);
         self.session_timeout_ms = request.session_timeout_ms;
@@ -150,7 +150,8 @@ impl ClassicMember {
         can_expire.then_some(self.session_deadline)
     }
 
-    /// Holds `request` until the rebalance advances. Rejects any earlier held request, presuming its connection lost.
+    /// Holds `request` until the rebalance advances. An earlier request is rejected, as its connection is presumed
+    /// lost.
     pub(crate) fn park(&mut self, request: ParkedRequest, responses: &mut Vec<DelayedGroupReply>) {
         self.reject_parked(ErrorCode::RebalanceInProgress, responses);
         self.parked = Some(request);
@@ -172,7 +173,7 @@ impl ParkedRequest {
     }
 }
 
-/// Estimates the memory of a member without its id, protocols and assignment.
+/// Estimates a member's memory use, excluding its member id, protocols and assignment.
 pub(crate) fn identity_bytes(client_id: &[u8], instance_id: Option<&Text>) -> usize {
     MEMBER_OVERHEAD_BYTES + client_id.len() + instance_id.map_or(0, |id| id.as_bytes().len())
 }

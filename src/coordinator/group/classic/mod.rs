@@ -110,7 +110,7 @@ impl ClassicGroup {
         self.members.is_empty() && self.pending.is_empty() && self.written_at.is_none()
     }
 
-    /// Estimates the memory of the members and of the member ids that have not been used yet.
+    /// Estimates how many bytes of memory the members and the pending member ids use.
     pub fn member_bytes(&self) -> usize {
         let ids = self.members.keys().chain(self.pending.keys()).map(|id| ENTRY_OVERHEAD_BYTES + id.as_bytes().len());
         let protocol_type = self.protocol_type.iter().filter(|_| !self.is_empty()).map(|name| name.as_bytes().len());
@@ -211,8 +211,8 @@ impl ClassicGroup {
         self.members.contains_key(id) || instance.is_some_and(|instance| self.static_member(instance).is_some())
     }
 
-    /// Builds a `REBALANCE_IN_PROGRESS` response for each waiting JoinGroup or SyncGroup request, so that the members
-    /// rejoin after the group has been replaced.
+    /// Builds a `REBALANCE_IN_PROGRESS` response for each waiting JoinGroup or SyncGroup request, which tells the
+    /// sender to rejoin.
     pub fn rejoin_responses(&self) -> Vec<DelayedGroupReply> {
         let waiting = self.members.values().filter_map(|member| member.parked);
         waiting.map(|parked| parked.into_error(ErrorCode::RebalanceInProgress)).collect()
@@ -234,9 +234,9 @@ impl ClassicGroup {
         self.protocol_type.as_ref().is_some_and(|name| name == PROTOCOL_TYPE)
     }
 
-    /// Returns when the retention period starts for an offset committed at `committed`, or `None` if the offset cannot
-    /// expire. In an empty group, retention starts when the last member left (KIP-211). For a standalone consumer or a
-    /// stable group of consumers, retention starts at the commit.
+    /// Returns when an offset's retention period starts, or `None` if the offset cannot expire. In an empty group, the
+    /// period starts when the last member left (KIP-211). For a standalone consumer or a stable group of consumers, it
+    /// starts at the commit time, `committed`.
     pub fn retention_start(&self, committed: WallMillis) -> Option<WallMillis> {
         match self.state {
             _ if self.protocol_type.is_none() => Some(committed),

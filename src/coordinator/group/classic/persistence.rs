@@ -62,8 +62,8 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// Returns the value that the group's latest record must have, or `None` during a rebalance, when the log still
-    /// holds the previous generation.
+    /// Returns the value that the group's latest log record should contain. Returns `None` during a rebalance, because
+    /// the log then still holds the previous generation.
     #[cfg(test)]
     pub fn expected_record(&self) -> Option<GroupMetadataValue> {
         let timestamp = match self.state {

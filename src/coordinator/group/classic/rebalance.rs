@@ -173,8 +173,8 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// Activates the group after this broker becomes its coordinator. Sessions restart, so that no member expires
-    /// because of the failover. A group above the size limit rebalances, which rejects the last members to rejoin.
+    /// Activates the group after this broker becomes its coordinator. Session timers restart, so the failover expires
+    /// no member. If the group exceeds its size limit, it rebalances and rejects the members that rejoin last.
     pub fn activate(&mut self, env: &mut Env<'_>) {
         for member in self.members.values_mut() {
             member.restart_session(env.now);

@@ -121,7 +121,7 @@ impl Change {
         })
     }
 
-    /// Returns whether the change is a tombstone. Replaying a tombstone does not need to create the group.
+    /// Returns whether the change is a tombstone, which deletes part of the group's state.
     pub(crate) fn is_tombstone(&self) -> bool {
         matches!(
             self,

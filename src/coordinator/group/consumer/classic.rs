@@ -214,7 +214,7 @@ impl ConsumerGroup {
 }
 
 impl ClassicMetadata {
-    /// Returns the member's preferred protocol. Members may differ, because the coordinator computes the assignment.
+    /// Returns the protocol that this member prefers. Other members of the group may prefer a different protocol.
     pub(crate) fn protocol(&self) -> Option<&Text> {
         self.protocols.first().map(|(name, _)| name)
     }
@@ -224,7 +224,7 @@ impl ClassicMetadata {
     }
 }
 
-/// Builds a member's metadata from its JoinGroup request, keeping the server assignor from `old`.
+/// Builds a member's metadata from its JoinGroup request. The server-side assignor is copied from `old`.
 fn info_from_join(
     old: MemberInfo,
     client: ClientInfo<'_>,
@@ -246,7 +246,7 @@ fn info_from_join(
     }
 }
 
-/// Resolves a topic name and partition indexes to partitions. Returns none if the topic does not exist.
+/// Looks up the given partitions of a topic. Returns an empty list if the topic does not exist.
 pub(crate) fn resolve_partitions(image: &Image, topic: &str, indexes: &[i32]) -> Vec<TopicIdPartition> {
     image.topics().named(topic).map_or_else(Vec::new, |topic| to_partitions(topic.id.0, indexes).collect())
 }

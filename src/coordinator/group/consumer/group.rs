@@ -55,7 +55,7 @@ impl ConsumerGroup {
         self.state.apply(change);
     }
 
-    /// Activates the group after this broker becomes its coordinator. Every member starts a full session.
+    /// Activates the group after this broker becomes its coordinator, and restarts every member's session timer.
     pub(crate) fn activate(&mut self, env: &mut Env<'_>) {
         self.state.reindex();
         let mut sessions = MemberSessions::default();
@@ -114,8 +114,8 @@ impl ConsumerGroup {
         self.state.index.bytes()
     }
 
-    /// Returns when the retention period starts for an offset committed at `committed`. In an empty group it starts no
-    /// earlier than the last target assignment, which was written when the last member left.
+    /// Returns when an offset's retention period starts. This is normally the commit time, `committed`. An empty group
+    /// uses the time of its last target assignment (written when the last member left) if that is later.
     pub(crate) fn retention_start(&self, committed: WallMillis) -> WallMillis {
         if self.is_empty() { committed.max(self.state.assignment.timestamp) } else { committed }
     }
@@ -175,7 +175,7 @@ impl ConsumerGroup {
         env.image.configs().value(&self.scope, key.name())?.trim().parse().ok()
     }
 
-    /// Validates the sender of an OffsetCommit or TxnOffsetCommit request. The latter may omit the member id.
+    /// Validates the sender of an offset commit. A transactional commit may omit the member id.
     pub(crate) fn check_commit(
         &self,
         version: i16,
@@ -205,7 +205,7 @@ impl ConsumerGroup {
     }
 }
 
-/// The target heartbeat rate of a whole group, used to derive the heartbeat interval if none is configured.
+/// The desired total heartbeats per second for a group. Determines the heartbeat interval unless it is configured.
 const HEARTBEATS_PER_SECOND: u64 = 250;
 /// The shortest automatic heartbeat interval. Short intervals speed up rebalances, which wait for heartbeats.
 const MIN_HEARTBEAT_INTERVAL_MS: u64 = 200;
@@ -219,8 +219,8 @@ const MEMBER_EPOCH_VERSION: i16 = 9;
 #[derive(Clone, Copy)]
 pub(crate) enum CommitPermission<'a> {
     All,
-    /// Only the partitions that the member has owned since the given, outdated member epoch. This allows an offset
-    /// commit that was in flight while the member epoch advanced.
+    /// The member sent an outdated epoch, so it may commit only for partitions that it has owned since that epoch. This
+    /// lets a commit succeed if the member epoch advanced while the request was in flight.
     OwnedSince(&'a ConsumerMember, i32),
 }
 
@@ -233,7 +233,7 @@ impl CommitPermission<'_> {
     }
 }
 
-/// Returns the error code for a mismatched epoch, which the classic protocol calls a generation.
+/// Returns the error code for a wrong member epoch. A classic member gets `ILLEGAL_GENERATION`.
 fn stale_epoch(member: &ConsumerMember) -> ErrorCode {
     if member.info.classic.is_some() { ErrorCode::IllegalGeneration } else { ErrorCode::StaleMemberEpoch }
 }

@@ -128,8 +128,8 @@ impl From<GroupError> for ConsumerGroupHeartbeatResponse {
     }
 }
 
-/// Checks the member epoch. The previous epoch is also accepted, in case a response was lost, provided that the member
-/// owns only partitions that are still assigned to it.
+/// Checks the request's member epoch. A response may have been lost, so the previous epoch is also accepted if every
+/// partition that the member reports as owned is still assigned to that member.
 fn check_epoch(current: &CurrentAssignment, request: &Heartbeat) -> Result<(), GroupError> {
     let epoch = request.member_epoch;
     let missed_response = || {

@@ -12,7 +12,7 @@ use crate::wire::Text;
 /// The epoch of a static member that has left and may return.
 pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// A member of a consumer group. Each field is stored in its own log record, and these can be replayed in any order.
+/// A member of a consumer group. Each field has its own log record. The records can be replayed in any order.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ConsumerMember {
     pub info: MemberInfo,
@@ -47,7 +47,7 @@ impl MemberInfo {
         self.rebalance_timeout_ms.max(0) as u64
     }
 
-    /// Estimates the bytes of memory that the member and its `id` use, excluding its subscription, which may be shared.
+    /// Estimates the memory used by the member and its `id`. Excludes the subscription, which members may share.
     pub fn bytes(&self, id: &Text) -> usize {
         let optional = [&self.instance_id, &self.rack_id, &self.assignor].into_iter().flatten();
         let strings = optional.chain([id, &self.client_id, &self.client_host]).map(|text| text.as_bytes().len());
@@ -58,7 +58,7 @@ impl MemberInfo {
 }
 
 impl Subscription {
-    /// Creates a subscription. An empty pattern counts as none, which is how a member clears its pattern.
+    /// Creates a subscription. An empty `pattern` is treated as `None`, so a member can use it to clear its regex.
     pub fn new(names: &[Text], pattern: Option<&Text>) -> Self {
         let names = names.iter().map(Text::detached).collect();
         Self { names, pattern: pattern.filter(|pattern| !pattern.is_empty()).map(Text::detached) }

@@ -43,7 +43,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Checks the group size limit. An existing member, or one that replaces a static member, always fits.
+    /// Checks the group size limit. The limit does not apply to existing members, including returning static members.
     pub(super) fn check_capacity(&self, env: &Env<'_>, id: &str, instance_id: Option<&Text>) -> Result<(), GroupError> {
         let max_size = env.settings.consumer.max_size;
         let is_member = self.state.members.contains_key(id) || self.static_member(instance_id).is_some();

@@ -11,7 +11,7 @@ use crate::wire::Text;
 #[derive(Default)]
 pub(crate) struct MemberSessions {
     members: BTreeMap<Text, MemberSession>,
-    /// A lower bound on all deadlines, so that a heartbeat can postpone a deadline without rescanning the members.
+    /// A time no later than any member's deadline. It may be too early, because heartbeats do not recompute it.
     earliest: Option<Millis>,
 }
 
@@ -56,7 +56,7 @@ impl MemberSessions {
         self.members.remove(id);
     }
 
-    /// Returns the members that have missed a deadline. They stay expired until `remove` is called.
+    /// Returns the members that have missed a deadline. This does not remove them; use `remove` for that.
     pub fn expired(&self, now: Millis) -> Vec<Text> {
         if self.earliest.is_none_or(|earliest| now < earliest) {
             return Vec::new();

@@ -62,7 +62,7 @@ impl GroupState {
         }
     }
 
-    /// Returns the member, creating it if needed: in a compacted log, any of a member's three records may come first.
+    /// Returns the member, creating it if needed. A compacted log may hold a member's records in any order.
     fn get_or_insert(&mut self, id: &Text) -> &mut ConsumerMember {
         self.members.entry(id.clone()).or_insert_with(|| {
             let member = ConsumerMember::default();

@@ -29,8 +29,8 @@ impl ConsumerGroup {
         result
     }
 
-    /// Computes and writes the target assignment. The write may safely span several batches: the assignment epoch is
-    /// written last, and no member receives a partition before the previous owner has revoked it.
+    /// Computes and writes the target assignment. The write need not be atomic: the assignment epoch is written last,
+    /// and a member never receives a partition until its previous owner has released it.
     fn update_target(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         if self.state.assignment.epoch >= self.state.group.epoch || !self.is_assignment_due(env) {
             return Ok(());
@@ -44,9 +44,9 @@ impl ConsumerGroup {
         write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
     }
 
-    /// Returns whether a new assignment may be computed now. Members often join in quick succession, so assignments
-    /// must be at least one assignment interval apart. A group's first assignment and single-member groups are exempt.
-    /// The elapsed time is an absolute difference, because the wall clock may have been set back.
+    /// Returns whether a new assignment may be computed now. Members often join in bursts, so the group waits for the
+    /// assignment interval after each assignment, unless it has only one member. The first assignment is never delayed.
+    /// The elapsed time is taken as an absolute value, in case the wall clock was set back.
     fn is_assignment_due(&self, env: &Env<'_>) -> bool {
         let last = self.state.assignment.timestamp;
         let interval_elapsed = || env.wall.abs_diff(last).as_millis() as u64 >= self.assignment_interval_ms(env);

@@ -17,7 +17,7 @@ use crate::coordinator::pattern::compile;
 use crate::metadata::Image;
 use crate::wire::{ErrorCode, Text};
 
-/// Limits regex matching to about 1% of a core: between scans, a group waits 1 ms for every this many topics.
+/// A group waits (topic count / this value) ms between regex scans, which limits them to about 1% of a CPU core.
 const TOPICS_MATCHED_PER_MS: usize = 10;
 
 impl ConsumerGroup {
@@ -84,7 +84,7 @@ impl ConsumerGroup {
         env.now.ms_since(resolved_at) >= interval_ms
     }
 
-    /// Matches the subscribed patterns again, adds differences to `changes`, and hashes all subscribed topics.
+    /// Matches topics against subscribed regexes and adds updates to `changes`. Returns the hash of subscribed topics.
     fn resolve_patterns(&self, env: &Env<'_>, changes: &mut Vec<Change>) -> i64 {
         let subscriptions = self.state.index.subscriptions().keys();
         let patterns: BTreeSet<&Text> = subscriptions.clone().filter_map(|it| it.pattern.as_ref()).collect();

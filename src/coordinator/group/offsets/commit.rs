@@ -22,7 +22,7 @@ const MIN_TOPIC_ID_VERSION: i16 = 10;
 /// The first OffsetCommit version that reports a missing group as GROUP_ID_NOT_FOUND instead of ILLEGAL_GENERATION.
 const MIN_NOT_FOUND_VERSION: i16 = 9;
 
-/// The maximum number of offset records to reserve memory for before an OffsetCommit request is validated.
+/// The maximum initial capacity of the list of records for an OffsetCommit request.
 const MAX_PREALLOCATED_RECORDS: usize = 64;
 
 impl GroupCoordinatorShard {
@@ -52,7 +52,7 @@ impl GroupCoordinatorShard {
         Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.is_enabled()) }
     }
 
-    /// Checks whether the client may commit. A commit with a negative generation may create the group, without members.
+    /// Checks whether the client may commit. A commit with a negative generation may create an empty group.
     fn validate_commit(
         &mut self,
         now: Millis,
@@ -144,7 +144,7 @@ impl CommitContext<'_> {
         Ok(())
     }
 
-    /// Builds the value of an offset record. A custom expiry time requires a record version that has no topic ID.
+    /// Builds the value of an offset record. The topic ID is omitted if the client set its own retention time.
     fn build_value(
         &self,
         env: &Env<'_>,

@@ -1,4 +1,4 @@
-//! Deletes committed offsets on OffsetDelete, on DeleteGroups, when their topic is deleted, and when they expire.
+//! Handles OffsetDelete and DeleteGroups, and removes expired offsets and the offsets of deleted topics.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ impl GroupCoordinatorShard {
         Reply { response, after: self.deleted_at }
     }
 
-    /// Deletes a group's offsets and then the group, so that the deletion can be retried after a partial failure.
+    /// Deletes a group and its offsets. The group is deleted last, so that a retry after a failure still finds it.
     pub(in crate::coordinator::group) fn delete_group(
         &mut self,
         env: &mut Env<'_>,

@@ -21,7 +21,7 @@ use crate::wire::{ErrorCode, Text};
 const MIN_TOPIC_ID_VERSION: i16 = 10;
 
 impl GroupCoordinatorShard {
-    /// Handles OffsetFetch for one group. The caller converts requests older than version 8 to this form.
+    /// Handles OffsetFetch for one group. The caller converts older requests to the version 8 format.
     ///
     /// With `require_stable`, the client must retry while a transaction has an offset pending. Otherwise a partition's
     /// new owner could start before the offset that the previous owner has just committed.
@@ -61,8 +61,8 @@ struct OffsetLookup<'a> {
 }
 
 impl OffsetLookup<'_> {
-    /// Returns the offsets of the requested partitions. A partition that is listed twice is returned once. Otherwise
-    /// each four-byte repetition in the request could add kilobytes of commit metadata to the response.
+    /// Returns the offsets of the requested partitions. Duplicate partitions are skipped, because each duplicate takes
+    /// only four bytes in the request but could add kilobytes of commit metadata to the response.
     fn fetch_requested(
         &self,
         topics: &[OffsetFetchRequestTopics],

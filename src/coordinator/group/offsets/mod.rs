@@ -19,11 +19,11 @@ use crate::wire::Text;
 /// The offsets of one group.
 #[derive(Default)]
 pub(crate) struct GroupOffsets {
-    /// The committed offsets. They are boxed to save memory, because most topics leave B-tree node slots unused.
+    /// The committed offsets. B-tree nodes are often partly empty, so boxing the values saves memory.
     by_topic: BTreeMap<Text, BTreeMap<i32, Box<CommittedOffset>>>,
     /// The offsets that take effect if their producer's transaction commits.
     pending: BTreeMap<(Text, i32), BTreeMap<ProducerId, CommittedOffset>>,
-    /// The log offset of the latest record that changed these offsets.
+    /// The log offset of the latest record that changed the group's committed or pending offsets.
     written_at: Option<Offset>,
 }
 
@@ -91,7 +91,7 @@ impl TopicsInUse {
     }
 }
 
-/// Returns whether an offset was committed for an earlier topic of the same name. False if a topic ID is unknown.
+/// Returns whether the offset is for a deleted topic of the same name. Returns false if either topic ID is zero.
 fn has_stale_topic_id(committed: &OffsetCommitValue, topic: Uuid) -> bool {
     !committed.topic_id.is_zero() && !topic.is_zero() && committed.topic_id != topic
 }

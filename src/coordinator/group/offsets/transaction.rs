@@ -20,7 +20,7 @@ use crate::wire::messages::txn_offset_commit::{
 use crate::wire::{DecodeError, ErrorCode, Text};
 
 impl GroupCoordinatorShard {
-    /// Handles TxnOffsetCommit. The caller has verified that the group's partition is part of the transaction.
+    /// Handles TxnOffsetCommit. The caller has checked that the transaction includes this coordinator's partition.
     pub(crate) fn commit_txn_offsets(
         &mut self,
         env: &mut Env<'_>,
@@ -45,8 +45,8 @@ impl GroupCoordinatorShard {
         Reply { response, after: written.ok() }
     }
 
-    /// Checks whether the producer may commit offsets. Old clients send no member ID. A commit during a rebalance is
-    /// safe, because the partition's next owner fetches with `require_stable` and so waits for this transaction.
+    /// Checks whether the producer may commit offsets. Old clients send no member ID. Committing during a rebalance is
+    /// safe: a partition's next owner fetches offsets with `require_stable`, so it waits for the transaction.
     fn validate_txn_commit(
         &self,
         version: i16,

@@ -171,7 +171,7 @@ impl TestShard {
         (member, id)
     }
 
-    /// Sends SyncGroup. The leader uses each member's ID as that member's assignment.
+    /// Sends SyncGroup. If sent by the leader, it gives each member a dummy assignment that holds its member ID.
     pub fn sync(&mut self, joined: &JoinGroupResponse) -> RequestId {
         let assignments = joined.members.iter().map(|member| SyncGroupRequestAssignment {
             member_id: member.member_id.clone(),

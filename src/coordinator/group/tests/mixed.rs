@@ -20,9 +20,9 @@ const PARTITIONS: i32 = 7;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Protocol {
-    /// The classic protocol, in which a member revokes all its partitions before it joins.
+    /// The classic protocol with eager rebalancing: a member revokes all its partitions before it joins.
     Eager,
-    /// The classic protocol, in which a member revokes only the partitions it loses and then rejoins.
+    /// The classic protocol with cooperative rebalancing: a member revokes only the partitions that must move.
     Cooperative,
     /// The consumer protocol, in which the coordinator computes the assignment (KIP-848).
     Consumer,
@@ -152,8 +152,8 @@ impl TestConsumer {
     }
 }
 
-/// Computes an even assignment as the group leader, withholding partitions that another member still owns. The newest
-/// member is assigned first, so that every new member causes partitions to move.
+/// Spreads the partitions evenly, as a group leader would. A partition is not assigned while another member still owns
+/// it. Assignment starts with the newest member, so that partitions move whenever a member joins.
 fn assign(joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
     let owned = |metadata| ConsumerSubscription::decode(metadata).unwrap().owned.into_iter().flat_map(|(_, it)| it);
     let owned: Vec<BTreeSet<i32>> = joined.members.iter().map(|it| owned(it.metadata.clone()).collect()).collect();

@@ -75,7 +75,7 @@ fn offsets_expire_after_their_group_is_empty() {
     assert_eq!((shard.committed(), shard.state().as_str()), (-1, "Dead"));
 }
 
-/// Creates a consumer group (KIP-848) whose last member has just left, long after the last commit.
+/// Creates a consumer group (KIP-848) that has just become empty. Its last offset commit was two hours ago.
 fn emptied_consumer_group() -> TestShard {
     let mut shard = TestShard::new();
     shard.settings.offsets_retention_ms = HOUR as i64;

@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// Commits an offset in a transaction, or ends the transaction. The last commit wins, whatever the marker order.
+    /// Commits an offset in a transaction, or ends the transaction. The offset that was sent last takes precedence.
     fn step_transaction(&mut self, index: usize) {
         let (producer, offset) = (ProducerId(index as i64), self.random_below(1_000) as i64);
         let member = self.clients[index].joined.clone().filter(|_| index.is_multiple_of(2));

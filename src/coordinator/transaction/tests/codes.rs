@@ -22,8 +22,8 @@ fn transaction(state: TxnState) -> TxnMetadata {
 
 type Validator = fn(&TxnMetadata, i16, TxnOutcome) -> Result<EndAttempt, ErrorCode>;
 
-/// Checks `validate` against a table. Each row holds a state and the expected results of an abort and of a commit, each
-/// sent with the current and with the previous epoch.
+/// Checks `validate` against a table. Each row holds a state and the expected results of four requests: an abort with
+/// the current epoch, an abort with the previous epoch, and a commit with each of these epochs.
 fn check(validate: Validator, rows: [(TxnState, [Result<EndAttempt, ErrorCode>; 4]); 6]) {
     for (state, expected) in rows {
         let txn = transaction(state);

@@ -136,7 +136,7 @@ impl TestShard {
         ready
     }
 
-    /// Reports all ready markers to the coordinator as written, and returns them.
+    /// Takes the markers from `ready_markers`, tells the coordinator that they were written, and returns them.
     pub fn write_markers(&mut self) -> Vec<MarkerRequest> {
         let ready = self.ready_markers();
         for MarkerRequest { transactional_id, marker, partitions, .. } in &ready {
@@ -207,7 +207,7 @@ impl TestShard {
         self.send(|transactions, env, request_id| transactions.end_txn(env, version, &request, request_id))
     }
 
-    /// Takes a request's result once its records are committed. An AddPartitionsToTxn fails if any partition failed.
+    /// Takes a result once its records are committed. For AddPartitionsToTxn, it is an error if any partition failed.
     pub fn result(&mut self, request_id: RequestId) -> Option<TxnResult> {
         let after = self.replies.get(&request_id)?.after;
         if !self.is_committed(after) {

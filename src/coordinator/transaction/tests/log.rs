@@ -77,7 +77,7 @@ fn version_0_records_are_decoded() {
     assert_eq!(decode(value), TxnMetadata { previous_id: ProducerId(-1), ..ongoing(0) });
 }
 
-/// The last epoch is stored in a Dohle-specific tagged field, which Kafka skips.
+/// The `last_epoch` value is stored in a tagged field that only this broker knows. Kafka skips the field.
 #[test]
 fn last_epoch_is_written_in_a_field_that_kafka_ignores() {
     let txn = TxnMetadata { last_epoch: Some(ProducerEpoch(i16::MAX - 1)), ..empty() };

@@ -47,7 +47,7 @@ struct TestClient {
     /// The client's EndTxn version. From version 5, the epoch is bumped after each transaction.
     version: i16,
     producer: Option<ProducerIdAndEpoch>,
-    /// The index of the open transaction in which the client has written.
+    /// The index of the client's open transaction, once the client has written a record in it.
     transaction: Option<usize>,
     /// The request to resend after a lost response or a retriable error.
     retry: Option<Operation>,
@@ -227,7 +227,7 @@ impl World {
         (partition.epoch, partition.open) = (current.epoch.0, Some(transaction));
     }
 
-    /// Writes the ready markers to a random subset of their partitions, and leaves the rest for later.
+    /// Writes each marker from `ready_markers` to a random subset of its partitions. The rest are written later.
     fn write_markers(&mut self) {
         for mut ready in self.shard.ready_markers() {
             let (now, later) = ready.partitions.into_iter().partition(|_| self.rng.below(3) > 0);

@@ -57,7 +57,7 @@ pub(super) struct Client {
     sent: usize,
     pub(super) connection: u32,
     pub(super) broker: NodeId,
-    /// Whether any record was acknowledged. Brokers accept any first sequence, so the first record is sent alone.
+    /// Whether any record was acknowledged. Until then only one is sent, as brokers accept any first sequence number.
     has_acked: bool,
     pub(super) stopping: bool,
     is_transactional: bool,
@@ -132,7 +132,7 @@ impl Client {
         }
     }
 
-    /// Starts ending the transaction. Returns whether it commits or aborts once all its records are acknowledged.
+    /// Starts ending the transaction. Returns the decision to commit or abort once all records are acknowledged.
     pub(super) fn try_end(&mut self, outcome: TxnOutcome) -> Option<Decision> {
         self.is_ending |= self.is_in_transaction;
         if self.is_ending && self.pending.is_empty() && self.decision.is_none() {

@@ -15,12 +15,12 @@ pub(super) struct Metadata {
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) partition_epoch: PartitionEpoch,
     pub(super) isr: Vec<NodeId>,
-    /// The replicas that left the ISR as it fell below min ISR, and so have every committed record (KIP-966).
+    /// Eligible leader replicas (KIP-966): former ISR members that still have every committed record.
     pub(super) elr: Vec<NodeId>,
     pub(super) statuses: Vec<BrokerStatus>,
     pub(super) min_isr: usize,
     pub(super) durability: Durability,
-    /// The replicas that the leader reported as having flushed every committed record since `fsync` was enabled.
+    /// The replicas that have flushed every committed record, as reported by the leader in `fsync` mode.
     pub(super) flushed: Vec<NodeId>,
 }
 
@@ -171,7 +171,7 @@ fn set_isr(next: &mut Metadata, isr: Vec<NodeId>, unclean: Option<NodeId>) {
     prune_elr_and_flushed(next);
 }
 
-/// Clears the ELR if the ISR meets min ISR. Without `fsync`, also removes ISR members from the flushed set.
+/// Clears the ELR if the ISR meets min ISR. Keeps only ELR members and, with `fsync`, ISR members in `flushed`.
 fn prune_elr_and_flushed(next: &mut Metadata) {
     if next.isr.len() >= next.min_isr {
         next.elr.clear();

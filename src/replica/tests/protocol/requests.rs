@@ -14,7 +14,7 @@ pub(super) enum Reply {
     Retry,
 }
 
-/// A proposal on its way to the controller. It may arrive after its sender has timed out.
+/// A proposed ISR change on its way to the controller. It may arrive after its sender has timed out.
 #[derive(Clone)]
 pub(super) struct SentProposal {
     pub(super) from: NodeId,
@@ -23,7 +23,7 @@ pub(super) struct SentProposal {
     pub(super) timed_out: bool,
 }
 
-/// A proposal's outcome, with the length of the metadata history at the time of the decision.
+/// The outcome of a proposed ISR change, with the number of metadata versions that existed when it was decided.
 pub(super) struct DecidedProposal {
     sent: SentProposal,
     outcome: ProposalOutcome,
@@ -128,7 +128,7 @@ impl World {
         self.outcomes.push(DecidedProposal { sent, outcome: reported, history_len: self.controller.history.len() });
     }
 
-    /// Times out a proposal at its sender. The proposal may still reach the controller.
+    /// Makes a leader stop waiting for a proposed ISR change. The proposal may still reach the controller.
     pub(super) fn time_out_proposal(&mut self) {
         if let Some(sent) = self.proposals.iter_mut().find(|sent| !sent.timed_out) {
             sent.timed_out = true;

@@ -31,7 +31,7 @@ pub(super) struct MockStream {
     pub(super) to_follower: VecDeque<ToFollower>,
     /// The leader epoch in which the stream was opened, and the next offset that the leader sends.
     pub(super) sending: Option<(LeaderEpoch, Offset)>,
-    /// The average number of turns per delivery. A slow stream may still deliver after its broker registered again.
+    /// One in this many delivery attempts succeeds. A slow stream may still deliver after its broker re-registers.
     pub(super) slowness: usize,
 }
 

@@ -63,8 +63,8 @@ impl World {
 }
 
 impl Broker {
-    /// Computes the expected last stable offset from the log alone. The producer snapshot does not record which markers
-    /// were committed, so all markers that it covers count as committed.
+    /// Computes the expected last stable offset from the log alone. Transaction markers covered by the producer
+    /// snapshot count as below the high watermark, because the snapshot does not record which of them were.
     pub(super) fn expected_lso(&self) -> Offset {
         let high_watermark = self.high_watermark();
         let settled = high_watermark.max(self.log.rebuilt_from());

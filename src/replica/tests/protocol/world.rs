@@ -52,7 +52,7 @@ impl AddAssign for RunStats {
 
 pub(super) struct World {
     rng: Rng,
-    /// The seed plus the count of random draws so far. Varies the clock step without consuming a random number.
+    /// The seed plus the number of random draws so far. Used to vary how far the clock advances without another draw.
     jitter: u64,
     /// The enabled fault kinds, each repeated according to its weight.
     pub(super) faults: Vec<usize>,

@@ -12,7 +12,7 @@ use crate::metadata::{Delta, Image};
 use crate::rpc::admin as proto;
 use proto::event::Kind;
 
-/// Returns the events between two images. They are computed lazily, because there may be too many to hold in memory.
+/// Returns an event for each change from `old` to `new`. The iterator is lazy, as the events may not fit in memory.
 pub(super) fn between<'a>(old: &'a Image, new: &'a Image, delta: &'a Delta) -> impl Iterator<Item = Kind> + Send + 'a {
     let nodes = delta.nodes.iter().filter_map(move |id| node_event(old, new, *id));
     let topics = delta.topics.iter().flat_map(move |(id, delta)| topic_events(old, new, *id, delta));

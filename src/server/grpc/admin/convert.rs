@@ -108,7 +108,7 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
     }
 }
 
-/// Counts a removed node's replicas, and how many of their partitions are offline or below the minimum ISR size.
+/// Counts the partitions with a replica on a removed node, and how many are offline or below the minimum ISR size.
 pub(super) fn removal_impact(image: &Image, id: NodeId) -> proto::RemovedNode {
     let mut removed = proto::RemovedNode { node_id: id.0, ..Default::default() };
     for (topic, _, partition) in image.topics().hosted_by(id) {
@@ -172,7 +172,7 @@ pub(super) fn quorum(image: &Image, state: &QuorumState) -> proto::QuorumStatus 
     }
 }
 
-/// Describes a leaderless quorum, from the last known voters and the nodes that did not respond to a probe.
+/// Builds the status of a quorum that has no leader. Lists the last known voters and the unreachable nodes.
 pub(super) fn leaderless_quorum(image: &Image, voters: Vec<Member>, mut unreachable: Vec<i32>) -> proto::QuorumStatus {
     unreachable.sort_unstable();
     let voter = |member: Member| proto::Voter {

@@ -101,7 +101,7 @@ impl EventReader {
     }
 }
 
-/// A task that compares consecutive metadata images and records the differences as events and counts.
+/// A task that compares consecutive metadata images, records the changes as events and counts them for metrics.
 pub(super) struct EventRecorder {
     pub history: Arc<EventHistory>,
     pub changes: Arc<Mutex<ChangeCounts>>,
@@ -135,7 +135,7 @@ impl EventRecorder {
     }
 }
 
-/// Returns whether the broker has replayed the metadata log up to its own registration, where events begin.
+/// Returns whether the broker has replayed the metadata log up to its own registration. Event recording starts then.
 fn has_caught_up(broker: &Broker, image: &Image) -> bool {
     let registered = image.nodes().get(broker.node()).map(|node| node.epoch);
     registered.is_some() && registered == broker.epoch()
@@ -144,7 +144,7 @@ fn has_caught_up(broker: &Broker, image: &Image) -> bool {
 /// Counts of the metadata changes that this node has observed since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ChangeCounts {
-    /// How often a replica left the ISR of a partition led by this node. `isr_expands` counts how often one joined.
+    /// The number of replicas removed from the ISRs of partitions that this node leads.
     pub isr_shrinks: u64,
     pub isr_expands: u64,
     /// The number of unclean leader elections while this node was the active controller.

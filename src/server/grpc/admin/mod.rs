@@ -68,7 +68,7 @@ pub struct NodeServices {
     pub images: watch::Receiver<Arc<Image>>,
     /// This node's broker, or `None` on a controller-only node.
     pub broker: Option<Broker>,
-    /// This node's controller, which is never set on a broker-only node.
+    /// This node's controller. On a broker-only node, the cell stays empty.
     pub controller: SetOnce<Controller>,
     /// The Kafka port's metrics, if the node has that port.
     pub kafka: Option<PortMetrics>,
@@ -90,7 +90,7 @@ impl NodeServices {
 /// A function that fetches the quorum state from the active controller, or returns `None` if no controller is active.
 pub type QuorumQuery = Box<dyn Fn() -> BoxFuture<'static, Option<QuorumState>> + Send + Sync>;
 
-/// The implementation of all admin services. Empty until the node has joined its cluster. Clones share their state.
+/// Implements all admin services. Its state is set when the node joins its cluster, and is shared by all clones.
 #[derive(Clone, Default)]
 pub(crate) struct AdminServices(Arc<OnceLock<AdminState>>);
 

@@ -181,7 +181,7 @@ fn partitions_are_filtered_by_condition() {
     assert_eq!(indexes(proto::Condition::Offline), [2]);
 }
 
-/// Builds a quorum state from each voter's node id, milliseconds since the last contact, disk number and address.
+/// Builds a quorum state. Each voter is `(node id, milliseconds since last contact, directory number, address)`.
 fn quorum_state(voters: &[(i32, Option<u64>, i32, &str)]) -> QuorumState {
     let voter = |&(node_id, last_contact_ms_ago, disk, address): &(i32, Option<u64>, i32, &str)| {
         let directory_id = directory(disk).0.0.to_vec().into();

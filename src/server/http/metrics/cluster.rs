@@ -157,7 +157,7 @@ fn write_controller(image: &Image, controller: &Controller, out: &mut Exposition
     gauge("kafka_controller_kafkacontroller_fencedbrokercount", "Fenced brokers.", brokers(Node::is_fenced));
 }
 
-/// Writes the count and total duration of this controller's failovers, labelled by reason.
+/// Writes the count and total duration of the leader failovers that this controller performed, labelled by reason.
 fn write_failovers(controller: &Controller, out: &mut Exposition) {
     // Report every reason from the start, because Prometheus misses the first increase of a series that appears late.
     let totals = controller.failovers().times();

@@ -38,8 +38,8 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// The permission needed to alter a topic's settings. For group or broker settings, the same operation is checked on
-/// the group or the cluster.
+/// The permission needed to alter a topic's settings. Group settings need the same permission on the group, and broker
+/// settings need it on the cluster.
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::AlterConfigs);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: AlterConfigsRequest) -> AlterConfigsResponse {

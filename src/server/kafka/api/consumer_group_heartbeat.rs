@@ -46,7 +46,7 @@ pub(crate) fn handle(
     async { pending?.await }.map_ok_or_else(on_error, move |response| hide_denied_topics(&context, response))
 }
 
-/// Runs the heartbeat on the regex worker, so that compiling its pattern does not block the reactor.
+/// Handles the heartbeat on a worker thread, so that compiling a subscription regex does not block the reactor.
 async fn run_on_worker<F>(
     context: Rc<RequestContext>,
     group: Text,

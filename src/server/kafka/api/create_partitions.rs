@@ -1,4 +1,4 @@
-//! CreatePartitions (37), versions 0-3. Adds partitions to topics. Any broker forwards it to the active controller.
+//! CreatePartitions (37), versions 0-3. Adds partitions to topics. Brokers forward the request to the controller.
 //!
 //! Errors (per topic; see `controller/partitions.rs` for the controller's errors, which include a message):
 //! - INVALID_REQUEST if a topic is listed twice. That topic is not changed.

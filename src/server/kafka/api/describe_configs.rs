@@ -38,8 +38,8 @@ const LISTENER_PREFIX: &str = "listener.name.";
 /// The key of the node id, which has a value even if the operator did not set one.
 const NODE_ID: &str = "node.id";
 
-/// The permission needed to describe a topic's settings. For group or broker settings, the same operation is checked on
-/// the group or the cluster.
+/// The permission needed to describe a topic's settings. Describing group or broker settings requires the
+/// DescribeConfigs permission on the group or the cluster instead.
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::DescribeConfigs);
 
 pub(crate) fn handle(context: &RequestContext, mut request: DescribeConfigsRequest) -> DescribeConfigsResponse {
@@ -223,7 +223,7 @@ fn to_synonym(key: &Key, entry: &SourcedValue) -> Option<DescribeConfigsSynonym>
     Some(DescribeConfigsSynonym { name, value, source: entry.source as i8, ..Default::default() })
 }
 
-/// Returns the key's documentation, followed by the reason if the key has no effect in Dohle.
+/// Returns the key's documentation. If the key has no effect in Dohle, appends a sentence that explains why.
 fn documentation(key: &Key) -> Text {
     match ignore_reason(key.name).or_else(|| unsupported_reason(key)) {
         Some(reason) => format!("{} It has no effect: {reason}.", key.doc).into(),

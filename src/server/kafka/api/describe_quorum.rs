@@ -58,7 +58,7 @@ fn is_metadata_partition(request: &DescribeQuorumRequest) -> bool {
     *topic.topic_name == *TOPIC && partition.partition_index == 0
 }
 
-/// Fails every requested partition, as Kafka does if a request lists any besides the metadata partition.
+/// Fails every requested partition. Kafka does this if a request lists a partition other than the metadata log.
 fn reject_partitions(request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     let unknown = |partition_index| PartitionResult {
         partition_index,

@@ -155,8 +155,8 @@ impl PendingFetch {
         }
     }
 
-    /// Syncs the metadata and reads again to confirm an OFFSET_OUT_OF_RANGE error. This error makes a consumer reset
-    /// its position, so a stale leader must never return it.
+    /// Confirms an OFFSET_OUT_OF_RANGE error by updating this broker's metadata and reading again. A broker that has
+    /// lost leadership must never return this error, because it makes the consumer reset its position.
     async fn confirm_out_of_range(&mut self, context: &RequestContext) -> FetchPass {
         let is_current = context.sync_metadata().await;
         let mut pass = self.read(context);
@@ -260,7 +260,7 @@ fn topic_entry<'a>(
     responses.last_mut().expect("the response should have an entry for the topic")
 }
 
-/// Completes the partition reads that need disk I/O, on a worker thread.
+/// Uses a worker thread to finish the reads that need disk I/O.
 async fn complete_reads(pass: &mut FetchPass, context: &RequestContext) {
     for (tag, outcome) in std::mem::take(&mut pass.outcomes) {
         let outcome = match outcome {
@@ -307,7 +307,7 @@ fn success_entry(index: PartitionIndex, fetched: FetchResult, isolation: Isolati
     }
 }
 
-/// Builds a partition's error entry. Its records are empty rather than null, which librdkafka rejects as malformed.
+/// Builds a partition's error entry. `records` is empty rather than null, because librdkafka rejects null.
 fn error_entry(index: PartitionIndex, error_code: ErrorCode, leader: Option<(NodeId, LeaderEpoch)>) -> PartitionData {
     let current_leader = leader.map_or_else(LeaderIdAndEpoch::default, |(leader, epoch)| LeaderIdAndEpoch {
         leader_id: leader.0,

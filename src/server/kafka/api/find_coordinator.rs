@@ -1,5 +1,5 @@
-//! FindCoordinator (10), versions 0-6. Returns the coordinator of a group or transactional id, which is the leader of
-//! its partition of `__consumer_offsets` or `__transaction_state`. v0-3 requests have one key, and v4+ several.
+//! FindCoordinator (10), versions 0-6. Returns the coordinator of a group or transactional id: the leader of the
+//! `__consumer_offsets` or `__transaction_state` partition that the id maps to. v4+ can look up several ids at once.
 //!
 //! The first request creates the internal topic. If the leader may have just died, the response is delayed, because a
 //! client that is sent to a dead broker loses more time.

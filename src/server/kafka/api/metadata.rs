@@ -125,7 +125,7 @@ fn to_broker(endpoint: Endpoint) -> MetadataResponseBroker {
     MetadataResponseBroker { node_id: node.0, host, port, rack, ..Default::default() }
 }
 
-/// Creates missing internal topics with dedicated settings. The defaults could make coordinators lose state.
+/// Creates missing internal topics with their own settings, as the topic defaults could lose coordinator state.
 async fn create_internal(context: &RequestContext, topics: &[MetadataResponseTopic]) {
     let missing = topics.iter().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition);
     for topic in missing {

@@ -31,7 +31,7 @@ pub(crate) fn handle(
     ready(committed).try_flatten().unwrap_or_else(on_error)
 }
 
-/// Returns a closure that fails every partition with one error code. Copies only topic and partition keys.
+/// Returns a closure that builds a response in which every requested partition has the given error code.
 fn error_builder(topics: &[OffsetCommitRequestTopic]) -> impl FnOnce(ErrorCode) -> OffsetCommitResponse + use<> {
     let partitions = |topic: &OffsetCommitRequestTopic| topic.partitions.iter().map(|it| it.partition_index).collect();
     let topics: Vec<(_, _, Vec<i32>)> =

@@ -62,7 +62,7 @@ fn fetch(
     }
 }
 
-/// Removes the topics that the client may not describe. Fails if the request named such a topic explicitly.
+/// Removes the topics that the client may not describe. Fails if the request explicitly listed a removed topic.
 fn filter_topics(
     context: &RequestContext,
     mut group: OffsetFetchResponseGroup,

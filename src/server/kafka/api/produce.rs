@@ -102,7 +102,7 @@ struct PendingProduce {
     acks: i16,
     timeout_ms: i32,
     response: ProduceResponse,
-    /// The position in the response for each append's result, in append order.
+    /// For each appended batch, in order, the position of its result in the response.
     appends: Vec<ResponseSlot>,
     /// The response slots of the partitions that were rejected before the append, with their errors.
     rejected: Vec<(ResponseSlot, ProduceError)>,
@@ -117,7 +117,8 @@ struct ResponseSlot {
 }
 
 impl PendingProduce {
-    /// Validates a request and adds its batches to `appends`, and to `unverified` if their transaction needs verifying.
+    /// Validates a request and adds its batches to `appends`. Lists those that need a transaction check in
+    /// `unverified`.
     fn new(
         context: RequestContext,
         request: ProduceRequest,
@@ -218,7 +219,7 @@ fn batch_bytes(data: &PartitionProduceData) -> Bytes {
     data.records.as_ref().map(|records| records.bytes().clone()).unwrap_or_default()
 }
 
-/// Records that a batch failed with a retriable error, so that the producer's next batch cannot overtake it.
+/// Remembers a batch that failed with a retriable error, so that later batches are not appended before its retry.
 fn record_gap(context: &RequestContext, topic: TopicRef<'_>, data: &PartitionProduceData, failure: &ProduceError) {
     if failure.is_retriable()
         && let Ok(header) = BatchHeader::parse(&batch_bytes(data))

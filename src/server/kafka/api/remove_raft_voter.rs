@@ -16,7 +16,7 @@ use crate::server::kafka::request::raft_voters::RaftVoter;
 use crate::wire::ErrorCode;
 use crate::wire::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 
-/// The timeout of Kafka's admin clients, used because the request has no timeout field.
+/// The timeout for removing a voter. The request has no timeout field, so this value matches Kafka's admin clients.
 const TIMEOUT_MS: i32 = 30_000;
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);

@@ -1,4 +1,4 @@
-//! UnregisterBroker (64), version 0. Removes a stopped broker. Any broker forwards it to the active controller.
+//! UnregisterBroker (64), version 0. Removes a stopped broker. The request is forwarded to the active controller.
 //!
 //! As in Kafka, the replicas stay assigned, and a broker that registers with the same id takes them over. Unlike in
 //! Kafka, the broker must be stopped first, or it would keep serving clients after leaving the cluster.

@@ -1,6 +1,6 @@
 //! WriteTxnMarkers (27), versions 1-2. Writes transaction markers on the leader and responds once they are committed.
-//! Administrators use it to end hanging transactions. Coordinators use the peer port
-//! (`broker/transactions/markers.rs`).
+//! Administrators use this API to end hanging transactions. Transaction coordinators send their markers over the
+//! inter-broker port instead (`broker/transactions/markers.rs`).
 //!
 //! Errors (per partition): UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, INVALID_PRODUCER_EPOCH,
 //! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT.

@@ -102,7 +102,7 @@ impl ConfigLookup<'_> {
         own.into_iter().chain(common)
     }
 
-    /// Returns the dynamic setting in `scope` whose name is `from`, parsed as a value of `key`.
+    /// Looks up the dynamic setting named `from` in `scope`, and parses it as a value of `key`.
     fn dynamic(
         &self,
         scope: &ConfigScope,
@@ -114,8 +114,8 @@ impl ConfigLookup<'_> {
         Some(SourcedValue { name: Some(from.to_owned().into()), value, source })
     }
 
-    /// Returns whether this node's static value for `name` is ignored in favour of the default
-    /// (`config/cluster_settings.rs`).
+    /// Returns whether the default applies to `name` even if this node's static configuration sets a value. See
+    /// `config/cluster_settings.rs`.
     fn ignores_static(&self, name: &str) -> bool {
         CLUSTER_SETTING_KEYS.contains(&name) && self.configs.value(&ConfigScope::Cluster, name).is_none()
     }

@@ -81,7 +81,7 @@ impl SessionCache {
         Ok((session, SessionLease { id, sessions: self.clone(), is_checked_out: true }))
     }
 
-    /// Stores a new session under an unused id from `random_id`. Returns the id, or 0 if the cache is full.
+    /// Stores a new session, calling `random_id` to pick an unused id. Returns the id, or 0 if the cache is full.
     pub fn insert(&self, mut session: FetchSession, now: Instant, mut random_id: impl FnMut() -> i32) -> i32 {
         let mut cache = self.lock();
         if !cache.free_slot(session.len(), now) {
@@ -155,7 +155,7 @@ impl CacheState {
         true
     }
 
-    /// Evicts stale sessions until `more` partitions fit in the cache, and returns whether they do.
+    /// Evicts stale sessions to make room for `more` additional partitions. Returns whether there is enough room.
     fn evict_to_fit(&mut self, more: usize, now: Instant) -> bool {
         while self.partitions + more > self.max_partitions {
             let Some(id) = self.find_stale(now) else { return false };
@@ -272,7 +272,11 @@ mod tests {
         let last = start + Duration::from_secs(130);
         assert_eq!(grow(1, 8, last), growing, "a growing session should evict a stale one");
         assert_eq!(sessions.check_out(idle, 1, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_eq!(grow(2, 9, last), 0, "a session should close if it outgrows the limit and none can be evicted");
+        assert_eq!(
+            grow(2, 9, last),
+            0,
+            "a session should close if it outgrows the limit and no other session can be evicted"
+        );
         assert_eq!(sessions.check_out(growing, 3, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
         assert_ne!(sessions.insert(session(8), last, &mut random_id), 0, "closing a session should free capacity");
     }

@@ -15,7 +15,7 @@ use crate::server::kafka::request::partitions;
 pub(crate) struct FetchParams {
     pub isolation: Isolation,
     pub max_bytes: usize,
-    /// The deadline for holding back not-leader errors while a partition waits for a new leader.
+    /// The time until which not-leader errors are delayed for partitions that are waiting for a new leader.
     pub hold_errors_until: Instant,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct FetchPass {
 }
 
 impl FetchSession {
-    /// Reads each partition that is due for a read. With `watch`, later changes to a partition wake `changed`.
+    /// Reads each partition that is due. If `watch` is set, a later change to a partition wakes [`Self::changed`].
     pub(crate) fn read_due(&mut self, context: &RequestContext, params: &FetchParams, watch: bool) -> FetchPass {
         for tag in self.changes.take() {
             self.mark_due(tag); // if another partition has reused the tag, this only costs an extra read
@@ -89,7 +89,7 @@ impl SessionPartition {
         FetchSpec { offset, max_bytes, at_least_one: min_one, leader_epoch, last_fetched_epoch, isolation }
     }
 
-    /// Returns the fetch result if it contains nothing that is new to the consumer.
+    /// Returns the fetch result if it has no records and its offsets were already sent to the consumer.
     fn unchanged<'a>(
         &self,
         outcome: &'a Result<FetchResult, PartitionError>,

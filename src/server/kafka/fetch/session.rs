@@ -13,7 +13,7 @@ use crate::server::kafka::request::fields;
 use crate::wire::Text;
 use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
 
-/// Only requests with more partitions than this are deduplicated. In smaller ones, reading twice is cheaper.
+/// The partition count above which a request is deduplicated. Up to this size, reading duplicates is cheaper.
 const DEDUP_THRESHOLD: usize = 64;
 
 /// A partition as the consumer identifies it, by topic name or topic id.
@@ -44,7 +44,7 @@ pub struct FetchSession {
 pub(super) struct SessionPartition {
     pub(super) key: PartitionKey,
     pub(super) request: PartitionRequest,
-    /// The end of the readable range and the log start offset that were last sent to the consumer.
+    /// The offsets last sent to the consumer: the end of the readable range, and the log start offset.
     pub(super) last_sent: Option<(Offset, Offset)>,
     pub(super) is_due: bool,
     /// Whether the last response contained records from this partition.

@@ -93,7 +93,7 @@ impl Appends {
         !self.compressed.is_empty()
     }
 
-    /// Decompresses and validates the batches on the pool, one at a time so that other connections get a turn.
+    /// Decompresses and validates the batches on `pool`. Submits them one by one so other connections get a turn.
     pub async fn decompress(&mut self, pool: &DecompressionPool) {
         for (index, compressed) in std::mem::take(&mut self.compressed) {
             self.appends[index].batch = pool.decompress(compressed).await.map_err(ProduceError::from);
@@ -176,7 +176,7 @@ pub(crate) fn append_all(
     outcomes.into_iter().map(|outcome| outcome.expect("every append should have an outcome"))
 }
 
-/// Keeps later batches from overtaking a batch that will be retried or awaits a leader. Passes `outcome` on.
+/// Records a sequence gap if the batch will be retried or is waiting for a leader. Returns `outcome` unchanged.
 fn track_gap(
     outcome: Result<AppendOutcome, ProduceError>,
     partition: &Partition,

@@ -43,8 +43,8 @@ enum TopicKey {
 #[derive(Clone, Copy)]
 struct Gap {
     first: Sequence,
-    /// The time after which the missing batch is assumed to be abandoned or appended elsewhere. The producer's state
-    /// may also be gone by that time.
+    /// When the gap expires. By then, the producer has presumably abandoned the missing batch or sent it over another
+    /// connection, and the producer's state may have been removed.
     expiry: Instant,
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn merge_results<T, D>(
     })
 }
 
-/// Rejects overlong topic names, which some controller commands would otherwise copy for every partition.
+/// Rejects overlong topic names. They waste memory, as some controller commands copy the name for each partition.
 pub(crate) fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Result<(), ApiError> {
     let is_too_long = names.any(|name| name.as_bytes().len() > MAX_NAME_LEN);
     let error =

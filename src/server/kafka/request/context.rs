@@ -25,7 +25,7 @@ pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
     pub sequence_gaps: RefCell<SequenceGaps>,
-    /// The number of FindCoordinator requests so far. Each new one ends the wait of all earlier Fetch requests.
+    /// Counts FindCoordinator requests. When it increases, Fetch requests on this connection stop waiting for data.
     pub coordinator_lookups: Cell<u64>,
     /// The local address that the client has connected to.
     local_addr: SocketAddr,
@@ -142,7 +142,7 @@ impl RequestContext {
         if is_allowed { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) }
     }
 
-    /// Returns the broker to a handler that has authorized its request.
+    /// Gives access to the broker. The `Authorized` argument proves that the handler has checked permissions.
     pub(crate) fn broker(&self, _: &Authorized) -> &Broker {
         self.listener_context().raw_broker()
     }
@@ -154,7 +154,7 @@ impl RequestContext {
         Ok(frame)
     }
 
-    /// Returns a lookup of the configuration values in effect on this broker.
+    /// Returns a `ConfigLookup` that resolves the configuration values in effect on this broker.
     pub(crate) fn config_lookup<'a>(&'a self, view: &'a MetadataView) -> ConfigLookup<'a> {
         let listener = self.listener_context();
         ConfigLookup { configs: view.configs(), settings: listener.settings(), node: listener.node() }
@@ -191,7 +191,7 @@ impl RequestContext {
         candidates.into_iter().flatten().find(is_reachable).map_or(-1, |node| node.0)
     }
 
-    /// Returns the endpoints of the brokers that are active or were until very recently, sorted by id.
+    /// Returns the endpoints of all active and very recently active brokers, sorted by id.
     pub(crate) fn endpoints(&self, nodes: &Nodes) -> Vec<Endpoint> {
         let brokers =
             nodes.iter().filter(|node| node.is_broker() && self.listener_context().raw_broker().is_advertised(node));

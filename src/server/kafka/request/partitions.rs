@@ -1,4 +1,4 @@
-//! Resolves the topics and partitions in a request to this broker's replicas, or to hints about their leaders.
+//! Finds this broker's replicas of the partitions in a request, and redirects clients to the current leaders.
 //!
 //! Every API represents partition errors as [`PartitionError`]. Lookup errors come from this module and the rest from
 //! the partition. Handlers convert them with `report_error`, which logs the details that the error code omits.

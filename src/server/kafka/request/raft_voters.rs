@@ -1,4 +1,4 @@
-//! Changes whether a node is a voter and waits for the change to take effect, for AddRaftVoter and RemoveRaftVoter.
+//! Shared code of AddRaftVoter and RemoveRaftVoter: adds or removes a voter, then waits for the change to apply.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(crate) struct RaftVoter {
 }
 
 impl RaftVoter {
-    /// Returns whether this node is currently a voter. `self.directory` may identify a log directory (as sent by
+    /// Returns whether this controller is currently a voter. `self.directory` may identify a log directory (as sent by
     /// Kafka's tool) or the metadata directory (as reported by DescribeQuorum).
     pub async fn is_voter(self, context: &RequestContext) -> Result<bool, ApiError> {
         let timeout = KAFKA_QUORUM_TIMEOUT;

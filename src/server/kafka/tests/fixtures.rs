@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(crate) const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 const TRACES: TopicId = TopicId(Uuid([8; 16]));
 
-/// Builds an image with broker 1, fenced broker 2, `orders` (three partitions, the last leaderless) and `traces` (one).
+/// Builds metadata: brokers 1 and 2 (fenced), topics `orders` (3 partitions, the last leaderless) and `traces`.
 pub fn image() -> Image {
     let mut records = Vec::new();
     for number in [1, 2] {

@@ -52,8 +52,8 @@ pub(crate) trait RequestHandler {
     /// is true, all responses must be queued in request order when `flush` returns.
     fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason>;
 
-    /// Executes the requests that `handle` postponed for batching. Called when no further request is ready. If they
-    /// cannot finish immediately, `is_busy` stays true and the task is woken later to call `flush` again.
+    /// Executes the requests that `handle` postponed for batching. Called when no further request is ready. If this
+    /// work cannot finish immediately, `is_busy` stays true and the task is woken later to call `flush` again.
     fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason>;
 
     /// Returns whether earlier requests must finish executing before the next one can be handled.
@@ -66,12 +66,12 @@ pub(crate) trait RequestHandler {
         false
     }
 
-    /// Called while no request is in flight and none is arriving. Returning an error closes the connection.
+    /// Called while no request is being received or handled. Returning an error closes the connection.
     fn poll_idle(&mut self, _cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
         Ok(())
     }
 
-    /// Called when responses start to be sent, with the API key and arrival time of each request.
+    /// Called just before responses are sent. Receives the API key and arrival time of each answered request.
     fn on_responses(&self, _requests: impl Iterator<Item = (i16, Instant)>) {}
 }
 

@@ -94,7 +94,7 @@ impl ConnectionQuotas {
         Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
 
-    /// Returns the quota of a listener, which must be one that the limits were created for.
+    /// Returns the quota of a listener. Panics if the listener is unknown.
     pub(crate) fn for_listener(&self, listener: &str) -> ListenerQuota {
         assert!(self.state().listeners.contains_key(listener), "no connection limits exist for this listener");
         ListenerQuota { listener: listener.to_owned(), quotas: self.clone() }
@@ -240,7 +240,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// seconds' worth.
 #[derive(Default)]
 pub(crate) struct RateLimiter {
-    /// When the latest connection would have arrived if clients had connected at exactly the allowed rate (GCRA).
+    /// The time until which past connections have used up the allowed rate (generic cell rate algorithm).
     spent_until: Option<Instant>,
 }
 

@@ -48,7 +48,7 @@ impl MemoryBudget {
 pub(crate) struct MemoryReservation {
     memory: MemoryBudget,
     reserved: Option<OwnedSemaphorePermit>,
-    /// A pending request for more of the budget, which waits for other connections to release memory.
+    /// An attempt to reserve more memory. It stays pending until other connections release enough.
     acquiring: Option<AcquireFuture>,
     response_bytes: usize,
 }

@@ -11,7 +11,7 @@ use crate::wire::frame::{FrameError, peek_length};
 
 const LENGTH_BYTES: usize = 4;
 
-/// The maximum factor by which a large frame's buffer grows per step. Higher saves copies but wastes memory.
+/// The maximum growth factor of a large frame's buffer. A higher value means less copying but more unused memory.
 const GROWTH_FACTOR: usize = 4;
 
 /// The complete requests in arrival order, followed by at most one partial request.
@@ -19,7 +19,7 @@ const GROWTH_FACTOR: usize = 4;
 pub(crate) struct ReadBuffer {
     frames: VecDeque<Bytes>,
     frame_bytes: usize,
-    /// The start of an incomplete frame, including its length prefix.
+    /// The bytes received so far of an incomplete frame, including its length prefix.
     partial: BytesMut,
 }
 

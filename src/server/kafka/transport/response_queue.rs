@@ -92,7 +92,7 @@ impl ResponseQueue {
         Ok(None)
     }
 
-    /// Removes the first response and updates the byte counts. Returns its frame unless the response was deferred.
+    /// Removes the first response and updates the byte counts. Returns the frame of an `ApiResponse::Ready`.
     fn pop_front(&mut self) -> Option<Frame> {
         let (response, request) = self.queued.pop_front()?;
         self.request_bytes -= request.bytes;

@@ -41,7 +41,7 @@ pub struct LastUse {
 pub(crate) struct ConnectionTimeouts {
     max_idle: Option<Duration>,
     last_use: LastUse,
-    /// The kind and start time of the current wait for a frame or for memory.
+    /// What the connection is waiting for (the rest of a frame, or memory), and when the wait started.
     wait: Option<(WaitKind, Instant)>,
     timer: Pin<Box<Sleep>>,
 }

@@ -24,7 +24,7 @@ use crate::wire::{Frame, Records};
 /// The maximum number of segments written by one system call.
 const MAX_SEGMENTS_PER_WRITE: usize = 64;
 
-/// The maximum size of a file chunk. Each chunk is looked up in the page cache and then sent.
+/// The maximum number of file bytes sent at once. Before sending, we check that they are in the page cache.
 const MAX_CHUNK_BYTES: usize = 256 * 1024;
 
 /// Buffered responses are written once they reach this count or size, even if more requests are ready. Batching wakes

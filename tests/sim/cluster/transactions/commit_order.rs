@@ -36,7 +36,7 @@ const MAX_READ_BYTES: usize = 1 << 20;
 
 type TopicPartition = (Text, PartitionIndex);
 
-/// The decision to commit or abort a transaction, which its Prepare record and its markers must agree on.
+/// The decision to commit or abort a transaction. The transaction's Prepare record and markers must agree on it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Decision {
     producer: ProducerId,
@@ -55,8 +55,8 @@ struct Prepared {
 struct Cursor {
     next: Offset,
     last_epoch: Option<LeaderEpoch>,
-    /// Whether this checker has certainly read every committed record. If a leader commits records and loses its disk
-    /// in the same step, the records stay hidden until the next leader commits in its own epoch.
+    /// Whether this checker is known to have read every committed record. If a leader commits records and loses its
+    /// disk in the same simulation step, they cannot be read until the next leader commits a record of its own.
     is_current: bool,
 }
 
@@ -158,7 +158,7 @@ impl CommitOrder {
 }
 
 impl Cursor {
-    /// Reads up to the highest high watermark of any replica.
+    /// Reads and returns the new batches, up to the highest high watermark among the replicas.
     fn advance(&mut self, replicas: &[Arc<Partition>]) -> Vec<Batch> {
         let mut batches = Vec::new();
         self.is_current = false;

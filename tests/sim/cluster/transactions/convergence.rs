@@ -13,8 +13,8 @@ use crate::cluster::groups::Positions;
 use crate::cluster::monitor::host_of;
 use crate::cluster::node::NodeHost;
 
-/// Returns why the topics that transactions write to have not converged, such as a lagging replica or an open
-/// transaction (I14).
+/// Returns the reason, if any, why the output topic or an internal topic has not converged. Examples are a lagging
+/// replica and an open transaction. Simulator invariant I14 requires every transaction to end.
 pub fn convergence_blocker(hosts: &[NodeHost], image: &Image) -> Option<String> {
     let names = [OUTPUT, CONSUMER_OFFSETS.name, TRANSACTION_STATE.name];
     names.into_iter().find_map(|name| {

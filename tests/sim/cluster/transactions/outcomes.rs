@@ -28,7 +28,7 @@ type Input = (PartitionIndex, Offset);
 /// The status of a transaction, as far as its processor knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum TxnStatus {
-    /// The commit has not been requested, or the transaction was aborted.
+    /// Either the transaction was aborted, or its processor has not requested a commit.
     NotCommitted,
     /// The commit was requested, and the outcome is unknown.
     CommitRequested,
@@ -70,11 +70,11 @@ struct ReaderProgress {
     next: Offset,
     /// For each input partition, the offset of the input record whose result the reader expects next.
     inputs: Positions,
-    /// For each input partition, the processor's progress according to the last state record that was read.
+    /// For each input partition, the most recent progress that the reader has seen the processor report.
     states: Positions,
 }
 
-/// The key prefix of state records.
+/// The key prefix of the records in which a processor stores its progress.
 pub const STATE_PREFIX: &str = "state ";
 
 /// Returns the output partition that stores a processor's progress in the `input` partition.
@@ -82,7 +82,7 @@ pub fn state_partition(input: PartitionIndex) -> PartitionIndex {
     PartitionIndex(input.0 % OUTPUT_PARTITIONS)
 }
 
-/// Returns the first input offset at or after `from` whose result goes to the `output` partition.
+/// Returns the offset of the first input record, at or after `from`, that maps to the `output` partition.
 fn next_input_for(output: PartitionIndex, input: PartitionIndex, from: Offset) -> Offset {
     let mut offset = from;
     while result_partition(input, offset) != output {
@@ -173,7 +173,7 @@ impl TxnChecker {
         self.committed.get(&input).copied().unwrap_or_default()
     }
 
-    /// Checks an offset returned by OffsetFetch. `before` is the committed offset when the request was sent.
+    /// Checks an offset returned by OffsetFetch. `before` is the offset known to be committed before the request.
     pub fn on_offset_fetched(&mut self, before: Offset, input: PartitionIndex, fetched: Offset) -> Result<(), String> {
         if fetched < before {
             return Err(format!("committed offset of input {input} went back from {before} to {fetched}"));
@@ -238,8 +238,8 @@ impl TxnChecker {
         behind.or_else(|| (!self.busy.is_empty()).then(|| format!("processors {:?} are still busy", self.busy)))
     }
 
-    /// Checks that a finished reader saw every result, every final state record and every committed transaction.
-    /// Describes the first one that is missing.
+    /// Checks that a finished reader saw the result of every input record, the final progress of every processor, and
+    /// every committed transaction. Returns a description of the first missing item.
     pub fn missing(&self, reader: &'static str, ends: &Positions) -> Option<String> {
         for (input, end) in ends.iter().filter(|(_, end)| **end > Offset(0)) {
             for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {

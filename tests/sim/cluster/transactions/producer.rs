@@ -37,7 +37,7 @@ const PRODUCE_TIMEOUT_MS: i32 = 1_500;
 /// The last OffsetFetch version that takes a single group.
 const OFFSET_FETCH_VERSION: i16 = 7;
 
-/// The highest request versions that a producer sends under one version of the transaction protocol.
+/// The maximum API versions that a producer uses. They depend on the version of the transaction protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TxnVersions {
     produce: i16,
@@ -76,7 +76,7 @@ pub struct TxnProducer<'a> {
     /// The sequence number of the next record in each partition.
     sequences: BTreeMap<PartitionIndex, i32>,
     added: BTreeSet<PartitionIndex>,
-    /// The last Produce and TxnOffsetCommit requests with their destinations, kept for sending duplicates.
+    /// The latest Produce and TxnOffsetCommit requests and their destinations, kept so that they can be resent.
     last_batch: Option<(Target, ProduceRequest)>,
     last_offsets: Option<(Target, TxnOffsetCommitRequest)>,
 }

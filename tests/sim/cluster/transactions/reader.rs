@@ -98,7 +98,7 @@ fn check_response(
     records.iter().try_for_each(|record| outcomes.on_read(reader, index, record))
 }
 
-/// Filters out aborted and control records as Kafka's consumer does. Returns the rest and the next fetch offset.
+/// Returns the committed data records and the next fetch offset. Filters records as Kafka's consumer does.
 fn committed_records(from: Offset, data: &PartitionData) -> Result<(Vec<Record>, Offset), RecordError> {
     let mut bytes: Bytes = data.records.as_ref().map(|records| records.bytes().clone()).unwrap_or_default();
     let mut aborted: Vec<_> = data.aborted_transactions.iter().flatten().collect();

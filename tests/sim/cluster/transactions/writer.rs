@@ -97,7 +97,7 @@ impl<'a> TxnWriter<'a> {
         Ok(result?)
     }
 
-    /// Occasionally sleeps, possibly past the transaction timeout, so that the producer resumes an expired transaction.
+    /// Occasionally sleeps, so that the producer sometimes tries to continue a transaction that has timed out.
     async fn maybe_pause(&self) {
         if self.cluster.phase() <= Phase::Faults && self.rng.chance(1) {
             self.log(format_args!("pauses"));

@@ -4,7 +4,7 @@
 use super::*;
 use crate::base::rng::Rng;
 
-/// A batch size limit that fits one member's records, but not always a whole group's.
+/// A batch size limit that is large enough for one member's records, but may be too small for all members' records.
 const MAX_BATCH_BYTES: usize = 450;
 
 fn random_consumer(number: usize, rng: &mut Rng) -> Consumer {
@@ -78,7 +78,7 @@ fn consumers_converge_after_random_faults() {
     }
 }
 
-/// Runs without faults, then checks that crashed members have expired and the others share all partitions evenly.
+/// Runs the group without faults. Checks that crashed members expire and live members share the partitions evenly.
 fn assert_converges(world: &mut World, consumers: &mut [Consumer], seed: u64) {
     world.log.error = None;
     for consumer in &mut *consumers {

@@ -117,7 +117,7 @@ impl Worker for InlineWorker {
     }
 }
 
-/// A handler that echoes each request's first byte. The `n`-th response waits for the `n`-th receiver, if there is one.
+/// A handler that echoes each request's first byte. Each response waits for the next queued channel, if any.
 #[derive(Default)]
 struct DelayedHandler(VecDeque<oneshot::Receiver<()>>);
 

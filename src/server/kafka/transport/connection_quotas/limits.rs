@@ -1,4 +1,4 @@
-//! Reads the connection limits from the configuration, with the usual precedence of dynamic settings (`lookup.rs`).
+//! Reads the connection limits from the configuration. See `lookup.rs` for the precedence of dynamic settings.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ pub struct ConnectionLimits {
     listeners: BTreeMap<String, Quota>,
 }
 
-/// The maximum number of open connections, and of connections accepted per second.
+/// Limits on the number of open connections and on the number of new connections per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Quota {
     connections: usize,

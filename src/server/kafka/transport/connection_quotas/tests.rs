@@ -29,7 +29,7 @@ fn try_connect(quota: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot,
     poll(pin!(quota.acquire(from.parse().expect("an address"))))
 }
 
-/// Opens a connection that the limits allow.
+/// Opens a connection, and expects it to be accepted immediately.
 fn connect(quota: &ListenerQuota, from: &str) -> ConnectionSlot {
     match try_connect(quota, from) {
         Poll::Ready(Ok(slot)) => slot,

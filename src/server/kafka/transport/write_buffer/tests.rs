@@ -15,7 +15,7 @@ use crate::server::kafka::transport::connection::tests::Pipe;
 use crate::wire::messages::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 use crate::wire::{ApiKey, RequestHeader, Writer};
 
-/// A fake file whose bytes derive from their position. It can be uncached, or unable to report whether it is cached.
+/// A fake file with generated contents. It can simulate a page cache miss, or an unknown cache status.
 struct TestFile {
     bytes: Mutex<Vec<u8>>,
     is_cold: AtomicBool,
