@@ -221,6 +221,8 @@ impl Workload {
         self.history.split_off(&end.0);
         self.ends.split_off(&end.0);
         self.transactions.split_off(&end.0);
+        // If the batch that contains the log start offset is lost, the log restarts in the middle of that batch.
+        self.ends.values_mut().for_each(|batch_end| *batch_end = end.min(*batch_end));
     }
 
     fn delete(&mut self) -> Result<(), LogError> {

@@ -219,7 +219,7 @@ pub fn describe(wire: &mut WireClient, resource_type: i8, name: &str) -> Describ
     wire.call_latest(&request).results.remove(0)
 }
 
-/// Returns a key's value and its config source code.
+/// Returns a key's value and the number that identifies its config source.
 pub fn value<'a>(described: &'a DescribeConfigsResult, key: &str) -> (Option<&'a str>, i8) {
     let found: &DescribeConfigsResourceResult = described.configs.iter().find(|it| *it.name == *key).unwrap();
     assert!(found.documentation.is_some(), "{found:?}");

@@ -32,7 +32,7 @@ pub fn capture(trace: &Trace) -> CapturedErrors {
     errors
 }
 
-/// Returns whether this is a log event from the broker, or the turmoil span that names the running host.
+/// Returns true for the broker's log events, and for the turmoil span that names the running host.
 fn is_relevant(metadata: &Metadata<'_>) -> bool {
     if metadata.is_span() { metadata.name() == "node" } else { metadata.target().starts_with("dohle") }
 }
