@@ -301,7 +301,7 @@ pub(crate) const FLUSH_INTERVAL_MS: u64 = 1_000;
 
 /// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
 pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
-/// How long a broker may hide new partitions from clients while their directories are being created.
+/// How long a broker may delay publishing new metadata while the directories of new partitions are being created.
 pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
 /// Threads that flush logs. Concurrent flushes share one write of the file system's journal.

@@ -231,8 +231,9 @@ impl<'a> Elector<'a> {
         existing.or_else(|| self.pick(partition, usable.active, usable))
     }
 
-    /// Picks a partition's first leader after a metadata recovery. Waits until a replica known to be complete reports
-    /// that it has the log. Until then, the data may be on a lost disk or on a broker that has yet to register.
+    /// Picks a partition's first leader after a metadata recovery. Unless unclean elections are enabled, waits until a
+    /// replica known to be complete reports its log. The data may otherwise be on a lost disk or an unregistered
+    /// broker.
     fn pick_after_recovery(
         &self,
         index: PartitionIndex,

@@ -11,7 +11,7 @@ use crate::wire::ErrorCode;
 #[error("{code}: {message}")]
 pub struct Rejection {
     pub code: RejectionCode,
-    /// The message for the client. It starts with Kafka's wording, because scripts search for that text.
+    /// The message for the client. Where it mirrors a Kafka error, it starts with Kafka's wording, which scripts match.
     pub message: String,
 }
 

@@ -115,7 +115,7 @@ impl EpochCache {
         self.entries.truncate(kept);
     }
 
-    /// Removes the epochs that end before `start`, and moves the first remaining epoch's start offset up to `start`.
+    /// Removes the epochs that end at or before `start`, and moves the first remaining epoch's start up to `start`.
     pub(super) fn truncate_start(&mut self, start: Offset) {
         let removed = self.entries.partition_point(|entry| entry.start <= start).saturating_sub(1);
         self.entries.drain(..removed);

@@ -47,8 +47,7 @@ mod partition_log;
 pub use partition_log::{AppendInfo, Log, LogOptions};
 
 mod reader;
-pub(crate) use reader::ReadOutcome;
-pub use reader::{ColdRead, LogRead, LogSlice, ReadLocation, ReadRequest};
+pub use reader::{ColdRead, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest};
 
 mod flush;
 pub use flush::Flush;

@@ -172,7 +172,7 @@ impl Log {
 
     /// Appends batches as the leader, assigning them offsets and `epoch`. Writes either all batches or none.
     ///
-    /// A full disk returns [`LogError::NoSpace`] and leaves the log unchanged. Other I/O errors fail the log.
+    /// A full disk or the open file limit leaves the log's records unchanged. Other I/O errors fail the log.
     pub fn append(
         &mut self,
         batches: &mut [Batch],
@@ -229,7 +229,7 @@ impl Log {
         let rolled = match self.guard_write(|log| log.write_batches(batches, &summary, now)) {
             Ok(rolled) => rolled,
             Err(error) => {
-                self.epochs.truncate_end(base.plus(1)); // drop the epochs that start after the first batch
+                self.epochs.truncate_end(base.plus(1)); // drop the epochs that start after the log end
                 return Err(error);
             }
         };
@@ -330,8 +330,8 @@ impl Log {
         }
     }
 
-    /// Writes the leader epoch checkpoint. If the disk is full, the next append or flush retries the write. Any other
-    /// error marks the log as failed.
+    /// Writes the leader epoch checkpoint. After a retriable error, the next append or flush retries the write. Any
+    /// other error marks the log as failed.
     fn store_epochs(&mut self) {
         if self.check_usable().is_ok() {
             drop(self.guard_write(|log| log.epochs.store(&log.dir)));

@@ -73,7 +73,7 @@ pub enum LogRead {
 }
 
 /// The result of a non-blocking read.
-pub(crate) enum ReadOutcome {
+pub enum ReadOutcome {
     Ready(LogSlice),
     /// The data is not in the page cache, so a worker must run the read.
     Cold(ColdRead),
@@ -122,7 +122,7 @@ impl LogRead {
     }
 
     /// Reads the batches without blocking on the disk. Call this without holding the partition mutex.
-    pub(crate) fn try_read(self) -> Result<ReadOutcome, LogError> {
+    pub fn try_read(self) -> Result<ReadOutcome, LogError> {
         match self {
             Self::Memory(slice) => Ok(ReadOutcome::Ready(slice)),
             Self::File(read) => match read.view.read(&read.request, Wait::No)? {

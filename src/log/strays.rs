@@ -3,8 +3,8 @@
 //! Strays are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are unchanged. Extra files store
 //! the checkpointed offsets, the cached log end, and the cluster bootstrap that the replica belongs to.
 //!
-//! Records that must be truncated after a metadata recovery are first copied to `<log dir>/truncated/<random
-//! id>/<topic>-<partition>/`. A stray also moves there if a later replica of the same partition is set aside.
+//! Records that must be truncated after a metadata recovery are first copied to a new directory under `<log
+//! dir>/truncated/`. A stray also moves under `truncated/` if a later replica of the same partition is set aside.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};

@@ -30,7 +30,7 @@ pub struct Node {
     /// The broker epoch of this registration.
     pub epoch: BrokerEpoch,
     /// The controller's wall-clock time at registration, or 0 if unknown. It is excluded from the state hash because it
-    /// is used only to break ties in leader elections.
+    /// only breaks ties in leader elections and delays leader rebalancing.
     pub registered_at: WallMillis,
     pub registration: Registration,
     pub state: NodeState,
@@ -108,7 +108,7 @@ impl Node {
         !self.full_log_dirs.is_empty()
     }
 
-    /// Returns whether the node is active and neither draining nor full, which makes it a preferred leader.
+    /// Returns whether the node is active and neither draining nor full. Such nodes are favored for new load.
     pub(crate) fn accepts_load(&self) -> bool {
         self.is_active() && !self.draining && !self.is_full()
     }

@@ -87,7 +87,8 @@ impl Partition {
         self.members(self.state.elr)
     }
 
-    /// Returns whether a reassignment is adding a replica on `node` that has not caught up yet.
+    /// Returns whether a reassignment is adding a replica on `node` that has not caught up yet. Also returns `true` if
+    /// `node` is not a replica.
     pub fn is_copying_to(&self, node: NodeId) -> bool {
         self.only(node).is_subset_of(self.state.adding.without(self.state.isr).without(self.state.elr))
     }

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The internal topics, which clients may read but not create or delete.
+/// The internal topics, which clients may read but not write to, expand, auto-create or delete.
 pub(crate) const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
 
 /// Kafka's maximum topic name length, so that the name and a partition index fit in a directory name.

@@ -234,9 +234,7 @@ impl NodeIdentity {
             controllers: self.roster.controllers.iter().map(entry).collect(),
         };
         let text = toml::to_string(&file).map_err(io::Error::other)?;
-        Ok(format!(
-            "# Written by dohle. Without this file the directory belongs to nobody: keep it with the data.\n{text}"
-        ))
+        Ok(format!("# Written by dohle. This file holds the node's identity, so keep it with the data.\n{text}"))
     }
 
     fn parse(bytes: &[u8]) -> Result<Self, String> {

@@ -185,7 +185,7 @@ impl RunningNode {
         if let Some(data) = self.data {
             data.stop(&self.world, &self.config, self.membership.incarnation).await;
         }
-        drop((self._watchers, self.control)); // stop the controller before leaving the quorum
+        drop((self._watchers, self.control)); // stop the controller before stopping Raft
         if let Some(quorum) = quorum {
             quorum.stop().await;
         }

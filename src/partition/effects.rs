@@ -39,7 +39,7 @@ pub enum PartitionEffect {
     /// Truncates a follower's log to the offset if the leader epoch is still current. Runs on a worker.
     Truncate(Arc<Partition>, Offset, LeaderEpoch),
     /// Empties a follower's log and restarts it at the given offset, unless the leader epoch has changed. Used when the
-    /// follower holds only committed records that the leader has already deleted. Runs on a worker.
+    /// log ends before the leader's starts, or must be copied again in full. Runs on a worker.
     ResetLog(Arc<Partition>, Offset, LeaderEpoch),
     /// Opens a replication stream to the leader after the given delay in milliseconds.
     Open(Arc<Partition>, u64),

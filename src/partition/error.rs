@@ -68,11 +68,11 @@ pub enum PartitionError {
 
 /// The reason a broker could not act as a partition's leader.
 ///
-/// Clients only see NOT_LEADER_OR_FOLLOWER, or NOT_COORDINATOR for coordinator requests. `ByCoordinator` may carry that
-/// code too. The `partition.request_rejected` event logs the reason at `--log-level debug`; see
+/// Clients only see NOT_LEADER_OR_FOLLOWER, or NOT_COORDINATOR for coordinator requests. `PartitionError::Coordinator`
+/// may carry that code too. The `partition.request_rejected` event logs the reason at `--log-level debug`; see
 /// `server/kafka/configs/loggers.rs` for how to change the level at run time.
 ///
-/// A Fetch can only get `Follower` or `NoLeader` (from `Role::leading`), `NoReplica` (from `Broker::partition`) or
+/// A Fetch can only get `Follower` or `NoLeader` (from `Role::as_leader`), `NoReplica` (from `Broker::partition`) or
 /// `Unconfirmed`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotLeaderReason {

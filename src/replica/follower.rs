@@ -239,7 +239,7 @@ impl Follower {
         }
     }
 
-    /// Records that the local log start advanced, either to match the leader's or because of local retention.
+    /// Records that the local log start advanced to follow the leader's.
     pub fn on_log_start(&mut self, log_start: Offset, effects: &mut FollowerEffects) {
         assert!(log_start <= self.log.end, "log start {log_start} is past the log end {}", self.log.end);
         if log_start > self.log.log_start {

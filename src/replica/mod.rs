@@ -29,9 +29,9 @@
 //! * **R1.** The leader rejects an `OpenRequest` whose leader epoch differs from its own (`leader.rs`).
 //! * **R2.** The logs are compared by the epoch of the follower's last record. If they diverge, the follower truncates
 //!   to the first offset at which they may differ (`leader.rs`, `follower.rs`).
-//! * **R3.** A follower never truncates below its own high watermark; it stops and keeps its data instead. The
-//!   exception is an unclean election after its log last matched a leader's: it then truncates whatever the leader
-//!   lacks, committed or not, and rejoins (`follower.rs`).
+//! * **R3.** A follower never truncates a diverged log below its own high watermark; it stops and keeps its data
+//!   instead. The exception is an unclean election after its log last matched a leader's: it then truncates whatever
+//!   the leader lacks, committed or not, and rejoins (`follower.rs`).
 //! * **R4.** A follower appends data only if it is from the current leader epoch, arrives on the current stream and
 //!   starts exactly at the log end (`follower.rs`).
 //! * **R5.** A follower raises its high watermark to the minimum of the leader's and its own log end (`follower.rs`).
@@ -59,7 +59,7 @@
 //! the log. It owns and reuses the effect list, so produce requests and acknowledgements allocate nothing.
 //!
 //! An `acks=all` produce calls `Leader::may_append` and `Producers::check`, appends to the log, then calls
-//! `Producers::record`, `ProduceWaiters::wait` and `Leader::on_appended`. An acknowledgement calls `Leader::on_ack`
+//! `Producers::record`, `Leader::on_appended` and `ProduceWaiters::wait`. An acknowledgement calls `Leader::on_ack`
 //! and, if the high watermark advances, `ProduceWaiters::on_high_watermark`. The caller must:
 //!
 //! * Report an append only after the write has returned, so that no acknowledged data is still in user space.

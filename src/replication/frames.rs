@@ -173,7 +173,7 @@ pub(super) fn encode_acks(rows: impl Iterator<Item = (StreamHandle, LogOffsets)>
     FollowerMessage::Acks(acks)
 }
 
-/// Decodes the parallel arrays of a Marks frame into one entry per stream.
+/// Decodes the parallel arrays of a Watermarks frame into one entry per stream.
 pub(super) fn decode_watermarks(
     marks: &proto::Watermarks,
 ) -> Result<impl Iterator<Item = (StreamHandle, Watermarks)> + '_, MalformedFrame> {

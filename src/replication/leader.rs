@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   FollowerFrames ─► receive ──acks, credit──► partitions                      (separate task)
-//!                        └────opens, closes──► Outgoing ─► LeaderFrames         (polled by the connection)
+//!                        └────opens, closes──► FrameSender ─► LeaderFrames      (polled by the connection)
 //!                                                 ▲
 //!                            SendQueue ───────────┘ partitions with data to send
 //! ```

@@ -19,14 +19,14 @@ use dohle::base::clock::WallMillis;
 use dohle::base::ids::{MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId, Uuid};
 use dohle::base::time::Millis;
 use dohle::coordinator::group::{
-    self, Client, ConsumerSettings, GroupCoordinatorShard, GroupSettings, MigrationPolicy,
+    self, ClientInfo, ConsumerSettings, GroupCoordinatorShard, GroupSettings, MigrationPolicy,
 };
-use dohle::coordinator::transaction::{self, TransactionFilter, TransactionSettings, Transactions};
+use dohle::coordinator::transaction::{self, TransactionFilter, TransactionSettings, TxnCoordinatorShard};
 use dohle::coordinator::{self, LogRecord};
-use dohle::metadata::{Fact, Image, partitions::Partition};
-use dohle::wire::compile_internal_topics::consumer_offsets::OffsetsRecord;
-use dohle::wire::compile_internal_topics::transaction_state::TransactionRecord;
-use dohle::wire::compile_internal_topics::transaction_state::transaction_log::{
+use dohle::metadata::{Image, MetadataRecord, partitions::Partition};
+use dohle::wire::internal_topics::consumer_offsets::OffsetsRecord;
+use dohle::wire::internal_topics::transaction_state::TransactionRecord;
+use dohle::wire::internal_topics::transaction_state::transaction_log::{
     PartitionsSchema, TransactionLogKey, TransactionLogValue,
 };
 use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
@@ -35,7 +35,7 @@ use dohle::wire::{DecodeError, EncodeError, Writer};
 use dohle::{base, record};
 use libfuzzer_sys::fuzz_target;
 
-use fixtures::{Log, LogEntry, Origin};
+use fixtures::{LogEntry, Origin, TestLog};
 
 /// The marker before each record in the input. It is followed by a byte that selects the `Origin`, and by the key.
 const RECORD_SEPARATOR: [u8; 4] = *b"#KEY";
@@ -53,8 +53,8 @@ static IMAGE: LazyLock<Image> = LazyLock::new(|| {
     let topic = TopicId(Uuid(0x4a77_3816_d4de_414d_b722_61af_f2a8_66c8_u128.to_be_bytes()));
     let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: Default::default() }; 3];
     let mut image = Image::default();
-    image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: "crows".to_owned() });
-    image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic, first: PartitionIndex(0), partitions });
+    image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "crows".to_owned() });
+    image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first: PartitionIndex(0), partitions });
     image
 });
 
@@ -72,8 +72,8 @@ fn run(input: &[u8]) {
     }
 }
 
-fn parse_log(input: &[u8]) -> Log {
-    let mut log = Log::default();
+fn parse_log(input: &[u8]) -> TestLog {
+    let mut log = TestLog::default();
     for entry in common::split(input, RECORD_SEPARATOR) {
         let [selector, bytes @ ..] = entry else { continue };
         let producer = ProducerId((selector >> 2).into());
@@ -84,7 +84,7 @@ fn parse_log(input: &[u8]) -> Log {
         };
         let mut parts = common::split(bytes, VALUE_SEPARATOR).map(Bytes::copy_from_slice);
         let record = LogRecord { key: parts.next().unwrap(), value: parts.next() };
-        log.records.push(LogEntry { at: log.end(), origin, record });
+        log.records.push(LogEntry { offset: log.end(), origin, record });
     }
     log
 }
@@ -94,7 +94,7 @@ type EncodeResult = Result<(Bytes, Option<Bytes>), EncodeError>;
 /// Checks that records survive encoding and decoding. The first round trip may drop fields, because a record is always
 /// written in one fixed version.
 fn check_round_trips<R: PartialEq + Debug>(
-    log: &Log,
+    log: &TestLog,
     decode: fn(Bytes, Option<Bytes>) -> Result<Option<R>, DecodeError>,
     encode: fn(&R, &mut Writer) -> EncodeResult,
 ) {
@@ -110,7 +110,7 @@ fn check_round_trips<R: PartialEq + Debug>(
     }
 }
 
-fn check_groups(mut log: Log) {
+fn check_groups(mut log: TestLog) {
     let mut groups = load_groups(&mut log, 0);
     for listed in groups.list(&Default::default()) {
         with_group_env(&mut log, 0, |env| send_heartbeats(&mut groups, env, &listed.group_id));
@@ -152,26 +152,26 @@ fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>,
             topic_partitions: Some(Vec::new()),
             ..Default::default()
         };
-        groups.consumer_heartbeat(env, Client { id: "fuzz", host: "/127.0.0.1" }, 0, &request);
+        groups.consumer_heartbeat(env, ClientInfo { id: "fuzz", host: "/127.0.0.1" }, 0, &request);
     }
 }
 
 /// Replays the log and becomes the coordinator. Like the broker, it skips records that cannot be decoded.
-fn load_groups(log: &mut Log, now: u64) -> GroupCoordinatorShard {
+fn load_groups(log: &mut TestLog, now: u64) -> GroupCoordinatorShard {
     let mut groups = GroupCoordinatorShard::default();
-    for LogEntry { at, origin, record } in &log.records {
+    for LogEntry { offset, origin, record } in &log.records {
         let (key, value) = (&record.key, record.value.as_deref());
         match *origin {
-            Origin::Plain => drop(groups.replay(*at, key, value)),
-            Origin::Transaction(producer) => drop(groups.replay_in_transaction(*at, producer, key, value)),
-            Origin::Marker(producer, is_commit) => groups.replay_marker(*at, producer, is_commit),
+            Origin::Plain => drop(groups.replay(*offset, key, value)),
+            Origin::Transaction(producer) => drop(groups.replay_in_transaction(*offset, producer, key, value)),
+            Origin::Marker(producer, is_commit) => groups.replay_marker(*offset, producer, is_commit),
         }
     }
-    with_group_env(log, now, |env| groups.take_over(env));
+    with_group_env(log, now, |env| groups.activate(env));
     groups
 }
 
-fn with_group_env(log: &mut Log, now: u64, step: impl FnOnce(&mut group::Env<'_>)) {
+fn with_group_env(log: &mut TestLog, now: u64, step: impl FnOnce(&mut group::Env<'_>)) {
     let settings = GroupSettings {
         initial_rebalance_delay_ms: 200,
         min_session_timeout_ms: 6_000,
@@ -198,15 +198,15 @@ fn with_group_env(log: &mut Log, now: u64, step: impl FnOnce(&mut group::Env<'_>
         member_budget: &group::MemberBudget::new(usize::MAX),
         log,
         new_id: &mut || Uuid([1; 16]),
-        answers: &mut Vec::new(),
+        replies: &mut Vec::new(),
     });
 }
 
-fn check_transactions(mut log: Log) {
+fn check_transactions(mut log: TestLog) {
     let mut transactions = replay_transactions(&log);
     let before = describe_transactions(&transactions);
-    step_transactions(&mut transactions, &mut log, 0, Transactions::take_over);
-    step_transactions(&mut transactions, &mut log, TICK_MS, Transactions::tick);
+    step_transactions(&mut transactions, &mut log, 0, TxnCoordinatorShard::activate);
+    step_transactions(&mut transactions, &mut log, TICK_MS, TxnCoordinatorShard::tick);
     let after = describe_transactions(&transactions);
     assert_eq!(after.len(), before.len(), "a transactional id was lost");
     for (before, after) in before.iter().zip(&after) {
@@ -220,30 +220,30 @@ fn check_transactions(mut log: Log) {
     }
     assert_eq!(describe_transactions(&replay_transactions(&log)), after, "the next coordinator has another state");
 
-    step_transactions(&mut transactions, &mut log, CLEANUP_MS, Transactions::tick);
+    step_transactions(&mut transactions, &mut log, CLEANUP_MS, TxnCoordinatorShard::tick);
     let after = describe_transactions(&transactions);
     assert_eq!(describe_transactions(&replay_transactions(&log)), after, "the next coordinator has other ids");
 }
 
-fn replay_transactions(log: &Log) -> Transactions {
-    let mut transactions = Transactions::default();
-    for LogEntry { at, record, .. } in &log.records {
-        let _ = transactions.replay(*at, &record.key, record.value.as_deref());
+fn replay_transactions(log: &TestLog) -> TxnCoordinatorShard {
+    let mut transactions = TxnCoordinatorShard::default();
+    for LogEntry { offset, record, .. } in &log.records {
+        let _ = transactions.replay(*offset, &record.key, record.value.as_deref());
     }
     transactions
 }
 
-fn describe_transactions(transactions: &Transactions) -> Vec<TransactionState> {
+fn describe_transactions(transactions: &TxnCoordinatorShard) -> Vec<TransactionState> {
     let all = transactions.list(START, &TransactionFilter::new(&Default::default()).unwrap());
     all.iter().map(|listed| transactions.describe(&listed.transactional_id).response).collect()
 }
 
 /// Runs `step` on the transaction coordinator, then acknowledges the transaction markers that it requested.
 fn step_transactions(
-    transactions: &mut Transactions,
-    log: &mut Log,
+    transactions: &mut TxnCoordinatorShard,
+    log: &mut TestLog,
     now: u64,
-    step: fn(&mut Transactions, &mut transaction::Env<'_>),
+    step: fn(&mut TxnCoordinatorShard, &mut transaction::Env<'_>),
 ) {
     let settings =
         TransactionSettings { max_timeout_ms: 900_000, id_expiration_ms: 1_000, id_expiration_check_ms: CLEANUP_MS };
@@ -255,7 +255,7 @@ fn step_transactions(
         log,
         coordinator_epoch: 1,
         new_producer_id: &mut || Some(ProducerId(1_000)),
-        answers: &mut Vec::new(),
+        replies: &mut Vec::new(),
         markers: &mut Vec::new(),
     };
     step(transactions, &mut env);
@@ -271,7 +271,7 @@ fn seeds() -> Vec<Vec<u8>> {
         [&RECORD_SEPARATOR[..], &[selector], key, &value].concat()
     };
     let hex = |text: &str| -> Vec<u8> {
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+        (0..text.len()).step_by(2).map(|offset| u8::from_str_radix(&text[offset..offset + 2], 16).unwrap()).collect()
     };
     let (mut seeds, mut log) = (Vec::new(), vec![0]);
     for line in include_str!("../frames/records/consumer_offsets.txt").lines().filter(|line| !line.starts_with('#')) {

@@ -15,10 +15,12 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dohle::base::disk::{Disk, Open};
+use dohle::base::disk::{Disk, OpenMode};
 use dohle::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
 use dohle::base::{self, clock::WallMillis, time::Millis};
-use dohle::log::{Known, LastShutdown, Log, LogError, LogOptions, Opened, ProducerEntry, Read, ReadRequest};
+use dohle::log::{
+    LastShutdown, Log, LogError, LogOptions, ProducerEntry, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams,
+};
 use dohle::partition::{Moment, ProducerLoader};
 use dohle::record::{Batch, BatchBuilder, BatchHeader, EndTxnMarker, TxnOutcome, check};
 use libfuzzer_sys::fuzz_target;
@@ -41,7 +43,7 @@ const OPTIONS: LogOptions = LogOptions {
     segment_ms: i64::MAX,
     segment_jitter_ms: 0,
     index_interval_bytes: 50,
-    index_bytes_max: 1024,
+    max_index_bytes: 1024,
     tail_bytes: 0,
 };
 
@@ -49,28 +51,29 @@ fuzz_target!(init: common::write_seeds(seeds), |input: &[u8]| run(input));
 
 fn run(input: &[u8]) {
     let [shutdown, recovery_point, log_start, files @ ..] = input else { return };
-    let known = Known {
-        after: SHUTDOWNS[usize::from(*shutdown) % SHUTDOWNS.len()],
+    let params = RecoveryParams {
+        shutdown: SHUTDOWNS[usize::from(*shutdown) % SHUTDOWNS.len()],
         recovery_point: Offset((*recovery_point).into()),
         log_start: Offset((*log_start).into()),
     };
-    let is_fully_verified = known.after == LastShutdown::MachineCrash && known.recovery_point == Offset(0);
+    let is_fully_verified = params.shutdown == LastShutdown::MachineCrash && params.recovery_point == Offset(0);
     let disk = create_disk(files);
-    let mut log = match open(&disk, known) {
+    let mut log = match open(&disk, params) {
         Ok(opened) => opened.log,
         // Swap files are synced before they get their name, so a power failure does not explain damage to them.
         Err(LogError::Corrupt { path, .. }) if path.extension().is_some_and(|extension| extension == "swap") => return,
         Err(error) => return assert!(!is_fully_verified, "recovery failed instead of truncating: {error}"),
     };
-    assert!(known.log_start <= log.log_start() && log.log_start() <= log.log_end(), "the log has invalid bounds");
-    assert!(log.log_end() >= known.recovery_point, "recovery dropped durable records");
+    assert!(params.log_start <= log.log_start() && log.log_start() <= log.log_end(), "the log has invalid bounds");
+    assert!(log.log_end() >= params.recovery_point, "recovery dropped durable records");
     let batches = read_all(&mut log);
     // The searches may report damage, but must not panic or hang.
     let _ = log.search_timestamp(NOW).and_then(|search| search.run());
     let _ = log.search_aborted(log.log_start(), log.log_end()).and_then(|search| search.run(log.log_end()));
 
-    let Opened { log: mut reopened, cut } = open(&disk, known).expect("a recovered log can be opened again");
-    assert_eq!(cut, None, "the second recovery truncated the log");
+    let RecoveredLog { log: mut reopened, truncated } =
+        open(&disk, params).expect("a recovered log can be opened again");
+    assert_eq!(truncated, None, "the second recovery truncated the log");
     assert_eq!(
         (reopened.log_start(), reopened.log_end(), reopened.size(), reopened.epochs()),
         (log.log_start(), log.log_end(), log.size(), log.epochs()),
@@ -103,14 +106,15 @@ fn check_append(disk: &Arc<dyn Disk>, mut log: Log, mut batches: Vec<Batch>) {
     log.append(&mut new, epoch, NOW).expect("a recovered log accepts writes");
     batches.extend(new);
     log.close().unwrap().run().unwrap();
-    let known = Known { after: LastShutdown::CleanStop, recovery_point: log.log_end(), log_start: log.log_start() };
-    let mut log = open(disk, known).expect("a closed log can be opened").log;
+    let params =
+        RecoveryParams { shutdown: LastShutdown::CleanStop, recovery_point: log.log_end(), log_start: log.log_start() };
+    let mut log = open(disk, params).expect("a closed log can be opened").log;
     assert_eq!(read_all(&mut log).expect("a closed log is readable"), batches, "the restart changed the log");
 }
 
-fn open(disk: &Arc<dyn Disk>, known: Known) -> Result<Opened, LogError> {
+fn open(disk: &Arc<dyn Disk>, params: RecoveryParams) -> Result<RecoveredLog, LogError> {
     let mut producers = ProducerLoader::new(Moment { now: Millis(0), wall: NOW });
-    Log::open(Arc::clone(disk), Path::new(DIRECTORY), OPTIONS, known, &mut producers, NOW)
+    Log::open(Arc::clone(disk), Path::new(DIRECTORY), OPTIONS, params, &mut producers, NOW)
 }
 
 fn read_all(log: &mut Log) -> Result<Vec<Batch>, LogError> {
@@ -126,10 +130,10 @@ fn read_all(log: &mut Log) -> Result<Vec<Batch>, LogError> {
 
 /// Reads a few batches, and returns them with the offset to continue from.
 fn read(log: &mut Log, from: Offset) -> Result<(Vec<Batch>, Offset), LogError> {
-    let request = ReadRequest { from, until: log.log_end(), bytes_max: 200, at_least_one: true };
-    let slice = match log.read(&request)?.cached()? {
-        Read::Ready(slice) => slice,
-        Read::Cold(cold) => cold.run()?,
+    let request = ReadRequest { from, until: log.log_end(), max_bytes: 200, at_least_one: true };
+    let slice = match log.read(&request)?.try_read()? {
+        ReadOutcome::Ready(slice) => slice,
+        ReadOutcome::Cold(cold) => cold.run()?,
     };
     let (mut bytes, mut batches) = (bytes::Bytes::from(slice.parts.concat()), Vec::new());
     while !bytes.is_empty() {
@@ -159,7 +163,7 @@ fn create_disk(files: &[u8]) -> Arc<dyn Disk> {
             "snapshot" => common::repair_crc(&mut contents, 2),
             _ => {}
         }
-        if let Ok(file) = disk.open(&file_path(file_type, Offset((*base).into())), Open::CreateNew) {
+        if let Ok(file) = disk.open(&file_path(file_type, Offset((*base).into())), OpenMode::CreateNew) {
             file.write_at(&[IoSlice::new(&contents)], 0).unwrap();
         }
     }
@@ -177,10 +181,11 @@ fn repair_batches(mut bytes: &mut [u8]) {
 /// Writes a log with several epochs, segments and transactions, and returns copies of it as it grows.
 fn seeds() -> Vec<Vec<u8>> {
     let disk = create_disk(&[]);
-    let known = Known { after: LastShutdown::MachineCrash, recovery_point: Offset(0), log_start: Offset(0) };
+    let params =
+        RecoveryParams { shutdown: LastShutdown::MachineCrash, recovery_point: Offset(0), log_start: Offset(0) };
     let mut seeds = Vec::new();
     for round in 0..4 {
-        let mut log = open(&disk, known).unwrap().log;
+        let mut log = open(&disk, params).unwrap().log;
         let (id, epoch, timestamp) = (ProducerId(1), ProducerEpoch(0), WallMillis(NOW.0 + i64::from(round)));
         let outcome = if round % 2 == 0 { TxnOutcome::Abort } else { TxnOutcome::Commit };
         let mut batches = [
@@ -203,7 +208,7 @@ fn seeds() -> Vec<Vec<u8>> {
         }
         log.close().unwrap().run().unwrap();
         let (files, end) = (serialize_files(&*disk), log.log_end().0 as u8);
-        seeds.extend([[0, 0, 0], [0, end / 2, 1], [1, 0, 0], [2, end, 0]].map(|known| [&known, &files[..]].concat()));
+        seeds.extend([[0, 0, 0], [0, end / 2, 1], [1, 0, 0], [2, end, 0]].map(|params| [&params, &files[..]].concat()));
     }
     seeds
 }
@@ -214,7 +219,7 @@ fn serialize_files(disk: &dyn Disk) -> Vec<u8> {
     for entry in disk.list(Path::new(DIRECTORY)).unwrap() {
         let name = entry.name.to_str().unwrap();
         let (base, file_type) = name.split_once('.').unwrap_or(("0", name));
-        let Some(type_index) = FILE_TYPES.iter().position(|known| *known == file_type) else { continue };
+        let Some(type_index) = FILE_TYPES.iter().position(|params| *params == file_type) else { continue };
         files.extend(FILE_SEPARATOR);
         files.extend([type_index as u8, base.parse().unwrap()]);
         files.extend(disk.read(&Path::new(DIRECTORY).join(name)).unwrap().unwrap());

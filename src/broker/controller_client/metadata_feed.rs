@@ -248,7 +248,7 @@ impl Broker {
         !context.lease.is_expired(context.now()) && self.sync_within(COMMAND_TIMEOUT).await
     }
 
-    /// Calls `sync_metadata`, unless the last completed sync began less than `METADATA_REFRESH_INTERVAL_MS` ago.
+    /// Syncs the metadata on a best-effort basis, unless the last try began under `METADATA_REFRESH_INTERVAL_MS` ago.
     ///
     /// This is for frequent requests that must also be served without a controller.
     pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {

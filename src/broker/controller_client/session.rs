@@ -34,7 +34,7 @@ use crate::metadata::record::FeatureLevel;
 use crate::net::{LivenessResult, Prober};
 use crate::rpc::controller as proto;
 
-/// Registers the broker and keeps it unfenced until it stops. Returns once every controller has received `Goodbye`.
+/// Registers the broker and keeps it unfenced until it stops. Returns once each session has sent `Goodbye` or failed.
 pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
     let epoch = register(&broker, &join_info).await;
     let (save_epoch, recorder) = (Arc::clone(&join_info.save_epoch), broker.clone());

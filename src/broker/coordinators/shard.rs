@@ -376,8 +376,8 @@ impl PartitionLog<'_> {
         if uncommitted > MAX_UNCOMMITTED_RECORDS { Err(AppendError::NotAvailable) } else { Ok(()) }
     }
 
-    fn finish_append(&mut self, finish_append: Result<Offset, PartitionError>) -> Result<Offset, AppendError> {
-        let last = finish_append.map_err(|error| {
+    fn finish_append(&mut self, result: Result<Offset, PartitionError>) -> Result<Offset, AppendError> {
+        let last = result.map_err(|error| {
             let Partition { name, index, .. } = &**self.partition;
             debug!(
                 event = "coordinator.append_failed",

@@ -301,8 +301,8 @@ impl LogDirs {
         Ok(holder)
     }
 
-    /// Reads the topic id from a partition's directory in `dir`, if that directory exists. To avoid discarding a valid
-    /// log, fails if the stored id is missing or is so similar to the expected id `topic` that it looks corrupted.
+    /// Reads the topic id from a partition's directory in `dir`, if any. To avoid discarding a valid log, fails if the
+    /// id is malformed, nearly equals the expected `topic`, or is missing although the log has durable records.
     fn read_topic_id(
         &self,
         dir: &Dir,

@@ -46,7 +46,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
-    pub(crate) fn activate(&mut self, env: &mut Env<'_>) {
+    pub fn activate(&mut self, env: &mut Env<'_>) {
         self.next_cleanup = Some(env.now.plus(env.settings.offsets_retention_check_ms));
         for id in self.group_ids() {
             if let Some(group) = self.by_id.get_mut(&id) {

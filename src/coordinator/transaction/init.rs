@@ -9,8 +9,8 @@ use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProduce
 use crate::wire::{ErrorCode, Text};
 
 impl TxnCoordinatorShard {
-    /// Handles InitProducerId. First aborts any ongoing transaction, using an epoch that is never given to a producer.
-    /// The old producer thus cannot continue that transaction or mistake a later transaction for its own.
+    /// Handles InitProducerId. First aborts any ongoing transaction with an epoch bump, so that requests with the old
+    /// epoch cannot continue that transaction or affect a later one. A new producer gets a further bump.
     pub(super) fn handle_init_producer_id(
         &mut self,
         env: &mut Env<'_>,
@@ -57,7 +57,7 @@ fn check_epoch_bump(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> Result<(
     if producer == txn.producer || is_retry { Ok(()) } else { Err(ErrorCode::ProducerFenced) }
 }
 
-/// Returns whether `producer` already requested the bump that led to the current epoch.
+/// Returns whether the current epoch came from bumping `producer`, at its request or by ending its transaction.
 fn is_already_bumped(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> bool {
     txn.last_epoch == Some(producer.epoch) && txn.follows(producer)
 }

@@ -22,7 +22,7 @@ pub(crate) struct TxnMetadata {
     pub previous_id: ProducerId,
     /// The producer ID to switch to when the transaction completes, if the current ID's epochs are exhausted.
     pub next_id: Option<ProducerId>,
-    /// The epoch before the last bump, if the producer itself requested that bump. Used to recognize a retried request.
+    /// The epoch before the last bump, or `None` if a new producer caused that bump. Used to recognize a retry.
     pub last_epoch: Option<ProducerEpoch>,
     pub timeout_ms: i32,
     pub state: TxnState,

@@ -85,7 +85,7 @@ impl TxnCoordinatorShard {
     }
 
     /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
-    pub(crate) fn activate(&mut self, env: &mut Env<'_>) {
+    pub fn activate(&mut self, env: &mut Env<'_>) {
         self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
         let ids: Vec<Text> = self.by_id.keys().cloned().collect();
         for id in ids {

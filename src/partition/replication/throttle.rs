@@ -3,7 +3,7 @@
 //! `leader.replication.throttled.rate` limits the sender and `follower.replication.throttled.rate` the receiver.
 //! Leaders push data, so they enforce both rates and split a follower's rate evenly among them.
 //!
-//! Replicas that are or were in sync are not throttled: a low rate delays a reassignment but never shrinks the ISR.
+//! Replicas that commits wait for are not throttled: a low rate delays a reassignment but never shrinks the ISR.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -88,8 +88,8 @@ impl Partition {
     }
 
     /// Returns a receiver that completes when the record at offset `last`, appended in `epoch`, is committed. Returns
-    /// `None` if the record is already committed. If this replica loses leadership first, the receiver gets an error,
-    /// although the next leader may still commit the record.
+    /// `None` if the record is already committed. If this replica loses leadership first, the receiver may get an error
+    /// even though the next leader still commits the record.
     pub fn commit_waiter(
         &self,
         epoch: LeaderEpoch,
@@ -111,8 +111,8 @@ impl Partition {
         self.lock().check_leader_in(self, epoch, now).is_ok()
     }
 
-    /// Returns the offsets available for replay. On both leaders and followers, `watch` fires when the high watermark,
-    /// the log start offset or the replica's role changes.
+    /// Returns the offsets available for replay. `watch` fires when the high watermark or the replica's role changes.
+    /// On a leader, it also fires when the log start offset advances.
     pub fn replay_range(&self, watch: Option<&Arc<Watch>>) -> ReplayRange {
         let mut state = self.lock();
         if let Some(watch) = watch {

@@ -85,8 +85,8 @@ const ENABLE: KeyName<bool> = key!("dohle.auto.rebalance.enable");
 
 /// Rebalances partitions whenever the set of brokers changes. Never returns.
 ///
-/// This does the same as `dohle rebalance apply`, and then idles until the set of brokers or the active controller
-/// changes. It pauses while a broker is down, because that broker's return would upset the balance.
+/// This does the same as `dohle rebalance apply`, and then idles until the set of brokers differs from the one that
+/// this controller last balanced. It pauses while a broker is down, because its return would upset the balance.
 async fn run_partition_balancer(controller: Controller, settings: ResolvedConfig) {
     let mut balanced_brokers = Vec::new();
     loop {

@@ -51,7 +51,7 @@ pub struct Quorum {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RaftTuning {
     pub heartbeat_ms: u64,
-    /// The minimum time that a voter waits without a leader before it starts an election.
+    /// The minimum time that a voter waits after its last contact with the leader before it starts an election.
     pub election_ms: u64,
     /// The minimum timeout of a request to another controller.
     pub request_ms: u64,
@@ -134,7 +134,7 @@ impl Quorum {
         Self { max_level, ..self }
     }
 
-    /// Initializes Raft with `members` as the voters. Only one member calls this. Repeating the call has no effect.
+    /// Initializes Raft with `members` as the voters. Has no effect if Raft is already initialized on this node.
     pub async fn initialize(&self, members: impl IntoIterator<Item = Member>) -> Result<(), QuorumError> {
         self.connections.timeouts.lock().on_election(Instant::now());
         match self.raft.initialize(members_by_id(members)).await {
@@ -466,7 +466,7 @@ impl Quorum {
     }
 }
 
-/// The adaptive timeout of a request can grow to this multiple of its configured minimum.
+/// openraft's fixed RPC deadline, as a multiple of the configured timeouts. It leaves room for adaptive ones to grow.
 const RPC_DEADLINE_FACTOR: u64 = 7;
 
 /// The number of log entries to purge at a time. Purges are batched because each one costs a disk write.

@@ -10,8 +10,8 @@
 //!   slot       magic u32, crc32c u32 of all that follows, sequence u64, length u32, HardState (raft.proto)
 //! ```
 //!
-//! A vote is written here before it is acknowledged, and the last log id lags by at most a second. A lost vote is thus
-//! always detected, and lost entries nearly always. The file is never ahead of the store.
+//! A vote is written here before it is acknowledged, and the last log id misses at most one second's worth of entries.
+//! A lost vote is thus always detected, and lost entries nearly always. The file is never ahead of the store.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -37,7 +37,7 @@ const MAGIC: u32 = 0xd041_f100;
 const CHECKSUMMED_OFFSET: usize = 8;
 const HEADER_BYTES: usize = CHECKSUMMED_OFFSET + 12;
 
-/// The maximum time by which the recorded last log id may lag behind the store.
+/// The minimum interval between writes that only advance the last log id.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
 /// The vote and log position that a node has acknowledged to the quorum.

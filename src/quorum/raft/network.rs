@@ -1,7 +1,7 @@
 //! The gRPC transport for Raft requests to other controllers.
 //!
-//! All of openraft's clients for a member share one connection. `crash_election` keeps it open, because connecting
-//! takes more round trips than an election does. Large appends and snapshots use a second connection.
+//! All of openraft's clients for a member share one connection. `watch_voters` keeps it open, because connecting takes
+//! more round trips than an election does. Large appends and snapshots use a second connection.
 //!
 //! Requests carry the sender's address, so a member that restarts at a new address is located as soon as it requests
 //! votes. A wrong address is harmless, because each request also names its intended recipient.

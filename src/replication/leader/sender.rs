@@ -257,17 +257,11 @@ impl FrameSender {
     }
 
     /// Starts a disk read on a worker, so that it does not block other partitions.
-    fn start_cold_read(
-        &mut self,
-        stream: StreamId,
-        partition: Arc<Partition>,
-        header: OutgoingHeader,
-        start_cold_read: ColdRead,
-    ) {
+    fn start_cold_read(&mut self, stream: StreamId, partition: Arc<Partition>, header: OutgoingHeader, read: ColdRead) {
         self.reading.insert(stream, false);
         let worker = Arc::clone(&self.leader.read_worker);
         self.cold_reads.push(Box::pin(async move {
-            let result = worker.call(move || start_cold_read.run()).await;
+            let result = worker.call(move || read.run()).await;
             ColdReadResult { stream, partition, header, result }
         }));
     }

@@ -27,7 +27,7 @@ pub(crate) struct Dir {
     pub was_clean: bool,
     /// The size of the disk, or 0 if it is unknown.
     pub disk_bytes: u64,
-    /// Set when `marks` has changes that have not been written to the checkpoint files.
+    /// Set when `entries` has changes that have not been written to the checkpoint files.
     is_dirty: AtomicBool,
     /// Whether the next checkpoint must also write the shortened topic ids (fingerprints).
     are_topics_dirty: AtomicBool,

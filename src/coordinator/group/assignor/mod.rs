@@ -20,7 +20,7 @@ pub use spec::{GroupSpec, MemberSpec, TopicIdPartition};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Assignor {
-    /// Balances partitions so that members' counts differ by at most one, while moving as few partitions as possible.
+    /// Spreads partitions as evenly as the subscriptions allow, while moving as few partitions as possible.
     Uniform,
     /// Gives each member a contiguous range of every topic, so co-partitioned topics stay on the same member.
     Range,

@@ -49,10 +49,10 @@ struct PoolBuilder<'a> {
 }
 
 impl<'a> PoolBuilder<'a> {
-    fn new(pool: &'a TopicPool, new: &mut BTreeMap<TopicIdPartition, usize>, loads: &mut [usize]) -> Self {
+    fn new(pool: &'a TopicPool, owners: &mut BTreeMap<TopicIdPartition, usize>, loads: &mut [usize]) -> Self {
         let mut builder = Self { members: &pool.members, assigned: BTreeMap::new(), unassigned: Vec::new() };
         for partition in pool.partitions() {
-            match new.remove(&partition) {
+            match owners.remove(&partition) {
                 Some(member) => builder.assign(partition, member, loads),
                 None => builder.unassigned.push(partition),
             }

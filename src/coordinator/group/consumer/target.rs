@@ -44,9 +44,9 @@ impl ConsumerGroup {
         write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
     }
 
-    /// Returns whether a new assignment may be computed now. Members often join in bursts, so the group waits for the
-    /// assignment interval after each assignment, unless it has only one member. The first assignment is never delayed.
-    /// The elapsed time is taken as an absolute value, in case the wall clock was set back.
+    /// Returns whether a new assignment may be computed now. The first is never delayed. Later ones wait until all
+    /// patterns are resolved and, because members often join in bursts, for the assignment interval (unless the group
+    /// has only one member). The elapsed time is an absolute value, in case the wall clock was set back.
     fn is_assignment_due(&self, env: &Env<'_>) -> bool {
         let last = self.state.assignment.timestamp;
         let interval_elapsed = || env.wall.abs_diff(last).as_millis() as u64 >= self.assignment_interval_ms(env);

@@ -165,7 +165,7 @@ fn resolve_pattern(pattern: &Text, env: &Env<'_>) -> ResolvedRegex {
 }
 
 /// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics. The
-/// hash need not match Kafka's, because each implementation only compares hashes that it computed itself.
+/// hash need not match Kafka's: a hash in a log written by Kafka only causes one extra group epoch bump.
 fn hash_topics<'a>(names: impl IntoIterator<Item = &'a Text>, image: &Image) -> i64 {
     let topics = names.into_iter().filter_map(|name| image.topics().named(name));
     let bytes = topics.flat_map(|topic| topic.id.0.0.into_iter().chain((topic.partition_count() as u32).to_be_bytes()));

@@ -86,8 +86,8 @@ impl GroupCoordinatorShard {
         if group.has_known_subscriptions() { Ok(group.topics_in_use()) } else { Err(ErrorCode::NonEmptyGroup) }
     }
 
-    /// Deletes all offsets of deleted topics. If writing the tombstones fails, the offsets stay until they expire, but
-    /// are never returned to clients, even if a new topic has the same name.
+    /// Deletes all offsets of deleted topics. If writing the tombstones fails, the offsets stay until they expire.
+    /// Those that carry a topic ID are never returned for a new topic with the same name.
     pub(crate) fn on_topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
         let is_deleted = |name: &str, committed: &OffsetCommitValue| {
             topics.iter().any(|(id, deleted)| *deleted == name && !has_stale_topic_id(committed, id.0))

@@ -37,7 +37,7 @@ struct CommittedOffset {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum TopicsInUse {
     Only(BTreeSet<Text>),
-    /// Any topic may be in use, because the members' subscriptions could not be decoded.
+    /// Any topic may be in use, because a subscription could not be decoded or its pattern is not resolved yet.
     All,
 }
 
