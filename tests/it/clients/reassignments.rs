@@ -186,7 +186,7 @@ fn seconds_to_move(leaders: &[i32], key: &'static str, node: &'static str) -> f6
     cluster.wait_until("the partition has moved", || ongoing(&mut wire) == 0);
     let seconds = started.elapsed().as_secs_f64();
     let mut lanes = std::iter::repeat_with(|| cluster.wait_for_event(3, "replication.connected"));
-    assert!(lanes.any(|connected| connected["lane"] == "CatchUp"));
+    assert!(lanes.any(|connected| connected["lane"] == "catch-up"));
     seconds
 }
 
