@@ -35,6 +35,6 @@ mv -T "$bin/.dohle.new" "$bin/dohle"
 echo "Installed $("$bin/dohle" --version) as $bin/dohle"
 found=$(command -v dohle || true)
 if [ ! "$found" -ef "$bin/dohle" ]; then
-    echo "warning: the command dohle ${found:+runs $found, because $bin }is not ${found:+first }on your PATH" >&2
+    echo "warning: your PATH does not resolve dohle to $bin/dohle${found:+ (it finds $found)}" >&2
     echo "hint: export PATH=\"$bin:\$PATH\"" >&2
 fi

@@ -15,11 +15,17 @@ usage() {
     exit 2
 }
 
+# Copies docs/ into the directory $1, so that the links in README.md work.
+install_docs() {
+    cp -R --no-preserve=mode docs "$1/"
+}
+
 write_tarball() {
     local name=${tarball%.tar.gz}
     install -D -t "$staging/$name" "$staging/dohle"
     install -m 644 -t "$staging/$name" README.md LICENSE "$licenses" "$std_licenses" \
         deploy/dohle.service deploy/package/server.properties
+    install_docs "$staging/$name"
     tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner -czf "$staging/$tarball" "$name"
 }
 
@@ -28,6 +34,7 @@ write_deb() {
     install -D -t "$root/usr/bin" "$staging/dohle"
     install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/dohle.service
     install -D -m 644 -t "$root/usr/share/doc/dohle" README.md "$std_licenses"
+    install_docs "$root/usr/share/doc/dohle"
     # Minimal installations delete everything in /usr/share/doc except files with this name.
     cat LICENSE "$licenses" >"$root/usr/share/doc/dohle/copyright"
     install -D -m 644 -t "$root/etc/dohle" deploy/package/server.properties

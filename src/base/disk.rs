@@ -119,7 +119,7 @@ impl FileRange {
 
     /// Moves the start of the range forward.
     pub(crate) fn advance(&mut self, by: usize) {
-        assert!(by <= self.length, "advanced past the end of a file range");
+        assert!(by <= self.length, "cannot advance past the end of a file range");
         self.position += by as u64;
         self.length -= by;
     }
@@ -170,7 +170,7 @@ impl Eq for FileRange {}
 
 impl fmt::Debug for FileRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes at position {}", self.length, self.position)
+        write!(f, "file range of {} bytes starting at byte {}", self.length, self.position)
     }
 }
 

@@ -284,7 +284,7 @@ fn save_if_from_before_recovery(
             partition = %partition.index,
             from_offset = %from,
             path = %path.display(),
-            "backed up records before truncating them, because the leader lacks them after a metadata recovery"
+            "saved a copy of records that are being truncated because the leader lacks them after a metadata recovery"
         );
     }
     Ok(())

@@ -352,7 +352,7 @@ impl Broker {
         .into_iter()
         .sum::<usize>();
         if acquired > 0 {
-            info!(event = "broker.leadership_acquired", partitions = acquired, "became the leader of more partitions");
+            info!(event = "broker.leadership_acquired", partitions = acquired, "this broker took over leaderships");
         }
         let (broker, image) = (self.clone(), Arc::clone(&new));
         let finish = move || {

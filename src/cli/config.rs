@@ -68,16 +68,19 @@ pub(super) fn run(args: ConfigArgs, world: &World, console: &mut Console) -> Exi
     let report = match args.command {
         ConfigCommand::List { scope } => report::list(scope.map(Scope::from), format),
         ConfigCommand::Explain { key, config } => {
-            let text = match &config {
-                Some(path) => match read_file(path, world, console) {
-                    Some(text) => Some((path.display().to_string(), text)),
-                    None => return Exit::Failed,
-                },
+            let text = match config.as_deref().map(|path| (path, read_file(path, world, console))) {
+                Some((path, Some(text))) => Some((path.display().to_string(), text)),
+                Some((_, None)) => return Exit::Failed,
                 None => None,
             };
             let file = text.as_ref().map(|(name, text)| ConfigFile { name, text });
             let (settings, _) = load(file, host::environment(), &[]);
-            report::explain(&key, &settings, format)
+            let report = report::explain(&key, &settings, format);
+            if report.has_errors {
+                console.print_error(&report.output.trim_end(), args.output);
+                return Exit::Failed;
+            }
+            report
         }
         ConfigCommand::Check { file } => {
             let Some(text) = read_file(&file, world, console) else { return Exit::Failed };

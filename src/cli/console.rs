@@ -48,10 +48,11 @@ impl Console {
         self.out.flush()
     }
 
-    /// Writes a command's error to stderr, as text or JSON depending on `output`.
+    /// Writes a command's error to stderr, as text or JSON depending on `output`. Text always includes a hint.
     pub(super) fn print_error(&mut self, error: &impl Display, output: Output) {
         match output {
-            Output::Table => self.eprintln(&format!("error: {error}")),
+            Output::Table if error.to_string().contains("\nhint: ") => self.eprintln(&format!("error: {error}")),
+            Output::Table => self.eprintln(&format!("error: {error}\n{}", super::help_hint())),
             Output::Json => self.eprintln(&serde_json::json!({ "error": error.to_string() }).to_string()),
         }
     }

@@ -17,7 +17,7 @@ mod server;
 use std::io;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::host;
 use console::{Console, Exit, Output};
@@ -68,15 +68,19 @@ impl From<Exit> for ExitCode {
 
 /// Parses the process arguments, runs the selected command and returns its exit code.
 pub fn main() -> ExitCode {
+    let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()) };
     let cli = match Cli::try_parse_from(host::arguments()) {
         Ok(cli) => cli,
+        Err(error) if error.use_stderr() => {
+            console.eprintln(error.to_string().replace("\nFor more information, try '--help'.", &help_hint()).trim());
+            return Exit::Usage.into();
+        }
         Err(error) => {
             // clap also reports `--help` and `--version` as errors. They print to stdout and exit with 0.
             drop(error.print());
-            return if error.use_stderr() { Exit::Usage.into() } else { Exit::Success.into() };
+            return Exit::Success.into();
         }
     };
-    let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()) };
     let exit = match cli.command {
         CliCommand::Server(args) => server::run(&args, &host::world(), &mut console),
         CliCommand::Lab(args) => lab::run(&args, &host::world(), &mut console),
@@ -86,4 +90,16 @@ pub fn main() -> ExitCode {
         CliCommand::Config(args) => config::run(args, &host::world(), &mut console),
     };
     exit.into()
+}
+
+/// Returns the hint for an error that has none of its own: the `--help` of the subcommand on the command line.
+fn help_hint() -> String {
+    let root = Cli::command();
+    let (mut command, mut path) = (&root, vec![root.get_name()]);
+    for argument in host::arguments().skip(1) {
+        let Some(subcommand) = command.find_subcommand(argument) else { continue };
+        path.push(subcommand.get_name());
+        command = subcommand;
+    }
+    format!("hint: run `{} --help`", path.join(" "))
 }

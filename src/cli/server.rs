@@ -6,7 +6,7 @@ use std::pin::pin;
 use clap::{Args, ValueEnum};
 use tracing::{info, warn};
 
-use super::console::{Console, Exit, UNOPTIMISED_WARNING};
+use super::console::{Console, Exit, Output, UNOPTIMISED_WARNING};
 use crate::base::World;
 use crate::config::{ConfigFile, Level, NodeConfig, Origin, Problem, RawSetting, problem};
 use crate::host;
@@ -123,7 +123,7 @@ pub(super) fn run(args: &ServerArgs, world: &World, console: &mut Console) -> Ex
     if let Some(parent) = args.die_with
         && let Err(error) = host::die_with_parent(parent)
     {
-        console.eprintln(&format!("error: failed to tie this process to parent process {parent}: {error}"));
+        console.print_error(&format!("failed to watch parent process {parent}: {error}"), Output::Table);
         return Exit::Failed;
     }
     let Some((mut config, problems)) = load_config(args, world, console) else { return Exit::Usage };
@@ -145,14 +145,14 @@ pub(super) fn run(args: &ServerArgs, world: &World, console: &mut Console) -> Ex
     let runtime = match host::control_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            console.eprintln(&format!("error: failed to start the async runtime: {error}"));
+            console.print_error(&format!("failed to start the async runtime: {error}"), Output::Table);
             return Exit::Failed;
         }
     };
     match runtime.block_on(serve_ignoring_sighup(world, &config)) {
         Ok(()) => Exit::Success,
         Err(error) => {
-            console.eprintln(&format!("error: {error}"));
+            console.print_error(&error, Output::Table);
             Exit::Failed
         }
     }
@@ -196,7 +196,7 @@ async fn announce_ready<Never>(node: &RunningNode) -> Never {
     node.ready().await;
     info!(
         event = "node.ready",
-        "node is ready. Kafka startup markers: Transitioning from RECOVERY to RUNNING. Kafka Server started"
+        "node is ready. For tools that wait for Kafka: Transitioning from RECOVERY to RUNNING. Kafka Server started"
     );
     notify_supervisor("READY=1");
     std::future::pending().await
@@ -238,11 +238,11 @@ pub(super) fn read_file(path: &Path, world: &World, console: &mut Console) -> Op
     let reason = match world.disk.read(path) {
         Ok(Some(bytes)) => match String::from_utf8(bytes) {
             Ok(text) => return Some(text),
-            Err(_) => "file is not valid UTF-8".to_owned(),
+            Err(_) => "the file is not valid UTF-8".to_owned(),
         },
         Ok(None) => "file does not exist".to_owned(),
         Err(error) => error.to_string(),
     };
-    console.eprintln(&format!("error: failed to read {}: {reason}", path.display()));
+    console.print_error(&format!("failed to read {}: {reason}", path.display()), Output::Table);
     None
 }

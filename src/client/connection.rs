@@ -198,7 +198,7 @@ fn common_versions(response: &ApiVersionsResponse) -> BTreeMap<ApiKey, Versions>
 }
 
 /// A handle for awaiting the response to a sent request.
-#[must_use = "only the response shows whether the request succeeded"]
+#[must_use = "await the response to learn whether the request succeeded"]
 pub struct ResponseHandle<R: Request> {
     connection: BrokerConnection,
     version: i16,

@@ -205,7 +205,7 @@ impl Fetcher {
                 partition_max_bytes: MAX_CONSUMER_PARTITION_BYTES,
                 ..Default::default()
             };
-            topics.last_mut().expect("`topics` should end with this partition's topic").partitions.push(part);
+            topics.last_mut().expect("the partition's topic should be last in the list").partitions.push(part);
         }
         let max_wait_ms = MAX_FETCH_WAIT.as_millis() as i32;
         FetchRequest { max_wait_ms, min_bytes: 1, max_bytes: MAX_CONSUMER_FETCH_BYTES, topics, ..Default::default() }

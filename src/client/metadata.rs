@@ -148,7 +148,8 @@ pub(super) fn by_topic<T>(values: impl IntoIterator<Item = (TopicPartition, T)>)
 }
 
 pub(super) fn address(host: &str, port: i32) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    let host = if host.contains(':') { &format!("[{host}]") } else { host };
+    format!("{host}:{port}")
 }
 
 /// Returns whether a response entry refers to this topic. Newer API versions use the id, older ones the name.
@@ -207,9 +208,9 @@ mod tests {
         let mut cache = MetadataCache::default();
         cache.update(&response(1, 1, 5));
         cache.apply_hint(&orders, hinted(2, 5), None);
-        assert_eq!(leader(&cache), Some((1, 5)), "a hint without a newer epoch should be ignored");
+        assert_eq!(leader(&cache), Some((1, 5)), "a leader hint without a newer epoch should be ignored");
         cache.apply_hint(&orders, hinted(3, 6), None);
-        assert_eq!(leader(&cache), Some((1, 5)), "a hint without a known address should be ignored");
+        assert_eq!(leader(&cache), Some((1, 5)), "a leader hint without a known address should be ignored");
         cache.apply_hint(&orders, hinted(3, 6), Some(("c", 9092)));
         assert_eq!(leader(&cache), Some((3, 6)));
     }

@@ -117,7 +117,7 @@ impl Completion {
 }
 
 /// A future that resolves to a record's offset. Errors other than a broker's rejection leave the outcome unknown.
-#[must_use = "only the result shows whether the record was written"]
+#[must_use = "await the delivery to learn whether the record was written"]
 pub struct Delivery(oneshot::Receiver<Result<Offset, ClientError>>);
 
 impl Delivery {

@@ -10,10 +10,8 @@ pub(super) const STATIC: &[Key] = &scoped(
     Scope::ReadOnly,
     [
         // Topics.
-        int("num.partitions", 1).at_least(1).doc("Number of partitions of a topic created without a count."),
-        int("default.replication.factor", 1)
-            .at_least(1)
-            .doc("Replication factor of a topic that is created without one."),
+        int("num.partitions", 1).at_least(1).doc("Default number of partitions for a new topic."),
+        int("default.replication.factor", 1).at_least(1).doc("Default replication factor for a new topic."),
         boolean("auto.create.topics.enable", true)
             .doc("Whether a missing topic is created when a client requests its metadata."),
         boolean("delete.topic.enable", true).doc("Whether clients are allowed to delete topics."),
@@ -43,9 +41,9 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Maximum number of partitions in a DescribeTopicPartitions response."),
         // Log defaults, for topics that do not override them.
         int("log.retention.hours", 168)
-            .doc("Retention time in hours. Overridden by log.retention.minutes and log.retention.ms."),
+            .doc("Log retention time in hours. Overridden by log.retention.minutes and log.retention.ms."),
         unset("log.retention.minutes", ValueType::Int)
-            .doc("Retention time in minutes. Overridden by log.retention.ms."),
+            .doc("Log retention time in minutes. Overridden by log.retention.ms."),
         long("log.retention.check.interval.ms", 5 * MINUTE)
             .at_least(1)
             .doc("Interval between checks for segments that are past retention."),
@@ -79,7 +77,7 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Maximum transaction timeout that a producer may request."),
         int("transactional.id.expiration.ms", 7 * DAY)
             .at_least(1)
-            .doc("Time without a transaction after which a transactional id expires."),
+            .doc("Time after which an unused transactional id expires."),
         int("transaction.remove.expired.transaction.cleanup.interval.ms", HOUR)
             .at_least(1)
             .doc("Interval between checks for expired transactional ids."),
@@ -138,7 +136,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         int("compression.zstd.level", 3).allow(Constraint::Within(-131_072, 22)).doc("Compression level for zstd."),
         list("log.cleanup.policy", "delete")
             .one_of(CLEANUP)
-            .doc("Cleanup of old segments: delete, compact (keep the last record per key), both, or empty for none."),
+            .doc("How old segments are cleaned up: delete, compact (keep the last record per key), both, or neither."),
         unset("log.retention.ms", ValueType::Long).at_least(-1).doc(
             "Retention time in milliseconds, or -1 for no limit. If not set, log.retention.minutes or \
              log.retention.hours applies.",
@@ -172,10 +170,10 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .doc("Source of record timestamps: the producer (CreateTime) or the broker (LogAppendTime)."),
         long("log.message.timestamp.before.max.ms", LONG_MAX)
             .at_least(0)
-            .doc("Maximum time by which a produced timestamp may be behind the broker's clock."),
+            .doc("Maximum time by which a produced record's timestamp may be behind the broker's clock."),
         long("log.message.timestamp.after.max.ms", HOUR)
             .at_least(0)
-            .doc("Maximum time by which a produced timestamp may be ahead of the broker's clock."),
+            .doc("Maximum time by which a produced record's timestamp may be ahead of the broker's clock."),
         // Compaction.
         double("log.cleaner.min.cleanable.ratio", 0.5)
             .allow(Constraint::Ratio)
@@ -200,7 +198,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         // Producers.
         int("producer.id.expiration.ms", DAY)
             .at_least(1)
-            .doc("Time without a write after which a producer's sequence numbers are discarded."),
+            .doc("Time after which the sequence numbers of an idle producer are discarded."),
         boolean("transaction.partition.verification.enable", true)
             .doc("Whether transactional writes are verified with the transaction coordinator."),
     ],

@@ -14,9 +14,10 @@ pub(crate) const CLUSTER_SETTING_KEYS: [&str; 3] =
 
 /// Returns the values that this node's startup configuration gives to the keys in `CLUSTER_SETTING_KEYS`.
 pub(crate) fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {
+    let flushes_every_record = settings.number(key!("log.flush.interval.messages")) == 1;
     let value = |key| match key {
         // Kafka users get fsync durability by setting log.flush.interval.messages=1, so treat that as `fsync`.
-        DURABILITY if settings.number(key!("log.flush.interval.messages")) == 1 => Some("fsync".to_owned()),
+        DURABILITY if flushes_every_record => Some("fsync".to_owned()),
         _ => settings.setting(key).filter(|it| it.origin != Origin::Default).map(|it| it.value.to_string()),
     };
     CLUSTER_SETTING_KEYS.into_iter().filter_map(|key| Some((key.to_owned(), value(key)?))).collect()

@@ -24,7 +24,7 @@ pub(super) const KEYS: &[Key] = &scoped(
                 Some("group.consumer.min.assignment.interval.ms"),
                 Some("group.consumer.max.assignment.interval.ms"),
             )
-            .doc("Minimum time between two assignments of the group, so that more members can join."),
+            .doc("Minimum time between assignment updates in the group, so that more members can join."),
         int("share.session.timeout.ms", 45 * SECOND)
             .at_least(1)
             .inherits(&[synonym("group.share.session.timeout.ms")])
@@ -39,7 +39,7 @@ pub(super) const KEYS: &[Key] = &scoped(
             .at_least(0)
             .inherits(&[synonym("group.share.assignment.interval.ms")])
             .between(Some("group.share.min.assignment.interval.ms"), Some("group.share.max.assignment.interval.ms"))
-            .doc("Minimum time between two assignments of a share group, so that more members can join."),
+            .doc("Minimum time between assignment updates in a share group, so that more members can join."),
         int("share.record.lock.duration.ms", 30 * SECOND)
             .at_least(SECOND)
             .inherits(&[synonym("group.share.record.lock.duration.ms")])
@@ -66,7 +66,7 @@ pub(super) const KEYS: &[Key] = &scoped(
             .doc("Position at which a new share group starts to consume."),
         text("share.isolation.level", "read_uncommitted")
             .one_of(&["read_uncommitted", "read_committed"])
-            .doc("Whether a share group receives records of open transactions."),
+            .doc("Whether a share group receives records from uncommitted transactions."),
         boolean("share.renew.acknowledge.enable", true).doc("Whether share consumers may renew the lock on a record."),
         int("streams.session.timeout.ms", 45 * SECOND)
             .at_least(1)
@@ -82,7 +82,7 @@ pub(super) const KEYS: &[Key] = &scoped(
             .at_least(0)
             .inherits(&[synonym("group.streams.assignment.interval.ms")])
             .between(Some("group.streams.min.assignment.interval.ms"), Some("group.streams.max.assignment.interval.ms"))
-            .doc("Minimum time between two assignments of a streams group, so that more members can join."),
+            .doc("Minimum time between assignment updates in a streams group, so that more members can join."),
         int("streams.initial.rebalance.delay.ms", 3 * SECOND)
             .at_least(0)
             .inherits(&[synonym("group.streams.initial.rebalance.delay.ms")])
@@ -147,10 +147,10 @@ pub(super) const SERVER: &[Key] = &scoped(
             .doc("Assignors that consumer groups may use. The first is the default."),
         text("group.consumer.migration.policy", "bidirectional")
             .one_of(&["bidirectional", "upgrade", "downgrade", "disabled"])
-            .doc("Directions in which a non-empty group may switch between the classic and consumer protocols."),
+            .doc("Whether a non-empty group may upgrade from the classic to the consumer protocol, or downgrade."),
         int("group.consumer.regex.refresh.interval.ms", 10 * MINUTE)
             .at_least(10 * SECOND)
-            .doc("Interval at which regex subscriptions are matched against the topics again."),
+            .doc("Interval at which regex subscriptions are re-evaluated to find the matching topics."),
     ],
 );
 
@@ -159,5 +159,5 @@ pub(super) const SERVER_DYNAMIC: &[Key] = &scoped(
     Scope::ClusterWide,
     [int("group.consumer.assignment.interval.ms", SECOND)
         .at_least(0)
-        .doc("Minimum time between two assignments of a consumer group, so that more members can join.")],
+        .doc("Minimum time between two computations of a consumer group's partition assignment.")],
 );

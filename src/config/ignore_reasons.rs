@@ -127,7 +127,7 @@ const KEYS: &[IgnoreRule] = &[
         &["metadata.log.max.*", "metadata.log.segment.*", "metadata.max.*", "internal.metadata.*"],
         "Dohle limits the size of the metadata log automatically",
     ),
-    note(&["broker.heartbeat.interval.ms"], "brokers keep a session stream open (see broker.session.timeout.ms)"),
+    note(&["broker.heartbeat.interval.ms"], "each broker stays connected to the controller to show it is alive"),
     note(
         &[
             "num.network.threads",
@@ -157,14 +157,14 @@ const KEYS: &[IgnoreRule] = &[
             "transaction.abort.timed.out.transaction.cleanup.interval.ms",
             "unclean.leader.election.interval.ms",
         ],
-        "this timing is not configurable in Dohle",
+        "this timeout or interval is not configurable in Dohle",
     ),
     note(&["group.share.*", "share.coordinator.*"], "share groups are not supported yet"),
     note(&["group.streams.*"], "streams groups are not supported yet, so Kafka Streams uses classic groups"),
-    note(&["log.cleaner.threads"], "compaction uses one thread, unless log.cleaner.enable is false"),
+    note(&["log.cleaner.threads"], "Dohle compacts logs on a single thread"),
     note(&["telemetry.max.bytes"], "client telemetry is not supported"),
     warning(&["transaction.two.phase.commit.enable"], "two-phase commit is not supported"),
-    warning(&["cordoned.log.dirs"], "log directories cannot be cordoned"),
+    warning(&["cordoned.log.dirs"], "Dohle cannot exclude a log directory from receiving new partitions"),
     note(
         &["replica.alter.log.dirs.io.max.bytes.per.second"],
         "Dohle does not move replicas between the log directories of a broker",
@@ -193,11 +193,11 @@ const KEYS: &[IgnoreRule] = &[
     ),
     note(
         &["log.cleaner.io.buffer.*", "log.initial.task.delay.ms", "log.preallocate", "server.max.startup.time.ms"],
-        "Dohle does not have the mechanism that this key tunes",
+        "this key tunes a Kafka internal that does not exist in Dohle",
     ),
     note(
         &["quota.window.*", "controller.quota.window.*", "replication.quota.window.*", "alter.log.dirs.replication.*"],
-        "quotas use token buckets instead of windows",
+        "Dohle enforces quotas with token buckets instead of sampling windows",
     ),
     warning(
         &["metric.reporters", "kafka.metrics.reporters"],
@@ -223,13 +223,13 @@ const KEYS: &[IgnoreRule] = &[
             "ssl.endpoint.identification.algorithm",
             "ssl.allow.*",
         ],
-        "TLS is not supported yet, and will not use Java's implementation",
+        "this key configures Java's TLS library, which Dohle does not use",
     ),
     note(
         &["log.message.format.version", "inter.broker.protocol.version", "log.message.downconversion.enable"],
         "this key is obsolete in Kafka too",
     ),
-    note(&["unstable.*"], "Dohle has no unstable versions to enable"),
+    note(&["unstable.*"], "Dohle has no unstable API or feature versions to enable"),
     note(&["broker.id.generation.enable", "reserved.broker.max.id"], "the controller assigns node ids automatically"),
     warning(&["replica.selector.class"], "consumers always fetch from the leader, regardless of rack"),
     warning(&["sasl.kerberos.*"], "Kerberos is not supported"),

@@ -14,13 +14,13 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("add.partitions.to.txn.retry.backoff.ms", 20)
             .doc("Initial backoff between attempts to add a partition to a transaction."),
         int("alter.log.dirs.replication.quota.window.num", 11)
-            .doc("Number of quota windows for moves between log directories."),
+            .doc("Number of sampling windows for the quota on moving replicas between log directories."),
         int("alter.log.dirs.replication.quota.window.size.seconds", 1)
-            .doc("Length of a quota window for replica moves."),
+            .doc("Length of a sampling window for the quota on moving replicas between log directories."),
         int("broker.heartbeat.interval.ms", 2000).doc("Interval between a broker's heartbeats to the controller."),
         unset("client.quota.callback.class", ValueType::Class).doc("Java class that computes client quotas."),
         int("controller.quorum.append.linger.ms", 25)
-            .doc("Time that the controller batches writes before appending them."),
+            .doc("How long the controller collects writes into a batch before appending them."),
         boolean("controller.quorum.auto.join.enable", false)
             .doc("Whether a new controller becomes a voter automatically."),
         int("controller.quorum.election.backoff.max.ms", 1000)
@@ -34,8 +34,8 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Time without a response from the quorum leader before a controller looks for a new one."),
         int("controller.quorum.request.timeout.ms", 2000).doc("Timeout of a request between controllers."),
         int("controller.quorum.retry.backoff.ms", 20).doc("Backoff before a controller retries a request."),
-        int("controller.quota.window.num", 11).doc("Number of quota windows for topic changes."),
-        int("controller.quota.window.size.seconds", 1).doc("Length of a quota window for topic changes."),
+        int("controller.quota.window.num", 11).doc("Number of sampling windows for controller mutation quotas."),
+        int("controller.quota.window.size.seconds", 1).doc("Length of a controller mutation quota window."),
         int("controller.socket.timeout.ms", 30_000).doc("Timeout of a controller's request to a broker."),
         int("delete.records.purgatory.purge.interval.requests", 1)
             .doc("Number of requests between purges of completed DeleteRecords requests."),
@@ -44,7 +44,7 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("fetch.purgatory.purge.interval.requests", 1000)
             .doc("Number of requests between purges of completed Fetch requests."),
         int("group.coordinator.append.linger.ms", -1)
-            .doc("Time that a group coordinator batches writes, or -1 to batch only while it is busy."),
+            .doc("How long a group coordinator waits to batch writes, or -1 to batch only while it is busy."),
         int("group.coordinator.background.threads", 2).doc("Number of background threads for group coordinators."),
         int("group.coordinator.threads", 4).doc("Number of threads for group coordinators."),
         list("group.share.assignors", "simple").one_of(&["simple"]).doc("Assignors that share groups may use."),
@@ -138,7 +138,7 @@ pub(super) const STATIC: &[Key] = &scoped(
             .at_least(1)
             .doc("Time without a heartbeat after which a streams client is removed from its group."),
         int("initial.broker.registration.timeout.ms", MINUTE)
-            .doc("Timeout for a starting broker to register with the controller."),
+            .doc("Maximum time that a broker may take to register with the controller at startup."),
         int("kafka.metrics.polling.interval.secs", 10)
             .doc("Interval at which metrics are passed to kafka.metrics.reporters."),
         list("kafka.metrics.reporters", "").doc("Java classes that report Kafka's legacy metrics."),
@@ -152,7 +152,7 @@ pub(super) const STATIC: &[Key] = &scoped(
             .at_least(0)
             .doc("Interval between checkpoints of each log's start offset."),
         long("metadata.log.max.record.bytes.between.snapshots", 20_971_520)
-            .doc("Bytes of metadata records between two snapshots."),
+            .doc("Maximum bytes of metadata records written between two metadata snapshots."),
         long("metadata.log.max.snapshot.interval.ms", 3_600_000).doc("Maximum time between two metadata snapshots."),
         int("metadata.log.segment.bytes", 1_073_741_824).doc("Segment size of the metadata log."),
         long("metadata.log.segment.ms", 604_800_000).doc("Age at which a metadata log segment is rolled."),
@@ -163,7 +163,7 @@ pub(super) const STATIC: &[Key] = &scoped(
         text("metrics.recording.level", "INFO").doc("Level of detail of the recorded metrics."),
         long("metrics.sample.window.ms", 30_000).doc("Time span of one metric sample."),
         unset("num.replica.alter.log.dirs.threads", ValueType::Int)
-            .doc("Threads that move replicas between log directories."),
+            .doc("Number of threads that move replicas between log directories."),
         int("offsets.commit.timeout.ms", 5 * SECOND).at_least(1).doc("Timeout for replicating an offset commit."),
         int("offsets.load.buffer.size", 5_242_880).doc("Buffer size for loading committed offsets."),
         int("offsets.topic.compression.codec", 0).doc("Numeric id of the compression codec of __consumer_offsets."),
@@ -178,7 +178,7 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("quota.window.num", 11).doc("Number of windows over which client quotas are measured."),
         int("quota.window.size.seconds", 1).doc("Length of a client quota window."),
         int("remote.log.manager.copy.quota.window.num", 11).doc("Number of quota windows for tiered storage uploads."),
-        int("remote.log.manager.copy.quota.window.size.seconds", 1).doc("Length of an upload quota window."),
+        int("remote.log.manager.copy.quota.window.size.seconds", 1).doc("Length of a remote write quota window."),
         int("remote.log.manager.fetch.quota.window.num", 11).doc("Number of quota windows for tiered storage reads."),
         int("remote.log.manager.fetch.quota.window.size.seconds", 1).doc("Length of a remote read quota window."),
         long("remote.log.manager.task.interval.ms", 30_000).doc("Interval between tiered storage tasks."),
@@ -190,7 +190,7 @@ pub(super) const STATIC: &[Key] = &scoped(
             "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager",
         )
         .doc("Java class that stores the metadata of tiered storage."),
-        unset("remote.log.metadata.manager.class.path", ValueType::Text).doc("Class path of the metadata manager."),
+        unset("remote.log.metadata.manager.class.path", ValueType::Text).doc("Remote metadata manager's class path."),
         text("remote.log.metadata.manager.impl.prefix", "rlmm.config.")
             .doc("Prefix of the keys that are passed to the remote log metadata manager."),
         unset("remote.log.metadata.manager.listener.name", ValueType::Text)
@@ -238,7 +238,7 @@ pub(super) const STATIC: &[Key] = &scoped(
         boolean("sasl.oauthbearer.assertion.claim.jti.include", false)
             .doc("Whether each OAuth assertion includes a unique id."),
         int("sasl.oauthbearer.assertion.claim.nbf.seconds", 60)
-            .doc("Time by which the start of an OAuth assertion's validity is backdated."),
+            .doc("Seconds by which the not-before time (nbf claim) of an OAuth assertion is backdated."),
         unset("sasl.oauthbearer.assertion.claim.sub", ValueType::Text).doc("Subject of OAuth assertions."),
         unset("sasl.oauthbearer.assertion.file", ValueType::Text).doc("File with a prebuilt OAuth assertion."),
         unset("sasl.oauthbearer.assertion.private.key.file", ValueType::Text)
@@ -266,7 +266,7 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Java class that handles SASL callbacks when the broker authenticates a client."),
         unset("security.providers", ValueType::Text).doc("Java classes that provide cryptographic algorithms."),
         int("share.coordinator.append.linger.ms", -1)
-            .doc("Time that a share coordinator batches writes, or -1 to batch only while it is busy."),
+            .doc("How long a share coordinator waits to batch writes, or -1 to batch only while it is busy."),
         int("share.coordinator.load.buffer.size", 5_242_880).doc("Buffer size for loading the state of share groups."),
         int("share.coordinator.snapshot.update.records.per.snapshot", 500)
             .allow(Constraint::Within(0, 500))
@@ -301,9 +301,9 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("socket.send.buffer.bytes", 100 * KIB)
             .at_least(-1)
             .doc("Send buffer size of client sockets, or -1 for the operating system's default."),
-        boolean("ssl.allow.dn.changes", false).doc("Whether a new certificate may have a different subject."),
-        boolean("ssl.allow.san.changes", false).doc("Whether a new certificate may list different host names."),
-        int("telemetry.max.bytes", MIB).at_least(1).doc("Maximum size of the metrics in one push from a client."),
+        boolean("ssl.allow.dn.changes", false).doc("Whether a certificate update may change the subject name."),
+        boolean("ssl.allow.san.changes", false).doc("Whether a certificate update may change the host names (SANs)."),
+        int("telemetry.max.bytes", MIB).at_least(1).doc("Maximum size of the metrics that a client pushes at once."),
         int("transaction.abort.timed.out.transaction.cleanup.interval.ms", 10 * SECOND)
             .at_least(1)
             .doc("Interval between checks for timed-out transactions."),
@@ -321,7 +321,7 @@ pub(super) const STATIC: &[Key] = &scoped(
 pub(super) const PER_BROKER: &[Key] = &scoped(
     Scope::PerBroker,
     [
-        list("cordoned.log.dirs", "").doc("Log directories that get no new partitions, or * for all."),
+        list("cordoned.log.dirs", "").doc("Log directories that receive no new partitions, or * for all directories."),
         class("principal.builder.class", "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder")
             .doc("Java class that derives the principal of a client."),
         long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
@@ -332,11 +332,11 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
         list("sasl.kerberos.principal.to.local.rules", "DEFAULT").doc("Rules that map Kerberos principals to users."),
         unset("sasl.kerberos.service.name", ValueType::Text).doc("Kerberos service name of the brokers."),
         double("sasl.kerberos.ticket.renew.jitter", 0.05)
-            .doc("Random jitter in the renewal time of a Kerberos ticket, as a fraction."),
+            .doc("Fraction of random jitter that is added to the renewal time of a Kerberos ticket."),
         double("sasl.kerberos.ticket.renew.window.factor", 0.8)
             .doc("Fraction of a Kerberos ticket's lifetime after which it is renewed."),
         short("sasl.login.refresh.buffer.seconds", 300)
-            .doc("Minimum remaining lifetime at which a SASL login token is refreshed."),
+            .doc("Minimum time before its expiry that a SASL login token is refreshed."),
         short("sasl.login.refresh.min.period.seconds", 60)
             .doc("Minimum time that a SASL login token is used before it is refreshed."),
         double("sasl.login.refresh.window.factor", 0.8)
@@ -367,11 +367,11 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .doc("Maximum size of the write buffer that a group coordinator reuses."),
         int("group.share.assignment.interval.ms", SECOND)
             .at_least(0)
-            .doc("Minimum time between two assignments of a share group, so that more members can join."),
+            .doc("Minimum time between two computations of a share group's partition assignment."),
         int("group.streams.assignment.interval.ms", SECOND)
             .at_least(0)
-            .doc("Minimum time between two assignments of a streams group, so that more members can join."),
-        double("log.cleaner.io.buffer.load.factor", 0.9).doc("Maximum load factor of the log cleaner's key map."),
+            .doc("Minimum time between two computations of a streams group's task assignment."),
+        double("log.cleaner.io.buffer.load.factor", 0.9).doc("Maximum load factor of the log cleaner's hash table."),
         int("log.cleaner.io.buffer.size", 524_288).doc("Size of the log cleaner's read and write buffers."),
         int("log.cleaner.threads", 1).at_least(0).doc("Number of logs that are compacted concurrently."),
         long("log.local.retention.bytes", -2)
@@ -383,14 +383,14 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .doc("Java classes that report metrics."),
         int("num.io.threads", 8).doc("Number of threads that handle requests."),
         int("num.network.threads", 3).doc("Number of network threads per listener."),
-        int("num.recovery.threads.per.data.dir", 2).doc("Threads per log directory for log recovery and shutdown."),
+        int("num.recovery.threads.per.data.dir", 2).doc("Number of log recovery threads per log directory."),
         int("num.replica.fetchers", 1).doc("Number of fetcher threads per source broker."),
         int("remote.fetch.max.wait.ms", 500).doc("Maximum time that a fetch waits for tiered storage."),
         long("remote.list.offsets.request.timeout.ms", 30_000)
             .doc("Maximum time that a ListOffsets request waits for tiered storage."),
         long("remote.log.index.file.cache.total.size.bytes", 1_073_741_824)
             .doc("Space that a broker uses to cache the indexes of tiered segments."),
-        int("remote.log.manager.copier.thread.pool.size", 10).doc("Threads that upload segments to tiered storage."),
+        int("remote.log.manager.copier.thread.pool.size", 10).doc("Number of threads for tiered storage uploads."),
         long("remote.log.manager.copy.max.bytes.per.second", LONG_MAX)
             .doc("Maximum bytes per second uploaded to tiered storage."),
         int("remote.log.manager.expiration.thread.pool.size", 10)

@@ -284,7 +284,7 @@ impl ResolvedConfig {
     }
 
     pub fn boolean(&self, name: KeyName<bool>) -> bool {
-        let Value::Boolean(value) = self.declared(name.name()).value else { panic!("{name} is not a boolean") };
+        let Value::Boolean(value) = self.declared(name.name()).value else { panic!("key {name} is not a boolean") };
         value
     }
 
@@ -297,12 +297,12 @@ impl ResolvedConfig {
         match self.declared(name.name()).value {
             Value::Unset => None,
             Value::Integer(number) => Some(number),
-            _ => panic!("{name} is not an integer"),
+            _ => panic!("configuration key {name} was read as an integer but has another type"),
         }
     }
 
     pub(crate) fn double(&self, name: KeyName<f64>) -> f64 {
-        let Value::Double(number) = self.declared(name.name()).value else { panic!("{name} is not a double") };
+        let Value::Double(number) = self.declared(name.name()).value else { panic!("key {name} is not a double") };
         number
     }
 
@@ -315,12 +315,12 @@ impl ResolvedConfig {
         match &self.declared(name.name()).value {
             Value::Unset => None,
             Value::Text(text) => Some(text),
-            _ => panic!("{name} is not a string"),
+            _ => panic!("configuration key {name} was read as a string but has another type"),
         }
     }
 
     pub fn list(&self, name: KeyName<Vec<String>>) -> &[String] {
-        let Value::List(elements) = &self.declared(name.name()).value else { panic!("{name} is not a list") };
+        let Value::List(elements) = &self.declared(name.name()).value else { panic!("key {name} is not a list") };
         elements
     }
 
@@ -338,12 +338,12 @@ impl ResolvedConfig {
     pub(crate) fn bounds(&self, key: &Key) -> [Option<(&'static str, i64)>; 2] {
         key.bounded_by.map(|name| match self.declared(name?).value {
             Value::Integer(bound) => Some((name?, bound)),
-            _ => panic!("a bound of {} is not an integer", key.name),
+            _ => panic!("the server key that sets a bound for group key {} should hold an integer", key.name),
         })
     }
 
     fn declared(&self, name: &str) -> &Setting {
-        self.settings.get(name).unwrap_or_else(|| panic!("{name} is not a declared key"))
+        self.settings.get(name).unwrap_or_else(|| panic!("configuration key {name} is not declared"))
     }
 }
 

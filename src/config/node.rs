@@ -95,11 +95,11 @@ pub(super) const STATIC: &[Key] = &scoped(
              latency.",
         ),
         int("dohle.quorum.snapshot.entries", 10_000).at_least(1).doc(
-            "Number of metadata log entries between two snapshots. A controller keeps 20 times this many in its log.",
+            "Number of metadata log entries between two snapshots. The log retains 20 times this number of entries.",
         ),
         long("dohle.quorum.lost.after.ms", 5 * MINUTE)
             .at_least(1)
-            .doc("Time without contact after which a quorum voter is replaced by an available controller."),
+            .doc("How long a quorum voter may be unreachable before another controller node replaces it."),
         unset("dohle.peer.listen", ValueType::Text).allow(ADDRESS).flag("--peer-listen").doc(
             "Address to listen on for other nodes (Raft, metadata, sessions and replication). Defaults to the \
              controller listener, or else to port 9093 on the host of the first listener (on all interfaces if any \
@@ -154,7 +154,7 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Rules, in Kafka's syntax, that map the name in a client certificate to a user name."),
         text("security.inter.broker.protocol", "PLAINTEXT").doc("Security protocol of connections between nodes."),
         text("authorizer.class.name", "")
-            .doc("Kafka class name of the authorizer. If empty, every client has full access."),
+            .doc("Authorizer to use, given as Kafka's Java class name. If empty, every client has full access."),
         text("super.users", "").doc("Users with full access, as semicolon-separated User:NAME entries."),
         unset("create.topic.policy.class.name", ValueType::Class).doc("Java class that can reject new topics."),
         unset("alter.config.policy.class.name", ValueType::Class).doc("Java class that can reject config changes."),
@@ -178,21 +178,21 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
     Scope::PerBroker,
     [
         text("dohle.quorum.member", "auto").one_of(&["auto", "always", "never"]).doc(
-            "Whether a node with the controller role is a quorum voter: auto (if a slot is free), always or never.",
+            "Whether this controller is a quorum voter: always, never, or auto (if the quorum needs more voters).",
         ),
         list("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512")
             .one_of(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"])
             .kafka_default("GSSAPI")
             .doc("SASL mechanisms that clients may use. Kerberos (GSSAPI) is not supported."),
         unset("sasl.jaas.config", ValueType::Password)
-            .doc("Login module in JAAS syntax. When set per listener and mechanism, it lists the PLAIN users."),
+            .doc("SASL login configuration in JAAS syntax. A listener's value for SASL/PLAIN lists the users."),
         text("ssl.client.auth", "none")
             .one_of(&["none", "requested", "required"])
             .doc("Whether clients must present a TLS certificate."),
         list("ssl.enabled.protocols", "TLSv1.2,TLSv1.3")
             .one_of(&["TLSv1.2", "TLSv1.3"])
             .doc("TLS versions that clients may use."),
-        list("ssl.cipher.suites", "").doc("Cipher suites that clients may use. If empty, all safe ones are allowed."),
+        list("ssl.cipher.suites", "").doc("Cipher suites that clients may use. If empty, any secure suite is allowed."),
         text("ssl.keystore.type", "PEM").one_of(&["PEM"]).kafka_default("JKS").doc(
             "Format of the private key and its certificates. Java key stores are not supported; convert a PKCS12 file \
              to PEM with openssl.",
@@ -215,14 +215,14 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     Scope::ClusterWide,
     [
         boolean("dohle.auto.rebalance.enable", false)
-            .doc("Whether partitions are moved to a new broker automatically, as by `dohle rebalance apply`."),
+            .doc("Whether partitions move to a new broker automatically, without running `dohle rebalance apply`."),
         int("dohle.quorum.voters", 3).allow(Constraint::Within(1, MAX_INITIAL_VOTERS as i64)).doc(
             "Number of voters in the controller quorum. Nodes with the controller role fill free slots automatically, \
              two at a time, because an even number of voters does not tolerate more failures.",
         ),
         int("max.connections", INT_MAX)
             .at_least(0)
-            .doc("Maximum connections per broker. New ones wait for a slot. Lowering it closes the idlest ones."),
+            .doc("Maximum connections per broker. New clients wait. Lowering the limit closes the longest idle ones."),
         int("max.connections.per.ip", INT_MAX)
             .at_least(0)
             .doc("Maximum connections from one IP address. Further connections are closed."),

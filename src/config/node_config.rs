@@ -390,8 +390,8 @@ impl<'a> Validator<'a> {
             } else if let Some(listener) = listener {
                 listener.advertised = Some(address);
             } else {
-                let names: Vec<&str> = listeners.iter().map(|listener| listener.name.as_str()).collect();
-                let available = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                let names = listeners.iter().map(|listener| listener.name.as_str()).collect::<Vec<_>>().join(", ");
+                let available = if names.is_empty() { "none" } else { names.as_str() };
                 self.error(KEY, format!("{KEY} contains {name}, which is not in listeners ({available})"));
             }
         }
@@ -494,7 +494,7 @@ impl<'a> Validator<'a> {
             self.warn(
                 self.seeds_key(),
                 format!(
-                    "seed {seed} uses this node's client port {port}; seeds need the peer port, such as {suggested}"
+                    "seed {seed} has this node's client port {port}; use the port of {PEER_LISTEN}, as in {suggested}"
                 ),
             );
         }

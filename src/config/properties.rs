@@ -130,9 +130,9 @@ mod tests {
 
     #[test]
     fn skips_comments_and_blank_lines() {
-        let text = "# one\n\n   ! three\n \t \na=b # part of the value\n";
-        assert_eq!(read(text), "5: \"a\" = \"b # part of the value\"\n");
-        assert_eq!(read("# a comment does not go on\\\na=1\n"), "2: \"a\" = \"1\"\n");
+        let text = "# one\n\n   ! three\n \t \na=b # kept\n";
+        assert_eq!(read(text), "5: \"a\" = \"b # kept\"\n");
+        assert_eq!(read("#comment\\\na=1\n"), "2: \"a\" = \"1\"\n");
         assert_eq!(read(""), "");
         assert_eq!(read("\u{feff}a=1"), "1: \"a\" = \"1\"\n");
     }

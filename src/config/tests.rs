@@ -424,10 +424,8 @@ fn warns_about_a_seed_with_a_client_port() {
     let text = "listeners=:9092\ndohle.seeds=a:9093,b:9092\n";
     let (_, problems) = NodeConfig::load(Some(properties(text)), [], &[]);
     let output = lines(&problems);
-    assert!(
-        output.contains("seed b:9092 uses this node's client port 9092; seeds need the peer port, such as b:9093"),
-        "{output}"
-    );
+    let expected = "seed b:9092 has this node's client port 9092; use the port of dohle.peer.listen, as in b:9093";
+    assert!(output.contains(expected), "{output}");
 }
 
 #[test]
@@ -661,7 +659,7 @@ fn explain_outputs_json() {
     "default": "1",
     "scope": "read-only",
     "dynamic": false,
-    "doc": "Number of partitions of a topic created without a count.",
+    "doc": "Default number of partitions for a new topic.",
     "value": "1",
     "set_by": "default",
     "overrides": [],

@@ -41,7 +41,7 @@ pub(super) const KEYS: &[Key] = &scoped(
         list("cleanup.policy", "delete")
             .one_of(CLEANUP)
             .inherits(&[synonym("log.cleanup.policy")])
-            .doc("Cleanup of old segments: delete, compact (keep the last record per key), both, or empty for none."),
+            .doc("How old segments are cleaned up: delete, compact (keep the last record per key), both, or neither."),
         long("retention.ms", 7 * DAY)
             .at_least(-1)
             .inherits(&[
@@ -105,7 +105,7 @@ pub(super) const KEYS: &[Key] = &scoped(
         text("compression.type", "producer")
             .one_of(COMPRESSION)
             .inherits(&[synonym("compression.type")])
-            .doc("Codec that batches are stored with. The value producer keeps the producer's codec."),
+            .doc("Compression codec for stored batches, or `producer` to keep the codec that the producer used."),
         boolean("compression.validation.enable", true).inherits(&[synonym("dohle.compression.validation.enable")]).doc(
             "Whether the broker validates the records inside compressed batches, as Kafka does. Disabling this makes \
              producing cheaper, but an unreadable batch then blocks every consumer of its partition.",
@@ -117,11 +117,11 @@ pub(super) const KEYS: &[Key] = &scoped(
         int("compression.lz4.level", 9)
             .allow(Constraint::Within(1, 17))
             .inherits(&[synonym("compression.lz4.level")])
-            .doc("Level used if compression.type is lz4."),
+            .doc("Compression level to use when compression.type is lz4."),
         int("compression.zstd.level", 3)
             .allow(Constraint::Within(-131_072, 22))
             .inherits(&[synonym("compression.zstd.level")])
-            .doc("Level used if compression.type is zstd."),
+            .doc("Compression level to use when compression.type is zstd."),
         text("message.timestamp.type", "CreateTime")
             .one_of(TIMESTAMP)
             .inherits(&[synonym("log.message.timestamp.type")])
@@ -129,18 +129,18 @@ pub(super) const KEYS: &[Key] = &scoped(
         long("message.timestamp.before.max.ms", LONG_MAX)
             .at_least(0)
             .inherits(&[synonym("log.message.timestamp.before.max.ms")])
-            .doc("Maximum time by which a produced timestamp may be behind the broker's clock."),
+            .doc("Maximum time by which a produced record's timestamp may be behind the broker's clock."),
         long("message.timestamp.after.max.ms", HOUR)
             .at_least(0)
             .inherits(&[synonym("log.message.timestamp.after.max.ms")])
-            .doc("Maximum time by which a produced timestamp may be ahead of the broker's clock."),
+            .doc("Maximum time by which a produced record's timestamp may be ahead of the broker's clock."),
         // Replication throttling.
         list("leader.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Replicas to throttle in Kafka. Dohle throttles all replicas that a reassignment is adding."),
+            .doc("Replicas that Kafka would throttle. Dohle instead throttles every replica that a reassignment adds."),
         list("follower.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Replicas to throttle in Kafka. Dohle throttles all replicas that a reassignment is adding."),
+            .doc("Replicas that Kafka would throttle. Dohle instead throttles every replica that a reassignment adds."),
         // Dohle has no tiered storage. These keys are declared because Kafka's tools request every topic key.
         boolean("remote.storage.enable", false)
             .one_of(&["false"])

@@ -93,7 +93,7 @@ pub(super) fn require_level(draft: &Draft<'_>, level: FeatureLevel) -> Result<()
         return Ok(());
     }
     Err(RejectionCode::UnsupportedVersion
-        .because(format!("this requires feature level {level}: finalize the upgrade first")))
+        .because(format!("the request needs feature level {level}: finalize the upgrade first")))
 }
 
 /// Returns the feature level of a new cluster, which is the highest that all initial voters support.

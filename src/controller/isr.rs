@@ -3,7 +3,7 @@
 //!
 //! Per-partition errors, in the order in which they are checked:
 //! - UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION: the topic or partition does not exist.
-//! - NOT_CONTROLLER: the leader has seen a later epoch than this controller.
+//! - NOT_CONTROLLER: the request's epoch is newer than the controller's.
 //! - FENCED_LEADER_EPOCH: the leader has been replaced, and must not retry.
 //! - INVALID_REQUEST: the sender is not the leader, or the proposed ISR is invalid.
 //! - INVALID_UPDATE_VERSION: the partition epoch is stale. The leader retries once it has the new metadata.
@@ -103,7 +103,7 @@ fn validate(
 ) -> Result<ReplicaSet, Rejection> {
     let state = &partition.state;
     if change.leader_epoch > state.leader_epoch || change.partition_epoch > state.partition_epoch {
-        return Err(RejectionCode::NotController.because("the leader has seen a later epoch than this controller"));
+        return Err(RejectionCode::NotController.because("the request's epoch is newer than the controller's"));
     }
     if change.leader_epoch < state.leader_epoch {
         let reason = format!("the leader epoch is {}, not {}", state.leader_epoch, change.leader_epoch);

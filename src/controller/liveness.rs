@@ -115,8 +115,8 @@ impl fmt::Display for FenceReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Goodbye => "the node closed its session",
-            Self::ConnectionRefused => "the node's stream broke and its port refuses connections",
-            Self::StreamBroken => "the node's stream broke and another node also lost its connection",
+            Self::ConnectionRefused => "the node disconnected and its port refuses connections",
+            Self::StreamBroken => "the node disconnected from both the controller and another node",
             Self::SilenceCorroborated => "the node did not respond to the controller or to two other nodes",
             Self::SessionTimeout => "the node's session timed out",
         })

@@ -102,7 +102,7 @@ fn create_topic(draft: &mut Draft<'_>, request: &AdoptStrays, name: String) -> R
 }
 
 fn topic_exists(topic: &Topic) -> Rejection {
-    RejectionCode::TopicAlreadyExists.because(format!("id {} belongs to topic {}", topic.id, topic.name))
+    RejectionCode::TopicAlreadyExists.because(format!("id {} is already used by topic {}", topic.id, topic.name))
 }
 
 /// Returns the nodes that hold strays of `topic`. Fails if there are none, or if the topic was deleted.

@@ -215,8 +215,8 @@ impl TopicSize {
     /// Validates the requested size and fills in the defaults.
     fn resolve(topic: &NewTopic, defaults: super::Defaults) -> Result<Self, Rejection> {
         if let Some((_, replicas)) = topic.assignments.first() {
-            let given =
-                [("replication factor", topic.replication_factor != -1), ("numPartitions", topic.partitions != -1)];
+            let (has_factor, has_count) = (topic.replication_factor != -1, topic.partitions != -1);
+            let given = [("replication factor", has_factor), ("numPartitions", has_count)];
             if let Some((field, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
                 let reason = format!("A manual partition assignment was specified, but {field} was not set to -1.");
                 return Err(RejectionCode::InvalidRequest.because(reason));

@@ -19,7 +19,7 @@ const COMPILED_BYTES_PER_CHARACTER: usize = 64;
 /// Returns a human-readable message if the pattern is invalid or too large.
 pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
     if pattern.len() > MAX_PATTERN_BYTES {
-        return Err(format!("pattern is longer than {MAX_PATTERN_BYTES} bytes"));
+        return Err(format!("the regular expression is longer than {MAX_PATTERN_BYTES} bytes"));
     }
     let size_limit = BASE_COMPILED_BYTES + pattern.len() * COMPILED_BYTES_PER_CHARACTER;
     let build = |pattern: &str| {

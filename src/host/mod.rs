@@ -2,7 +2,7 @@
 //!
 //! `cli` builds the [`World`] here and passes it down. No other module imports this one, so nothing can bypass those
 //! traits. The simulator's implementations are in `tests/sim/`.
-#![allow(clippy::disallowed_methods, reason = "this module wraps the calls that are banned elsewhere")]
+#![allow(clippy::disallowed_methods, reason = "this module wraps the OS calls that other modules may not make")]
 
 mod children;
 mod disk;

@@ -183,7 +183,7 @@ mod tests {
         };
         let (_, read) = tokio::join!(send, client.read_exact(&mut received));
         read.unwrap();
-        assert!(received == expected, "the received bytes differ from the file");
+        assert!(received == expected, "the received bytes should match the file that was sent");
 
         let beyond = FileRange { file: Arc::clone(&file), position: 2_900_000, length: 100_000 };
         file.set_len(2_900_000).unwrap();

@@ -12,7 +12,7 @@ use crate::base::mutants::Mutant;
 /// The files and directories to sync to make a log durable up to a given offset.
 ///
 /// A worker runs the flush, then reports the result with `Log::finish_flush` or [`super::Log::fail`].
-#[must_use = "a flush does nothing until it is run"]
+#[must_use = "a `Flush` syncs nothing to disk until `run` is called"]
 pub struct Flush {
     pub(super) dir: SegmentDir,
     pub(super) files: Vec<Arc<dyn File>>,

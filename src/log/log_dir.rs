@@ -165,7 +165,7 @@ impl LogDir {
         };
         let malformed = |what| LogError::Malformed { path: path.clone(), line: 1, reason: what };
         if find("version") != Some("1") {
-            return Err(malformed("only version 1 is supported"));
+            return Err(malformed("the version property in meta.properties must be 1"));
         }
         let node =
             find("node.id").and_then(|id| id.parse().ok()).ok_or_else(|| malformed("node.id is missing or invalid"))?;

@@ -199,7 +199,7 @@ impl<'a> Recovery<'a> {
         }
         let end = self.end.unwrap_or(self.params.log_start);
         if end < self.params.recovery_point {
-            let reason = format!("the log ends at {end}, but was durable up to {}", self.params.recovery_point);
+            let reason = format!("the log ends at offset {end}, but was flushed up to {}", self.params.recovery_point);
             let (path, position) = match self.segments.last() {
                 Some(last) => (self.dir.file_path(last.base(), FileKind::Log), last.size()),
                 None => (self.dir.path.to_path_buf(), 0),
@@ -381,7 +381,7 @@ fn ignore_retriable(stored: Result<(), LogError>) -> Result<(), LogError> {
 }
 
 fn offset_mismatch(base: Offset, end: Offset) -> BatchDefect {
-    BatchDefect::Corrupt(format!("expected offset {end}, found offset {base}"))
+    BatchDefect::Corrupt(format!("expected the next batch to start at offset {end}, found offset {base}"))
 }
 
 /// Reads the leader epoch checkpoint. Returns `None` if the file is missing or malformed.

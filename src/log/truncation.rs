@@ -13,7 +13,7 @@ use crate::base::ids::{LeaderEpoch, Offset};
 use crate::record::{BatchBuilder, BatchHeader, NO_TIMESTAMP};
 
 /// Files that were removed from a log but still have to be deleted from disk, which can be slow.
-#[must_use = "the files use disk space until `run` deletes them"]
+#[must_use = "the removed segment files stay on disk until `run` is called"]
 pub struct DeletedFiles {
     dir: SegmentDir,
     paths: Vec<PathBuf>,

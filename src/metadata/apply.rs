@@ -48,16 +48,15 @@ impl Image {
         }
     }
 
-    /// Like `try_apply`, but adds the log index and the record to the error.
+    /// Like `try_apply`, but adds the log index to the error.
     pub(super) fn apply_at(&mut self, at: MetadataIndex, record: &MetadataRecord) -> Result<(), MetadataError> {
-        let invalid = |reason| MetadataError::InvalidRecord { at, reason, record: format!("{record:?}") };
-        self.try_apply(record).map_err(invalid)
+        self.try_apply(record).map_err(|reason| MetadataError::InvalidRecord { at, reason })
     }
 
     /// Validates and applies one record. On error, the partly updated image must be discarded.
     pub(super) fn try_apply(&mut self, record: &MetadataRecord) -> Result<(), Violation> {
         let is_supported = record.required_level() <= Some(self.cluster.feature_level);
-        require(is_supported, "the record requires a higher feature level")?;
+        require(is_supported, "the record requires a higher feature level than the cluster has")?;
         match record {
             MetadataRecord::ClusterCreated { cluster } => {
                 require(self.cluster.id.is_none(), "the cluster already exists")?;
@@ -65,7 +64,7 @@ impl Image {
                 Ok(())
             }
             MetadataRecord::FeatureLevelSet { level } => {
-                require(*level <= FeatureLevel::MAX, "the feature level is not supported by this version")?;
+                require(*level <= FeatureLevel::MAX, "this release does not support the feature level")?;
                 self.change_cluster(|it| it.feature_level = *level);
                 Ok(())
             }
@@ -315,12 +314,12 @@ fn validate_partition(partition: &Partition) -> Result<(), Violation> {
     let Partition { replicas, state } = partition;
     require((1..=super::partitions::MAX_REPLICAS).contains(&replicas.len()), "the number of replicas is out of range")?;
     let all = partition.all();
-    require(state.isr.is_subset_of(all) && state.elr.is_subset_of(all), "the ISR or ELR contains a non-replica")?;
+    require(state.isr.is_subset_of(all) && state.elr.is_subset_of(all), "an ISR or ELR member is not a replica")?;
     require(state.isr.and(state.elr).is_empty(), "a replica is both in the ISR and in the ELR")?;
     let moving = state.adding.is_subset_of(all) && state.removing.is_subset_of(all) && state.adding != all;
     require(moving, "invalid set of adding or removing replicas")?;
     require(state.adding.and(state.removing).is_empty(), "a replica is being both added and removed")?;
-    require(state.offline.is_subset_of(all), "the offline set contains a non-replica")?;
+    require(state.offline.is_subset_of(all), "a node marked offline is not a replica")?;
     require(state.offline.and(state.isr.with(state.elr)).is_empty(), "an offline replica is in the ISR or in the ELR")?;
     let leader_in_isr = state.leader.is_none_or(|leader| !partition.only(leader).and(state.isr).is_empty());
     require(leader_in_isr, "the leader is not in the ISR")

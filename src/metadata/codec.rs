@@ -41,8 +41,8 @@ pub enum MetadataError {
     Diverged { at: MetadataIndex, expected: StateHash, found: StateHash },
     #[error("failed to decode record {position} of metadata log entry {at}: {reason}")]
     Malformed { at: MetadataIndex, position: usize, reason: MalformedRecord },
-    #[error("metadata log entry {at} contains an invalid record: {reason}: {record}")]
-    InvalidRecord { at: MetadataIndex, reason: &'static str, record: String },
+    #[error("metadata log entry {at} contains an invalid record: {reason}")]
+    InvalidRecord { at: MetadataIndex, reason: &'static str },
     #[error("the metadata snapshot at entry {at} is corrupt: expected state hash {expected}, but found {found}")]
     DamagedSnapshot { at: MetadataIndex, expected: StateHash, found: StateHash },
 }
@@ -54,15 +54,15 @@ pub enum MalformedRecord {
     Protobuf,
     #[error("unknown record type")]
     UnknownKind,
-    #[error("{0} has an unknown value")]
+    #[error("field {0} has an unknown value")]
     UnknownValue(&'static str),
-    #[error("{0} is missing")]
+    #[error("field {0} is missing")]
     Missing(&'static str),
-    #[error("{0} is not 16 bytes long")]
+    #[error("field {0} is not 16 bytes long")]
     InvalidId(&'static str),
-    #[error("{0} does not have one entry for each partition")]
+    #[error("field {0} does not have one entry for each partition")]
     Column(&'static str),
-    #[error("{0} is out of range")]
+    #[error("field {0} is out of range")]
     OutOfRange(&'static str),
 }
 

@@ -291,7 +291,7 @@ fn invalid_records_are_rejected() {
         (changed(|it| it.leader_epoch = LeaderEpoch(1)), "unexpected leader epoch"),
         (changed(|it| it.leader = Some(NodeId(3))), "unexpected leader epoch"),
         (changed(|it| it.isr = ReplicaSet(0b101)), "the leader is not in the ISR"),
-        (changed(|it| it.isr = ReplicaSet(0b1111)), "the ISR or ELR contains a non-replica"),
+        (changed(|it| it.isr = ReplicaSet(0b1111)), "an ISR or ELR member is not a replica"),
         (changed(|it| it.elr = ReplicaSet(0b001)), "a replica is both in the ISR and in the ELR"),
         (MetadataRecord::ClusterCreated { cluster: ClusterId::default() }, "the cluster already exists"),
         (MetadataRecord::NodeUnfenced { node, epoch }, "invalid node state transition"),

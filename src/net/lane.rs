@@ -75,7 +75,7 @@ impl Lane {
             byte => {
                 // The connection is about to be closed, so a failure to send the explanation does not matter.
                 let _ = timeout(time_limit, connection.write_all(WRONG_PORT_MESSAGE)).await;
-                let message = format!("the connection started with the unknown lane byte {byte:#04x}");
+                let message = format!("the first byte, {byte:#04x}, is not a known connection type");
                 Err(io::Error::new(io::ErrorKind::InvalidData, message))
             }
         }

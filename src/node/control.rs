@@ -57,7 +57,7 @@ pub(super) async fn promote_to_controller(
     info!(
         event = "node.controller_starting",
         node = %identity.node,
-        "the quorum has a vacancy, so this node is becoming a controller"
+        "the quorum needs another voter, so this node is becoming a controller"
     );
     match startup.start_controller(&mut identity, &services).await {
         Ok(_running) => pending().await,

@@ -65,7 +65,7 @@ impl DataPlane {
         let running = RunningBroker::start(world, identity, &config.settings, reactors)
             .map_err(|cause| StartError::LogDirs { cause: cause.to_string() })?;
         let port = KafkaPort::open(&running.broker, reactors, bound, Arc::new(AllowAll));
-        let recovered = (writers.recovered, world.executor.worker("note"));
+        let recovered = (writers.recovered, world.executor.worker("node-state"));
         let watcher = watch_broker_state(running.broker.clone(), membership.incarnation, health.clone(), recovered);
         let watcher = world.executor.spawn_essential("broker.health", Box::pin(watcher));
         let controllers = (!is_controller).then(|| {

@@ -39,7 +39,7 @@ const HEALTHY_PROBE_ROUNDS: u64 = 10;
 /// An error that aborted a recovery. The data directory is still usable as before.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    #[error("{} is in use by a running node\nhint: stop the node first", .0.display())]
+    #[error("directory {} is in use by a running node\nhint: stop the node first", .0.display())]
     NodeIsRunning(PathBuf),
     #[error(
         "{} holds no metadata\nhint: use the directory with a voter's node.toml, or run `dohle metadata restore`",
@@ -198,7 +198,8 @@ impl RecoverySummary {
     fn new(source: &Backup, recovered: &Image, node: NodeId, lost: &[NodeId]) -> Self {
         let (mut partitions_losing_replicas, mut partitions_offline) = (Vec::new(), Vec::new());
         let is_lost = |node: NodeId| recovered.nodes().get(node).is_none();
-        for topic in recovered.topics().iter_by_name() {
+        let (internal, user): (Vec<_>, Vec<_>) = recovered.topics().iter_by_name().partition(|it| it.is_internal());
+        for topic in user.into_iter().chain(internal) {
             for (index, partition) in topic.partitions().filter(|(_, it)| it.replicas.iter().copied().any(is_lost)) {
                 let is_offline = partition.elr().all(is_lost);
                 let list = if is_offline { &mut partitions_offline } else { &mut partitions_losing_replicas };
@@ -297,7 +298,7 @@ pub(super) async fn rejoin(
     let failed = |cause| StartError::DataDirectory { path: data_dir.to_owned(), cause };
     identity.write(&*world.disk, data_dir).map_err(failed)?;
     bootstrap.mark_member(identity.roster.clone());
-    warn!(event = "node.recovery_joined", recovery_id = %theirs, "rejoining after a recovery of the metadata");
+    warn!(event = "node.recovery_joined", recovery_id = %theirs, "this node is rejoining after a metadata recovery");
     Ok(identity)
 }
 

@@ -27,7 +27,7 @@ pub enum PartitionError {
     #[error("the client is not authorized for this operation on the topic")]
     TopicUnauthorized,
     /// A client tried to write to an internal topic. Client records could make the topic unreadable to a coordinator.
-    #[error("only coordinators write to an internal topic")]
+    #[error("clients may not write to an internal topic")]
     InternalTopic,
     #[error("the requested offset is out of range")]
     OffsetOutOfRange,
@@ -35,7 +35,7 @@ pub enum PartitionError {
     OffsetNotAvailable(#[from] OffsetNotAvailable),
     #[error(transparent)]
     NotEnoughReplicas(#[from] NotEnoughReplicas),
-    #[error("the records were appended, but timed out waiting for in-sync replicas")]
+    #[error("the records were appended, but the in-sync replicas did not acknowledge them in time")]
     RequestTimedOut,
     #[error("out-of-order sequence number, expected {expected}")]
     OutOfOrderSequence { expected: i32 },
@@ -82,7 +82,7 @@ pub enum NotLeaderReason {
     NoLeader,
     #[error("this broker has no replica of the partition")]
     NoReplica,
-    #[error("this replica is not the leader in the epoch in which the coordinator loaded its state")]
+    #[error("the partition's leadership changed after the coordinator loaded its state")]
     EpochMismatch,
     #[error("this leader cannot reach a controller or an in-sync replica, and may have been replaced")]
     Isolated,
@@ -98,7 +98,7 @@ pub enum NotLeaderReason {
     TimedOut,
     #[error("the partition was removed from this broker while the request waited")]
     Removed,
-    #[error("the batch would overtake an earlier batch of the same producer that has yet to be retried")]
+    #[error("the batch is out of order: the producer must first retry an earlier batch")]
     OutOfOrder,
 }
 

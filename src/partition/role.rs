@@ -119,7 +119,7 @@ impl Role {
         match self {
             Self::Leading(leader) => leader.core.high_watermark(),
             Self::Following(follower) => follower.core.high_watermark(),
-            Self::Changing => unreachable!("a role change must complete within one call"),
+            Self::Changing => unreachable!("the replica should not be in the middle of a role change"),
         }
     }
 }

@@ -97,8 +97,7 @@ impl TopicSettings {
 }
 
 fn topic_key<T>(name: TopicKeyName<T>) -> &'static Key {
-    table::topic_key(name.name())
-        .expect("a topic key name that passed the compile-time check should be in the key table")
+    table::topic_key(name.name()).expect("the topic config name should exist, because it was checked at compile time")
 }
 
 struct TopicConfigLookup<'a> {
@@ -127,35 +126,35 @@ impl TopicConfigLookup<'_> {
     fn number(&self, name: TopicKeyName<i64>) -> i64 {
         match self.value(name) {
             Value::Integer(number) => number,
-            other => unreachable!("expected {name} to be a number, got {other:?}"),
+            other => unreachable!("expected config {name} to be a number, got {other:?}"),
         }
     }
 
     fn boolean(&self, name: TopicKeyName<bool>) -> bool {
         match self.value(name) {
             Value::Boolean(value) => value,
-            other => unreachable!("expected {name} to be a boolean, got {other:?}"),
+            other => unreachable!("expected config {name} to be a boolean, got {other:?}"),
         }
     }
 
     fn fraction(&self, name: TopicKeyName<f64>) -> f64 {
         match self.value(name) {
             Value::Double(number) => number,
-            other => unreachable!("expected {name} to be a double, got {other:?}"),
+            other => unreachable!("expected config {name} to be a double, got {other:?}"),
         }
     }
 
     fn list(&self, name: TopicKeyName<Vec<String>>) -> Vec<String> {
         match self.value(name) {
             Value::List(elements) => elements,
-            other => unreachable!("expected {name} to be a list, got {other:?}"),
+            other => unreachable!("expected config {name} to be a list, got {other:?}"),
         }
     }
 
     fn text(&self, name: TopicKeyName<String>) -> String {
         match self.value(name) {
             Value::Text(text) => text,
-            other => unreachable!("expected {name} to be a string, got {other:?}"),
+            other => unreachable!("expected config {name} to be a string, got {other:?}"),
         }
     }
 

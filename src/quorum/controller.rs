@@ -45,7 +45,7 @@ pub struct Controller {
 }
 
 /// The background tasks of a controller. Dropping this value stops them.
-#[must_use = "dropping the tasks stops the controller"]
+#[must_use = "the controller stops when these tasks are dropped"]
 pub struct ControllerTasks {
     _crash_election: Task,
     _sessions: Task,

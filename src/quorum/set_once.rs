@@ -11,7 +11,7 @@ impl<T> SetOnce<T> {
     /// Sets the value. Panics if it is already set.
     pub fn set(&self, value: T) {
         let first = self.0.set(value).is_ok();
-        assert!(first, "the value must be set only once");
+        assert!(first, "`SetOnce::set` must not be called more than once");
     }
 
     /// Returns the value, or an `UNAVAILABLE` status if it has not been set yet.

@@ -273,7 +273,7 @@ impl<'a> RecordValidator<'a> {
     }
 
     fn expect_end(&self, rest: &[u8]) -> Result<(), RecordError> {
-        let reason = "trailing bytes after the last record";
+        let reason = "extra bytes follow the last record";
         if rest.is_empty() { Ok(()) } else { Err(RecordError::Malformed { record: self.header.count, reason }) }
     }
 }

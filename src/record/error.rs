@@ -95,7 +95,7 @@ impl fmt::Display for RejectedList<'_> {
         match self.0 {
             [] => f.write_str("no records were rejected"),
             [first] => first.fmt(f),
-            [first, more @ ..] => write!(f, "{first}, and {} more were rejected", more.len()),
+            [first, more @ ..] => write!(f, "{first}, and {} more record(s) were rejected", more.len()),
         }
     }
 }

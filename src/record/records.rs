@@ -148,7 +148,7 @@ impl<'a> RawRecord<'a> {
             take_header(&mut body).ok_or("a header length is out of bounds")?;
         }
         if !body.is_empty() {
-            return Err("trailing bytes after the last field");
+            return Err("extra bytes follow the last field");
         }
         Ok(Self { timestamp_delta, offset_delta, key, value, encoded, after_timestamp, headers, header_count })
     }

@@ -225,7 +225,7 @@ impl Follower {
 
     /// Records that the log was flushed up to `flushed_end`.
     pub fn on_flushed(&mut self, flushed_end: Offset, effects: &mut FollowerEffects) {
-        assert!(flushed_end <= self.log.end, "flushed to {flushed_end}, past the log end {}", self.log.end);
+        assert!(flushed_end <= self.log.end, "flushed offset {flushed_end} is past the log end {}", self.log.end);
         if flushed_end > self.log.flushed_end {
             self.log.flushed_end = flushed_end;
             self.acknowledge(effects);

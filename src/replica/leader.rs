@@ -50,7 +50,7 @@ pub enum Acks {
 
 /// NOT_ENOUGH_REPLICAS: the ISR is too small to accept an append with `acks=all`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("in-sync replicas: {in_sync}, required by min.insync.replicas: {required}")]
+#[error("the partition has {in_sync} in-sync replica(s), but min.insync.replicas requires {required}")]
 pub struct NotEnoughReplicas {
     pub in_sync: usize,
     pub required: usize,
@@ -160,7 +160,7 @@ impl Leader {
 
     /// Records that the log was flushed up to `flushed_end`.
     pub fn on_flushed(&mut self, flushed_end: Offset, now: Millis, effects: &mut LeaderEffects) {
-        assert!(flushed_end <= self.log.end, "flushed to {flushed_end}, past the log end {}", self.log.end);
+        assert!(flushed_end <= self.log.end, "flushed offset {flushed_end} is past the log end {}", self.log.end);
         self.log.flushed_end = self.log.flushed_end.max(flushed_end);
         self.reevaluate(now, effects);
     }
@@ -246,7 +246,7 @@ impl Leader {
     ) {
         assert!(
             assignment.leader_epoch == self.leader_epoch,
-            "leader epoch {} differs from the current epoch {}; call `resign` first",
+            "the leader must resign before it accepts leader epoch {}, because it still leads in epoch {}",
             assignment.leader_epoch,
             self.leader_epoch
         );

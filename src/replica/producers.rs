@@ -78,9 +78,9 @@ pub enum BatchCheck {
 /// The error for a write from a producer or transaction coordinator whose epoch is stale.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum FencedError {
-    #[error("fenced by producer epoch {current}")]
+    #[error("the write was fenced by the producer's current epoch {current}")]
     ByProducer { current: ProducerEpoch },
-    #[error("fenced by transaction coordinator epoch {current}")]
+    #[error("the write was fenced by the transaction coordinator's current epoch {current}")]
     ByCoordinator { current: i32 },
 }
 

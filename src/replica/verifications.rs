@@ -113,7 +113,7 @@ mod tests {
         verifications.confirm(second);
         assert!(verifications.is_confirmed(ONE, ProducerEpoch(0)));
         assert_eq!(verifications.start(ONE, ProducerEpoch(0), None), None);
-        assert!(!verifications.is_confirmed(ONE, ProducerEpoch(1)), "a new epoch needs its own verification");
+        assert!(!verifications.is_confirmed(ONE, ProducerEpoch(1)), "a new producer epoch should start unverified");
     }
 
     #[test]

@@ -136,7 +136,7 @@ pub(super) fn decode_open_result(result: &proto::OpenResult) -> Result<OpenRespo
 pub(super) fn decode_epochs(result: &proto::OpenResult) -> Result<Vec<EpochStart>, MalformedFrame> {
     let Some(proto::open_result::Result::Accepted(accepted)) = &result.result else { return Ok(Vec::new()) };
     if accepted.epoch.len() != accepted.epoch_start.len() {
-        return Err(MalformedFrame("the epoch arrays differ in length"));
+        return Err(MalformedFrame("each leader epoch must have exactly one start offset"));
     }
     let rows = accepted.epoch.iter().zip(&accepted.epoch_start);
     let epochs =
@@ -154,7 +154,7 @@ pub(super) fn decode_acks(
 ) -> Result<impl Iterator<Item = (StreamHandle, LogOffsets)> + '_, MalformedFrame> {
     let rows = acks.handle.len();
     if [acks.end_offset.len(), acks.flushed_offset.len(), acks.log_start.len()] != [rows; 3] {
-        return Err(MalformedFrame("the acknowledgement arrays differ in length"));
+        return Err(MalformedFrame("the arrays in an Acks frame must all have the same length"));
     }
     let starts = acks.log_start.iter().copied().map(Offset);
     let ends = acks.end_offset.iter().copied().map(Offset).zip(acks.flushed_offset.iter().copied().map(Offset));
@@ -179,7 +179,7 @@ pub(super) fn decode_watermarks(
 ) -> Result<impl Iterator<Item = (StreamHandle, Watermarks)> + '_, MalformedFrame> {
     let rows = marks.handle.len();
     if [marks.high_watermark.len(), marks.log_start.len()] != [rows; 2] {
-        return Err(MalformedFrame("the watermark arrays differ in length"));
+        return Err(MalformedFrame("the arrays in a Watermarks frame must all have the same length"));
     }
     let columns = marks.high_watermark.iter().zip(&marks.log_start);
     let columns = columns.map(|(high, start)| Watermarks { high_watermark: Offset(*high), log_start: Offset(*start) });

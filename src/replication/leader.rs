@@ -133,7 +133,7 @@ impl ReplicationLeader {
             return retriable("the leader's metadata does not contain the follower's broker epoch yet");
         }
         if epoch < known.epoch || hello.incarnation.as_ref() != known.registration.incarnation.0.0.as_slice() {
-            return fatal(format!("stale registration of broker {node}; its current broker epoch is {}", known.epoch));
+            return fatal(format!("broker {node} has a stale registration; its epoch is now {}", known.epoch));
         }
         let me = self.context.me;
         let broker_epoch = image.nodes().get(me).map_or(-1, |me| me.epoch.0);

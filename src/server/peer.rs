@@ -90,7 +90,7 @@ impl LaneRouter {
                 let services = services.add_service(grpc::peer::kafka_service(self.broker.clone()));
                 reactor.run(Box::new(move || Box::pin(serve_replication(services, connection)))).await;
             }
-            Err(error) => debug!(event = "peer.connection_lost", %error, "failed to detach a peer connection"),
+            Err(error) => debug!(event = "peer.connection_lost", %error, "failed to hand off a peer connection"),
         }
     }
 }

@@ -68,7 +68,7 @@ mod tests {
             let end = upper_bound(bucket(value));
             assert!(
                 end >= value && end - value <= value / SUB_BUCKETS,
-                "the bucket of {value} should end within 1/64 above it, but ends at {end}"
+                "the upper bound {end} of the bucket for {value} should exceed that value by at most 1/64"
             );
         }
     }
@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(all.quantile(990), Some(Duration::from_nanos(10)));
         assert_eq!(all.quantile(991), Some(Duration::from_nanos(50)));
         all.record(Duration::from_secs(86_400));
-        assert!(all.quantile(1000) > Some(Duration::from_secs(1000)), "the last bucket should count longer durations");
+        assert!(all.quantile(1000) > Some(Duration::from_secs(1000)), "huge durations should be in the last bucket");
     }
 }

@@ -16,7 +16,7 @@ pub struct Api {
     /// The first version with compact lengths and tagged fields.
     pub flexible_from: Option<i16>,
     /// The role that handles the request. This is documentation only, and is not used for routing.
-    pub answered_by: AnsweredBy,
+    pub served_by: ServedBy,
 }
 
 /// An inclusive range of versions.
@@ -28,7 +28,7 @@ pub struct Versions {
 
 /// The role in the cluster that handles a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AnsweredBy {
+pub enum ServedBy {
     /// The receiving broker, which responds from its metadata image or its own state.
     Broker,
     /// The partition leader. Other brokers return `NOT_LEADER_OR_FOLLOWER`.
@@ -43,7 +43,7 @@ macro_rules! apis {
     ($(
         $(#[$doc:meta])*
         $name:ident = $key:literal, $first:literal..=$last:literal, $seen_first:literal..=$seen_last:literal,
-        $flexible:expr, $answered_by:ident, $request:path;
+        $flexible:expr, $served_by:ident, $request:path;
     )*) => {
         /// The Kafka APIs that have a schema.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -72,7 +72,7 @@ macro_rules! apis {
                         versions: Versions { first: $first, last: $last },
                         advertised: Versions { first: $seen_first, last: $seen_last },
                         flexible_from: $flexible,
-                        answered_by: AnsweredBy::$answered_by,
+                        served_by: ServedBy::$served_by,
                     },)*
                 }
             }

@@ -131,7 +131,7 @@ impl Records {
     pub fn bytes(&self) -> &Bytes {
         match self {
             Self::Memory(bytes) => bytes,
-            Self::Stored(range) => unreachable!("only Fetch responses are sent from files, but got {range:?}"),
+            Self::Stored(range) => unreachable!("expected in-memory bytes, found the file range {range:?}"),
         }
     }
 }

@@ -120,7 +120,7 @@ impl ResponseHeader {
 impl Frame {
     /// Encodes the response to the request with the header `request`.
     pub fn response<M: Message>(w: &mut Writer, request: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
-        assert!(M::API == request.api, "{} is not a response to {:?}", M::NAME, request.api);
+        assert!(M::API == request.api, "message {} is not a response to a {:?} request", M::NAME, request.api);
         w.begin();
         ResponseHeader::for_request(request).write(M::API, request.version, w);
         message.encode(request.version, w);
@@ -137,7 +137,7 @@ impl Frame {
 
     /// Encodes a request in the version that `header` specifies.
     pub fn request<M: Request>(w: &mut Writer, header: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
-        assert!(M::API == header.api, "{} does not match a {:?} header", M::NAME, header.api);
+        assert!(M::API == header.api, "message {} cannot be sent with a {:?} request header", M::NAME, header.api);
         w.begin();
         header.write(w);
         message.encode(header.version, w);
@@ -154,9 +154,9 @@ mod tests {
         let decode = |bytes: &'static [u8]| RequestHeader::decode(Bytes::from_static(bytes)).unwrap_err().to_string();
         assert_eq!(decode(&[0, 52, 0, 1, 0, 0, 0, 7]), "unknown API key 52 (version 1)");
         assert_eq!(decode(&[0, 0, 0, 2, 0, 0, 0, 7]), "unsupported Produce version 2 (supported: 3-13)");
-        assert_eq!(decode(&[0, 0, 0]), "request header v1: api_version: needs 2 bytes, 1 left (at byte 2)");
+        assert_eq!(decode(&[0, 0, 0]), "request header v1: api_version: expected 2 bytes, found 1 (at byte 2)");
         let error = decode(&[0, 0, 0, 3, 0, 0, 0, 7]);
-        assert_eq!(error, "request header v1: client_id: needs 2 bytes, 0 left (at byte 8)");
+        assert_eq!(error, "request header v1: client_id: expected 2 bytes, found 0 (at byte 8)");
     }
 
     #[test]

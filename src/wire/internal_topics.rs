@@ -199,12 +199,12 @@ mod tests {
     fn malformed_records_are_errors() {
         for (key, value) in recorded() {
             for end in 0..key.len() {
-                assert!(OffsetsRecord::decode(key.slice(..end), None).is_err(), "a key cut to {end} bytes should fail");
+                assert!(OffsetsRecord::decode(key.slice(..end), None).is_err(), "a truncated key should not decode");
             }
             for end in 0..value.as_ref().map_or(0, Bytes::len) {
                 let truncated = value.as_ref().map(|value| value.slice(..end));
                 let decoded = OffsetsRecord::decode(key.clone(), truncated);
-                assert!(decoded.is_err(), "a value cut to {end} bytes should fail");
+                assert!(decoded.is_err(), "a value truncated to {end} bytes should fail to decode");
             }
         }
         let error = OffsetCommitValue::decode(hex("0005")).unwrap_err();

@@ -43,7 +43,7 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
     /// Encodes the body, omitting fields that `version` lacks. Fails if such a field is set and must not be dropped.
     fn encode(&self, version: i16, w: &mut Writer) {
         let supported = Self::API.entry().versions;
-        assert!(supported.contains(version), "{} v{version} is not in the range {supported}", Self::NAME);
+        assert!(supported.contains(version), "{} supports versions {supported}, not {version}", Self::NAME);
         w.set_message(Self::NAME, version, Self::API.is_flexible(version));
         self.write(version, w);
     }

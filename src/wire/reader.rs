@@ -390,9 +390,9 @@ enum PathStep {
 enum Fault {
     #[error("unsupported version")]
     Version,
-    #[error("declared {declared} elements, {left} bytes left")]
+    #[error("the array declares {declared} elements, but only {left} bytes remain")]
     Count { declared: usize, left: usize },
-    #[error("needs {declared} bytes, {left} left")]
+    #[error("expected {declared} bytes, found {left}")]
     Length { declared: usize, left: usize },
     #[error("invalid length {0}")]
     Negative(i32),
@@ -408,7 +408,7 @@ enum Fault {
     Varint,
     #[error("invalid struct presence byte {byte}: expected 1 (present) or {null} (null)")]
     Presence { byte: i8, null: i8 },
-    #[error("tag {0} is out of order")]
+    #[error("tagged field {0} is not in ascending tag order")]
     TagOrder(u32),
     #[error("tagged field {tag} has {left} trailing bytes")]
     TagSize { tag: u32, left: usize },
@@ -469,8 +469,8 @@ mod tests {
         body.extend([3, 2, b'a', 1, 0, 2, b'b']); // two topics: `a` without partitions, then `b`
         body.extend([0xff, 0xff, 0xff, 0xff, 0x07]); // with 2147483646 partitions
         let error = ProduceRequest::decode(9, body.into()).unwrap_err();
-        let expected = "ProduceRequest v9: topic_data[1].partition_data: declared 2147483646 elements, 0 bytes left";
-        assert_eq!(error.to_string(), format!("{expected} (at byte 19)"));
+        let expected = "the array declares 2147483646 elements, but only 0 bytes remain (at byte 19)";
+        assert_eq!(error.to_string(), format!("ProduceRequest v9: topic_data[1].partition_data: {expected}"));
         assert_eq!(size_of::<DecodeError>(), size_of::<usize>());
     }
 
@@ -500,10 +500,10 @@ mod tests {
         let unknown = read(&[2, 1, 1, 42, 7, 2, b'h', b'i']).unwrap();
         assert_eq!(unknown.iter().map(|field| (field.tag, &field.bytes[..])).collect::<Vec<_>>(), [(7, &b"hi"[..])]);
         for (invalid, expected) in [
-            (&[2, 7, 0, 7, 0][..], "tag 7 is out of order"),
+            (&[2, 7, 0, 7, 0][..], "tagged field 7 is not in ascending tag order"),
             (&[1, 1, 2, 42, 43], "tagged field 1 has 1 trailing bytes"),
-            (&[1, 1, 0, 42], "one: needs 1 bytes, 0 left"),
-            (&[1, 7, 9, 42], "needs 9 bytes, 1 left"),
+            (&[1, 1, 0, 42], "one: expected 1 bytes, found 0"),
+            (&[1, 7, 9, 42], "expected 9 bytes, found 1"),
         ] {
             let error = read(invalid).unwrap_err().to_string();
             assert!(error.contains(expected), "{invalid:?}: {error}");

@@ -378,7 +378,7 @@ pub struct EncodeError {
 enum EncodeFailure {
     #[error("{field} is set but does not exist in this version, and omitting it would change the request")]
     NoSuchField { field: &'static str },
-    #[error("a string of {bytes} bytes exceeds this version's limit of 32767")]
+    #[error("a string of {bytes} bytes exceeds this API version's limit of 32767")]
     TextTooLong { bytes: usize },
     #[error("a frame of {bytes} bytes exceeds the limit of 2147483647")]
     FrameTooLong { bytes: usize },
@@ -448,7 +448,7 @@ mod tests {
         let group = DescribedGroup { group_id: "g".repeat(40_000).into(), ..Default::default() };
         let response = DescribeGroupsResponse { groups: vec![group], ..Default::default() };
         let error = Frame::response(&mut w, &header(ApiKey::DescribeGroups, 2), &response).unwrap_err();
-        assert!(error.to_string().ends_with("40000 bytes exceeds this version's limit of 32767"), "{error}");
+        assert!(error.to_string().contains("a string of 40000 bytes exceeds this API version's limit"), "{error}");
         assert!(Frame::response(&mut w, &header(ApiKey::DescribeGroups, 5), &response).is_ok());
 
         request.replica_id = -1;

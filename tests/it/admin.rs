@@ -146,7 +146,8 @@ async fn http(address: &str, path: &'static str) -> String {
 async fn a_starting_node_serves_probes_and_rejects_commands() {
     let (_port, address, health) = open(&host::world()).await;
     let expected = format!(
-        "error: {address} is temporarily unavailable: this node is still starting; see GET /readyz for details\n"
+        "error: {address} is temporarily unavailable: this node is still starting; see GET /readyz for details\n\
+         hint: run `dohle cluster status --help`\n"
     );
     assert_eq!(run_failing(&address, "cluster status").await, (Some(3), expected));
     assert_eq!(http(&address, "/livez").await, "200");
@@ -191,10 +192,9 @@ async fn a_controller_only_node_serves_reads_and_redirects_writes_to_a_broker() 
     let unknown = run_failing(&address, "topic describe orderz").await;
     assert_eq!(unknown, (Some(4), "error: topic orderz does not exist\nhint: run `dohle topic list`\n".to_owned()));
     let redirected = run_failing(&address, "topic create traces").await;
-    assert_eq!(
-        redirected,
-        (Some(1), "error: this node is not a broker; send the request to a broker: node-1:9094\n".to_owned())
-    );
+    let expected = "error: this node is not a broker; send the request to a broker: node-1:9094\n\
+                    hint: run `dohle topic create --help`\n";
+    assert_eq!(redirected, (Some(1), expected.to_owned()));
 
     let mut events = EventsClient::new(channel(&address).await);
     let mut events = events.watch(WatchRequest { follow: true }).await.unwrap().into_inner();

@@ -222,3 +222,21 @@ fn another_nodes_log_dir_is_rejected_before_the_bootstrap() {
     assert!(text.contains("belongs to node 7 of cluster Mk3OEYBSD34fcwNTJENDM2Qk"), "{text}");
     assert!(!volume.path().join("node.toml").exists(), "the node should not bootstrap a cluster");
 }
+
+#[test]
+fn an_error_without_its_own_hint_points_to_the_help_of_the_subcommand() {
+    for (args, code, subcommand) in [
+        ("topic creat", 2, "topic"),
+        ("topic -o json create", 2, "topic create"),
+        ("server --config /no/such/file", 2, "server"),
+        ("config check /no/such/file", 1, "config check"),
+        ("config explain no.such.key", 1, "config explain"),
+        ("metadata restore /no/such/file --data-dir /no/such/dir", 4, "metadata restore"),
+    ] {
+        let output = Command::new(DOHLE).args(args.split(' ')).output().unwrap();
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{args}: {text}");
+        assert!(text.starts_with("error: "), "{args}: {text}");
+        assert!(text.ends_with(&format!("\nhint: run `dohle {subcommand} --help`\n")), "{args}: {text}");
+    }
+}

@@ -65,7 +65,7 @@ fn a_seed_that_is_a_kafka_port_is_reported_immediately() {
     let mut command = server(&data);
     let mut waiting = Server::start("the server", command.args(["--seeds", kafka.as_str().unwrap()]));
     let missing = waiting.wait_for_event("bootstrap.waiting")["missing"].clone();
-    assert!(missing.as_str().unwrap().ends_with(" is a port for Kafka clients: seeds are peer ports"), "{missing}");
+    assert!(missing.as_str().unwrap().ends_with(" is a Kafka client port; a seed needs a peer port"), "{missing}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use compiler::Source;
 
 const SMALL: &str = "\
 # Greet: say hello.
-api 99 Greet   versions 0-3   flexible 2+   answered by broker
+api 99 Greet   versions 0-3   flexible 2+   served by broker
 
 request
   names     [Name]      1+      must  # whom
@@ -50,24 +50,24 @@ fn a_field_generates_a_struct_member_a_decoder_and_an_encoder() {
 fn a_schema_error_includes_its_line_and_the_allowed_syntax() {
     for (valid, invalid, expected) in [
         ("versions 0-3", "versions 3-0", "2: invalid version range: expected `api KEY NAME versions A-B"),
-        ("by broker", "by zookeeper", "2: unknown `answered by` role: expected"),
+        ("by broker", "by zookeeper", "2: unknown `served by` role: expected"),
         ("api 99", "api many", "2: invalid API key"),
         ("Greet   v", "Wave   v", "2: Wave must be defined in wave.wire"),
         ("request", "question", "4: expected the line `request`"),
-        ("  names ", "   names ", "5: indent by multiples of 2 spaces"),
+        ("  names ", "   names ", "5: indentation must be a multiple of 2 spaces"),
         ("int32 ", "int31 ", "8: unknown type `int31`: expected one of bool int8"),
         ("loudness  int32       3   tag 0  = -1", "others  [Name]\n    first  string", "8: Name is defined twice"),
         ("1+      must", "7+      must", "5: invalid version range `7+`"),
         ("1+      must", "1+    must  must", "5: unexpected `must`: expected `NAME TYPE [VERSIONS]"),
-        ("1+      must", "must", "5: `must` is redundant: every version has this field"),
-        ("greeting  string ", "greeting  string  1+  must\n  more  string ", "11: `must` is only allowed in requests"),
-        ("    first   string", "    first   Missing", "6: this struct is not defined"),
+        ("1+      must", "must", "5: `must` is redundant on a field in every version"),
+        ("greeting  string ", "greeting  string  1+  must\n  more  string ", "11: the `must` keyword is only allowed"),
+        ("    first   string", "    first   Missing", "6: the field's struct type is not defined"),
         ("    first   string", "    first   Name", "5: Name contains itself"),
         ("    first   string", "    first   string = empty", "6: invalid default `empty`: expected a number"),
         ("    first   string", "    last   string", "7: duplicate field `last`"),
         ("    first   string", "    First   string", "6: invalid field name `First`"),
-        ("2-3", "2-9", "7: only versions 0-3 are supported"),
-        ("tag 0", "tag 32", "8: the maximum tag is 31"),
+        ("2-3", "2-9", "7: field versions must be within 0-3"),
+        ("tag 0", "tag 32", "8: a field's tag must not exceed 31"),
         ("3   tag 0", "1+   tag 0", "8: only flexible versions have tagged fields"),
         ("= -1", "= loud", "8: invalid default `loud`"),
         ("string   nullable 1+", "int32?", "11: only strings, bytes, records, arrays and structs can be null"),
@@ -120,12 +120,12 @@ fn record_type_becomes_a_key_a_value_and_an_entry() {
 fn errors_in_a_record_type_are_reported() {
     for (valid, invalid, expected) in [
         ("record 7-8", "api 7", "2: invalid `record` line: expected `record KEY NAME versions A-B"),
-        ("written 1", "written 3", "2: the written version 3 is not supported"),
+        ("written 1", "written 3", "2: `written 3` names an unsupported version"),
         ("Nest   v", "Hole   v", "2: Hole must be defined in hole.wire"),
         ("key\n", "value\n", "4: expected the line `key`"),
         ("Mate\n", "Mate?   2  tag 0\n", "10: a nullable tagged struct must exist in all versions"),
         ("Mate\n", "Mate?   tag 0\n", "10: only flexible versions have tagged fields"),
-        ("Mate\n", "NestValue\n", "10: NestValue conflicts with the message name"),
+        ("Mate\n", "NestValue\n", "10: struct NestValue has the same name as a message"),
     ] {
         assert!(SMALL_RECORD.contains(valid), "{valid} is not in the schema");
         let error = compile_record(&SMALL_RECORD.replacen(valid, invalid, 1)).expect_err(invalid);

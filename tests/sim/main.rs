@@ -10,7 +10,7 @@
 //!     cargo sim --trace 7              Print the event trace of one seed
 //!     cargo sim --transactions …       Simulate clusters with transactional clients
 //!     cargo sim --quorum …             Simulate only the metadata quorum
-//!     cargo sim --founding …           Simulate cluster bootstrap, one scenario per seed
+//!     cargo sim --bootstrap …          Simulate cluster bootstrap, one scenario per seed
 //!     cargo sim --accidents …          Simulate lost majorities, restores, power loss and slow hardware
 //!     cargo sim --mutants              Report which seed and check detects each bug in `src/base/mutants.rs`
 //!     cargo sim --mutants --mutant X   Do the same for one mutant

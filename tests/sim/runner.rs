@@ -98,7 +98,7 @@ impl Suite {
             Self::Cluster => "--cluster",
             Self::Transactions => "--transactions",
             Self::Quorum => "--quorum",
-            Self::Bootstrap => "--founding",
+            Self::Bootstrap => "--bootstrap",
             Self::Accidents => "--accidents",
         }
     }
@@ -164,7 +164,7 @@ impl Action {
                 "--cluster" => suite = Suite::Cluster,
                 "--transactions" => suite = Suite::Transactions,
                 "--quorum" => suite = Suite::Quorum,
-                "--founding" => suite = Suite::Bootstrap,
+                "--bootstrap" => suite = Suite::Bootstrap,
                 "--accidents" => suite = Suite::Accidents,
                 "--once" => twice = 0,
                 "--twice" => twice = u64::MAX,

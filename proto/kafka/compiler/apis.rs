@@ -1,7 +1,7 @@
 //! Generates Rust code for the Kafka APIs: one module per API, and a table that lists them all.
 
 use super::rust::{StructGen, doc, emit, structures};
-use super::schema::{AnsweredBy, Api, Versions};
+use super::schema::{Api, ServedBy, Versions};
 
 /// Generates the module with the request and response of one API.
 pub fn messages(api: &Api) -> String {
@@ -44,11 +44,11 @@ pub fn table(apis: &[Api]) -> String {
     let mut text = "apis! {\n".to_owned();
     for api in apis {
         doc(&mut text, 1, &api.doc);
-        let role = match api.answered_by {
-            AnsweredBy::Broker => "Broker",
-            AnsweredBy::Leader => "Leader",
-            AnsweredBy::Coordinator => "Coordinator",
-            AnsweredBy::Controller => "Controller",
+        let role = match api.served_by {
+            ServedBy::Broker => "Broker",
+            ServedBy::Leader => "Leader",
+            ServedBy::Coordinator => "Coordinator",
+            ServedBy::Controller => "Controller",
         };
         let range = |versions: Versions| format!("{}..={}", versions.first, versions.last);
         let (versions, advertised) = (range(api.scope.versions), range(api.advertised));

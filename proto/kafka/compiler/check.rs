@@ -23,7 +23,7 @@ pub fn record_type(record_type: &RecordType, path: &str) -> Result {
     check_file_name(name, &record_type.module(), path, *line)?;
     for (data, kind) in [(key, "Key"), (value, "Value")] {
         let is_version = data.scope.versions.contains(data.written);
-        require(is_version, *line, || format!("the written version {} is not supported", data.written))?;
+        require(is_version, *line, || format!("`written {}` names an unsupported version", data.written))?;
         check_structs(&data.scope, *line, &[(&data.fields, kind)], name)?;
         fields(&data.scope, &data.fields, true)?;
     }
@@ -37,18 +37,18 @@ fn check_file_name(name: &str, module: &str, path: &str, line: usize) -> Result 
 /// Validates the struct definitions in a schema file, and checks that no field refers to an undefined struct.
 fn check_structs(scope: &Scope, line: usize, sections: &[(&Vec<Field>, &str)], name: &str) -> Result {
     if let Some(from) = scope.flexible_from {
-        require(from >= scope.versions.first, line, || "`flexible` starts before the first version".to_owned())?;
+        require(from >= scope.versions.first, line, || "the first flexible version is out of range".to_owned())?;
     }
     // Resolve names first. Struct sizes can only be computed if no reference is undefined or cyclic.
     let all = scope.structs.iter().map(|structure| &structure.fields).chain(sections.iter().map(|(fields, _)| *fields));
     for field in all.flatten() {
         let found = field.kind.structure().is_none_or(|name| scope.find(name).is_some());
-        require(found, field.line, || "this struct is not defined in this file".to_owned())?;
+        require(found, field.line, || "the field's struct type is not defined in this file".to_owned())?;
     }
     for structure in &scope.structs {
         check_acyclic(scope, structure, &mut Vec::new())?;
         let taken = sections.iter().any(|(_, kind)| structure.name == format!("{name}{kind}"));
-        require(!taken, structure.line, || format!("{} conflicts with the message name", structure.name))?;
+        require(!taken, structure.line, || format!("struct {} has the same name as a message", structure.name))?;
     }
     scope.structs.iter().try_for_each(|structure| fields(scope, &structure.fields, structure.in_request))
 }
@@ -85,11 +85,11 @@ fn check_field(scope: &Scope, field: &Field, in_request: bool) -> Result {
     let is_name = field.name.starts_with(|first: char| first.is_ascii_lowercase()) && field.name.chars().all(plain);
     require(is_name, line, || format!("invalid field name `{}`: expected [a-z][a-z0-9_]*", field.name))?;
     let all = scope.versions;
-    require(all.covers(field.versions), line, || format!("only versions {}-{} are supported", all.first, all.last))?;
+    require(all.covers(field.versions), line, || format!("field versions must be within {}-{}", all.first, all.last))?;
     let limited = field.versions != all;
-    require(limited || !field.must, line, || "`must` is redundant: every version has this field".to_owned())?;
+    require(limited || !field.must, line, || "`must` is redundant on a field in every version".to_owned())?;
     require(in_request || !field.must, line, || {
-        "`must` is only allowed in requests: responses omit the fields that their version lacks".to_owned()
+        "the `must` keyword is only allowed in requests: a response omits the fields that its version lacks".to_owned()
     })?;
 
     if let Kind::Array(element) = &field.kind {
@@ -102,7 +102,7 @@ fn check_field(scope: &Scope, field: &Field, in_request: bool) -> Result {
         check_nullable(field, nullable, all)?;
     }
     if let Some(tag) = field.tag {
-        require(tag <= MAX_TAG, line, || format!("the maximum tag is {MAX_TAG}"))?;
+        require(tag <= MAX_TAG, line, || format!("a field's tag must not exceed {MAX_TAG}"))?;
         let flexible = scope.is_flexible(field.versions.first);
         require(flexible, line, || "only flexible versions have tagged fields".to_owned())?;
     }
@@ -115,7 +115,7 @@ fn check_field(scope: &Scope, field: &Field, in_request: bool) -> Result {
 fn check_nullable(field: &Field, nullable: Versions, all: Versions) -> Result {
     let supported = matches!(field.kind, Kind::String | Kind::Bytes | Kind::Records | Kind::Array(_) | Kind::Struct(_));
     require(supported, field.line, || "only strings, bytes, records, arrays and structs can be null".to_owned())?;
-    require(field.versions.covers(nullable), field.line, || "nullable in a version that lacks this field".to_owned())?;
+    require(field.versions.covers(nullable), field.line, || "`nullable` names a version without the field".to_owned())?;
     let plain = !matches!(field.kind, Kind::Struct(_)) || nullable == field.versions;
     require(plain, field.line, || "a nullable struct must be nullable in all its versions".to_owned())?;
     let tagged = matches!(field.kind, Kind::Struct(_)) && field.tag.is_some();

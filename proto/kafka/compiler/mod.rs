@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! # DeleteRecords: advances a partition's log start offset.
-//! api 21 DeleteRecords   versions 0-2   flexible 2+   answered by leader
+//! api 21 DeleteRecords   versions 0-2   flexible 2+   served by leader
 //!
 //! request
 //!   topics             [Topic]

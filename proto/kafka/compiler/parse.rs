@@ -3,7 +3,7 @@
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
-use super::schema::{AnsweredBy, Api, Field, KINDS, Kind, RecordPart, RecordType, Scope, Struct, Versions};
+use super::schema::{Api, Field, KINDS, Kind, RecordPart, RecordType, Scope, ServedBy, Struct, Versions};
 
 /// A parse result. The error is a 1-based line number and a message.
 type Result<T> = std::result::Result<T, (usize, String)>;
@@ -79,7 +79,7 @@ fn lines(text: &str) -> Result<Vec<Line<'_>>> {
         }
         let spaces = code.len() - code.trim_start_matches(' ').len();
         if code.contains('\t') || spaces % INDENT != 0 {
-            return Err((number, format!("indent by multiples of {INDENT} spaces, without tabs")));
+            return Err((number, format!("indentation must be a multiple of {INDENT} spaces, without tabs")));
         }
         let mut doc = std::mem::take(&mut pending_doc);
         doc.extend(comment);
@@ -89,15 +89,15 @@ fn lines(text: &str) -> Result<Vec<Line<'_>>> {
 }
 
 const API_SYNTAX: &str = "api KEY NAME versions A-B flexible N+|none \
-                    answered by broker|leader|coordinator|controller [advertised A-B]";
+                    served by broker|leader|coordinator|controller [advertised A-B]";
 
 fn parse_api_line(line: &Line<'_>) -> Result<Api> {
     let error = |message: &str| (line.number, format!("{message}: expected `{API_SYNTAX}`"));
-    let (versions, flexible, answered_by, advertised) = match line.words[..] {
-        ["api", _, _, "versions", versions, "flexible", flexible, "answered", "by", role] => {
+    let (versions, flexible, served_by, advertised) = match line.words[..] {
+        ["api", _, _, "versions", versions, "flexible", flexible, "served", "by", role] => {
             (versions, flexible, role, versions)
         }
-        ["api", _, _, "versions", versions, "flexible", flexible, "answered", "by", role, "advertised", advertised] => {
+        ["api", _, _, "versions", versions, "flexible", flexible, "served", "by", role, "advertised", advertised] => {
             (versions, flexible, role, advertised)
         }
         _ => return Err(error("invalid `api` line")),
@@ -109,12 +109,12 @@ fn parse_api_line(line: &Line<'_>) -> Result<Api> {
         key: line.words[1].parse().map_err(|_| error("invalid API key"))?,
         name: line.words[2].to_owned(),
         advertised: range(advertised, None).ok_or_else(|| error("invalid advertised version range"))?,
-        answered_by: match answered_by {
-            "broker" => AnsweredBy::Broker,
-            "leader" => AnsweredBy::Leader,
-            "coordinator" => AnsweredBy::Coordinator,
-            "controller" => AnsweredBy::Controller,
-            _ => return Err(error("unknown `answered by` role")),
+        served_by: match served_by {
+            "broker" => ServedBy::Broker,
+            "leader" => ServedBy::Leader,
+            "coordinator" => ServedBy::Coordinator,
+            "controller" => ServedBy::Controller,
+            _ => return Err(error("unknown `served by` role")),
         },
         request: Vec::new(),
         response: Vec::new(),

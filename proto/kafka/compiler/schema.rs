@@ -10,7 +10,7 @@ pub struct Api {
     pub name: String,
     /// The versions that ApiVersions reports. By default, these are the supported versions.
     pub advertised: Versions,
-    pub answered_by: AnsweredBy,
+    pub served_by: ServedBy,
     pub request: Vec<Field>,
     pub response: Vec<Field>,
     /// The versions and struct definitions shared by the request and the response.
@@ -50,7 +50,7 @@ pub struct Scope {
 
 /// The role in the cluster that handles a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AnsweredBy {
+pub enum ServedBy {
     Broker,
     Leader,
     Coordinator,

@@ -140,7 +140,7 @@ impl MetadataSubscriber {
             match frame.map_err(|status| status.to_string())?.and_then(|frame| frame.frame) {
                 Some(frame) if is_stale_feed(&frame) && started.elapsed() >= MIN_SUBSCRIPTION => {
                     link.clear_active(address);
-                    return Err(format!("{address} has lost the quorum").into());
+                    return Err(format!("controller {address} has lost contact with the quorum").into());
                 }
                 Some(frame) => self.handle_frame(frame, peer).await?,
                 None => return Err(format!("{address} ended the feed").into()),

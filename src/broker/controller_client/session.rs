@@ -125,7 +125,7 @@ async fn register(broker: &Broker, join_info: &JoinInfo) -> BrokerEpoch {
                         warn!(
                             event = "broker.registration_rejected",
                             %rejection,
-                            "the controller rejected the registration"
+                            "the controller rejected this broker's registration"
                         );
                     }
                     error => info!(event = "broker.join_delayed", %error, "failed to register, retrying"),
@@ -216,7 +216,7 @@ fn stop_reason(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Option<Str
     };
     let address = &me.registration.peer_address;
     (me.epoch > epoch)
-        .then(|| format!("node {} is now running at {address}. Start this node with a different id", me.id))
+        .then(|| format!("node id {} is in use by another node at {address}. Give this node a different id", me.id))
 }
 
 /// Reports which log directories are full, so that the controller moves partition leadership to other brokers.
@@ -412,7 +412,7 @@ impl IndirectProber {
     pub(crate) async fn next_probe_report(&mut self) -> Message {
         loop {
             let (node, result) = self.probes.next().await;
-            debug!(event = "broker.peer_probed", %node, %result, "probed a node on behalf of a controller");
+            debug!(event = "broker.peer_probed", %node, %result, "probed whether a node is reachable");
             let context = &self.broker.0.context;
             match result {
                 LivenessResult::Alive => {

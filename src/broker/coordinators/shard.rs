@@ -384,7 +384,7 @@ impl PartitionLog<'_> {
                 topic = %name,
                 partition = %index,
                 %error,
-                "failed to append to log"
+                "a coordinator failed to append records to its internal topic"
             );
             append_error(&error)
         })?;

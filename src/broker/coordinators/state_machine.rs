@@ -96,7 +96,7 @@ impl GroupContext {
                 event = "coordinator.member_memory_exhausted",
                 used_bytes = self.member_budget.used_bytes(),
                 setting = MEMBER_MEMORY.name(),
-                "rejected a group member because the memory for members is exhausted"
+                "rejected a group member because the memory limit for group members was reached"
             );
         }
     }

@@ -75,7 +75,7 @@ impl LogDirs {
                         event = "log_dir.open_failed",
                         %dir,
                         %error,
-                        "failed to open a log directory; fix it and restart"
+                        "failed to open a log directory; fix the directory and restart the broker"
                     );
                     dirs.push(Dir::failed(world, path, &error));
                     first_failure.get_or_insert(error);

@@ -53,7 +53,7 @@ impl LogMaintenance {
         let interval = |name| Duration::from_millis(broker.settings().number(name).unsigned_abs());
         Self {
             intervals: [key!("log.retention.check.interval.ms"), key!("log.cleaner.backoff.ms")].map(interval),
-            worker: broker.world().executor.worker("log-upkeep"),
+            worker: broker.world().executor.worker("log-maintenance"),
             by_time: BTreeMap::new(),
             by_key: BTreeMap::new(),
             obsolete: BTreeMap::new(),
@@ -144,7 +144,7 @@ fn remove(obsolete: DeletedFiles) {
         warn!(
             event = "log.file_delete_failed",
             %error,
-            "failed to delete an obsolete file; it remains until a restart"
+            "failed to delete an obsolete file; the file stays on disk until the broker restarts"
         );
     }
 }

@@ -40,8 +40,8 @@ pub(crate) fn check_not_wiped(
         && let Some(stray) = log_dirs.find_stray_instead_of_log((topic.id, &topic.name, index))?
     {
         return Err(PartitionError::Storage(format!(
-            "its records are in {}, so an empty log is not created. See \"A replica is offline because it was set \
-             aside\" in docs/recovery.md",
+            "the records of this replica were moved to {}, so the broker will not create an empty log. \
+             See \"A replica is offline because it was set aside\" in docs/recovery.md",
             stray.display()
         )));
     }

@@ -112,7 +112,7 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
         info.push(["  offline replica".into(), detail]);
     }
     if let Some(more) = status.offline_replicas.len().checked_sub(MAX_OFFLINE_SHOWN).filter(|more| *more > 0) {
-        info.push(["".into(), format!("and {more} more (use -o json to list all)")]);
+        info.push(["".into(), format!("and {more} more offline replicas (use -o json to list all)")]);
     }
     if !status.strays.is_empty() {
         let count: usize = status.strays.iter().map(|topic| topic.partitions.len()).sum();
@@ -176,9 +176,9 @@ fn next_step(UpgradeStatus { feature_level, nodes }: &UpgradeStatus) -> String {
     let highest = nodes.iter().map(|node| node.max_feature_level).fold(*feature_level, u32::max);
     let outdated: Vec<_> = nodes.iter().filter(|n| n.max_feature_level < highest).map(|n| n.node_id).collect();
     if highest == *feature_level {
-        "no node supports a higher level".to_owned()
+        "no node supports a higher feature level".to_owned()
     } else if outdated.is_empty() {
-        format!("run `dohle cluster upgrade finalize` to raise it to {highest} (this cannot be undone)")
+        format!("run `dohle cluster upgrade finalize` to raise the level to {highest} (this cannot be undone)")
     } else {
         format!("to reach level {highest}, restart these nodes with the new release: {}", join_ids(&outdated))
     }

@@ -59,8 +59,8 @@ pub(super) fn format_event(event: &Event) -> String {
 fn describe(kind: &Kind) -> String {
     match kind {
         Kind::LeaderChanged(e) => {
-            let (before, after) = (id_or_none(e.before), id_or_none(e.after));
-            format!("partition {}-{}: leader {before} -> {after}, epoch {}", e.topic, e.partition, e.leader_epoch)
+            let change = format_change(&id_or_none(e.before), &id_or_none(e.after));
+            format!("partition {}-{}: leader {change}epoch {}", e.topic, e.partition, e.leader_epoch)
         }
         Kind::IsrChanged(e) => {
             let (before, after, elr) = (format_ids(&e.before), format_ids(&e.after), format_ids(&e.elr));
@@ -71,18 +71,24 @@ fn describe(kind: &Kind) -> String {
                 "unspecified" => "unregistered".to_owned(),
                 _ => state,
             });
+            let change = if before == after { "updated".to_owned() } else { format!("{before} -> {after}") };
             let draining = if e.draining { ", draining" } else { "" };
             let full: String = e.full_log_dirs.iter().map(|dir| format!(", {dir} is full")).collect();
-            format!("node {}: {before} -> {after}{draining}{full}, epoch {}", e.node_id, e.broker_epoch)
+            format!("node {}: {change}{draining}{full}, epoch {}", e.node_id, e.broker_epoch)
         }
         Kind::ControllerChanged(e) => {
-            format!("controller: {} -> {}, epoch {}", id_or_none(e.before), e.after, e.epoch)
+            format!("controller: {}epoch {}", format_change(&id_or_none(e.before), &e.after.to_string()), e.epoch)
         }
         Kind::TopicChanged(e) => {
             let change = words::change(e.change);
             format!("topic {}: {change}, partitions {}, id {}", e.topic, e.partitions, e.topic_id)
         }
     }
+}
+
+/// Returns `"before -> after, "`, or an empty string if the value did not change.
+fn format_change(before: &str, after: &str) -> String {
+    if before == after { String::new() } else { format!("{before} -> {after}, ") }
 }
 
 fn format_ids(nodes: &[i32]) -> String {

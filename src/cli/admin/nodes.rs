@@ -245,7 +245,7 @@ async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress
         if updated.voters.len() < quorum.voters.len() {
             let (count, tolerance) = (updated.voters.len(), quorum::format_tolerance(&updated));
             progress
-                .report(&format!("the voter was not replaced; {count} voters remain, failure tolerance: {tolerance}"));
+                .report(&format!("no replacement voter joined; {count} voters remain, failure tolerance: {tolerance}"));
         }
     }
     Ok(())

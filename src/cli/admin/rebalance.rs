@@ -139,7 +139,7 @@ pub(super) async fn run(
         }
         RebalanceCommand::Apply(limit) => {
             let sizes = fetch_sizes(admin, world).await.unwrap_or_else(|error| {
-                console.eprintln(&format!("warning: balancing by replica count only: {}", error.message));
+                console.eprintln(&format!("warning: balancing without partition sizes: {}", error.message));
                 Sizes::new()
             });
             let first_plan = fetch_plan(admin, &[], &sizes).await?;
@@ -301,10 +301,10 @@ fn format_plan(RebalancePlan { moves, bytes, estimated_seconds: seconds }: &Reba
         table.push([format!("{topic}-{partition}"), join_ids(before), join_ids(replicas), format_mb(*bytes)]);
     }
     let (count, copied, assumed) = (moves.len(), format_mb(*bytes), ASSUMED_RATE / 1_000_000);
-    let time = if *seconds < 120 { format!("{}s", seconds.max(&1)) } else { format!("{}m", seconds.div_ceil(60)) };
+    let (time, unit) = if *seconds < 120 { ((*seconds).max(1), 's') } else { (seconds.div_ceil(60), 'm') };
     format!(
-        "{}\n{count} partition(s) to move, {copied} to copy, about {time} (assuming {assumed} MB/s where no throttle \
-         is set)\nhint: run `dohle rebalance apply` to execute this plan\n",
+        "{}\n{count} partition(s) to move, {copied} to copy, about {time}{unit} (assuming {assumed} MB/s where no \
+         throttle is set)\nhint: run `dohle rebalance apply` to execute this plan\n",
         table.render()
     )
 }

@@ -161,20 +161,20 @@ fn format_summary(summary: &RecoverySummary) -> String {
     table.push(["metadata index".into(), summary.metadata_index.to_string()]);
     table.push(["metadata time".into(), time]);
     table.push(["topics".into(), summary.topics.to_string()]);
-    table.push(["abandoned nodes".into(), nodes(&summary.lost_nodes)]);
-    table.push(["awaited brokers".into(), nodes(&summary.awaited_brokers)]);
+    table.push(["abandoned node ids".into(), nodes(&summary.lost_nodes)]);
+    table.push(["awaited broker ids".into(), nodes(&summary.awaited_brokers)]);
     let mut text = table.render();
     text += "\nMetadata changes after this point will be lost, including topic settings such as retention.\n";
-    let resuming = "will resume without their lost replicas and may be missing recent records";
+    let resuming = "These partitions will resume without their lost replicas and may be missing recent records";
     for (partitions, consequence) in [
         (&summary.partitions_losing_replicas, resuming),
-        (&summary.partitions_offline, "will stay offline because no surviving replica was in sync"),
+        (&summary.partitions_offline, "These partitions will stay offline because no surviving replica was in sync"),
     ] {
         if !partitions.is_empty() {
             let (count, listed) = (partitions.len(), partitions.len().min(MAX_LOGGED_PARTITIONS));
             let more = if listed < count { ", … (use -o json to list all)" } else { "" };
             let names = &partitions[..listed];
-            let _ = writeln!(text, "These partitions {consequence} ({count}):\n  {}{more}", names.join(", "));
+            let _ = writeln!(text, "{consequence} ({count}):\n  {}{more}", names.join(", "));
         }
     }
     text

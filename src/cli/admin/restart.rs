@@ -102,7 +102,7 @@ async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration)
 }
 
 fn find_node(lab: &LabManifest, predicate: impl Fn(&ManifestNode) -> bool) -> Result<&ManifestNode, CliError> {
-    lab.nodes.iter().find(|node| predicate(node)).ok_or_else(|| not_found("node not found in the lab".to_owned()))
+    lab.nodes.iter().find(|node| predicate(node)).ok_or_else(|| not_found("the lab has no such node".to_owned()))
 }
 
 fn not_found(message: String) -> CliError {

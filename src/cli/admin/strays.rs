@@ -58,7 +58,7 @@ pub(super) async fn run(command: StrayCommand, admin: &AdminClient, output: Outp
         }
         StrayCommand::Purge { topic_id, yes: false } => {
             let message =
-                format!("purging permanently deletes all records of topic id {topic_id}\nhint: add --yes to confirm");
+                format!("a purge permanently deletes all records of topic id {topic_id}\nhint: add --yes to confirm");
             Err(CliError { exit: Exit::Unsafe, message })
         }
         StrayCommand::Purge { topic_id, yes: true } => {

@@ -273,6 +273,8 @@ fn formats_events() {
             partition_epoch: 9,
         }),
         Kind::ControllerChanged(proto::ControllerChanged { before: None, after: 2, epoch: 60 }),
+        Kind::ControllerChanged(proto::ControllerChanged { before: Some(2), after: 2, epoch: 61 }),
+        Kind::NodeChanged(proto::NodeChanged { node_id: 3, draining: true, ..Default::default() }),
         Kind::NodeChanged(proto::NodeChanged {
             node_id: 3,
             before: proto::NodeState::ShuttingDown.into(),
@@ -294,6 +296,8 @@ fn formats_events() {
         "2000-02-29T00:00:00.000Z  partition orders-2: leader 3 -> none, epoch 5",
         "2000-02-29T00:00:00.000Z  partition orders-2: ISR [1,3] -> [1], ELR []",
         "2000-02-29T00:00:00.000Z  controller: none -> 2, epoch 60",
+        "2000-02-29T00:00:00.000Z  controller: epoch 61",
+        "2000-02-29T00:00:00.000Z  node 3: updated, draining, epoch 0",
         "2000-02-29T00:00:00.000Z  node 3: shutting_down -> unregistered, draining, epoch 30",
         "2000-02-29T00:00:00.000Z  topic orders: deleted, partitions 3, id BwcHBwcHBwcHBwcHBwcHBw",
     ];

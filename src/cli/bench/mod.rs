@@ -117,7 +117,7 @@ fn parse_acks(text: &str) -> Result<i16, String> {
     match text {
         "all" | "-1" => Ok(-1),
         "1" => Ok(1),
-        _ => Err("must be 1 or all, because the benchmark counts only acknowledged requests".to_owned()),
+        _ => Err("acks must be `1` or `all`, because the benchmark counts only acknowledged requests".to_owned()),
     }
 }
 

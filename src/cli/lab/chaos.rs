@@ -117,7 +117,7 @@ mod tests {
                 max_down = max_down.max(down);
             }
             for fault in [FaultReport::Killed, FaultReport::Stopped, FaultReport::Paused] {
-                assert!(faults.contains(&fault), "seed {seed}: no node was {fault}");
+                assert!(faults.contains(&fault), "seed {seed}: fault {fault} was never injected");
             }
             assert!(max_down >= 2, "seed {seed}");
         }

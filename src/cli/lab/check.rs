@@ -338,7 +338,7 @@ mod tests {
         let stamp = RecordStamp { run: RUN, lane: LANE, seq: SeqNo(7), sent_at: WallMillis(1_700_000_000_000) };
         let text = stamp.to_string();
         assert_eq!(RecordStamp::parse(text.as_bytes()), Some(stamp));
-        for malformed in ["", "lab", &text[1..], &text[..text.len() - 14], &format!("{text} more")] {
+        for malformed in [&text[1..], &text[..text.len() - 14], &format!("{text} more"), "lab", ""] {
             assert_eq!(RecordStamp::parse(malformed.as_bytes()), None, "{malformed:?}");
         }
     }

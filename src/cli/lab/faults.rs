@@ -60,7 +60,7 @@ pub(super) fn restart(node: NodeId, nodes: &mut LabNodes, load: &Load) -> Result
     Ok(())
 }
 
-/// How often the `saturated` scenario starts the shell command given with `--beside`.
+/// How often the `saturated` scenario starts the shell command given with `--load-command`.
 const COMMAND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Arguments of `dohle busy`, a helper process that only burns CPU.
@@ -84,7 +84,7 @@ pub(in crate::cli) fn run_busy(arguments: &BusyArguments, console: &mut Console)
 
 /// Keeps every CPU busy until the deadline. Also starts `extra_command`, if given, every ten seconds.
 pub(super) async fn saturate_cpus(deadline: Instant, extra_command: Option<&str>, dir: &Path) -> Result<(), LabError> {
-    let log = dir.join("beside.log");
+    let log = dir.join("cpu-load.log");
     let busy = ["busy".to_owned(), "--die-with".to_owned(), host::id().to_string()];
     let busy: Result<Vec<Child>, _> = (0..host::cpu_count()).map(|_| Child::start(&busy, &log)).collect();
     let _busy = busy.map_err(io_error("start the CPU load processes"))?;
@@ -92,7 +92,7 @@ pub(super) async fn saturate_cpus(deadline: Instant, extra_command: Option<&str>
     let mut next = Instant::now();
     while next < deadline {
         if let Some(command) = extra_command {
-            started.push(Child::shell(command, &log).map_err(io_error("start the `--beside` command"))?);
+            started.push(Child::shell(command, &log).map_err(io_error("start the `--load-command` command"))?);
         }
         next += COMMAND_INTERVAL;
         sleep_until(next.min(deadline)).await;

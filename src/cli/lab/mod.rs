@@ -75,7 +75,7 @@ pub(super) struct LabArguments {
     seed: Option<u64>,
     /// Shell command to start every 10 s as extra load in the `saturated` scenario
     #[arg(long, value_name = "COMMAND")]
-    beside: Option<String>,
+    load_command: Option<String>,
     /// Output format of the report
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -142,7 +142,7 @@ async fn run_until_signal(arguments: &LabArguments, world: &World, console: &mut
     };
     match signal {
         Ok(signal) if arguments.headless.is_some() => {
-            console.eprintln(&format!("error: interrupted by {signal} before the scenario finished"));
+            console.print_error(&format!("interrupted by {signal} before the scenario finished"), arguments.output);
             Ok(Exit::Failed)
         }
         Ok(_) => Ok(Exit::Success),

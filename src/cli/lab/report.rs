@@ -385,8 +385,8 @@ impl LabReport {
         let Findings { inconsistent, unexpected, first_lost, .. } = &self.findings;
         text += &format!("\nsent {sent}, acknowledged {acked}, failed {failed}\n");
         text += &format!("read back {found} records from offset 0 with a new consumer\n");
-        text += &format!("lost {lost}, duplicated {duplicated}, reordered {reordered}");
-        text += &format!(", wrong offset {wrong_offset}, inconsistent {inconsistent}, unexpected {unexpected}\n");
+        text += &format!("lost {lost}, duplicated {duplicated}, reordered {reordered}, ");
+        text += &format!("wrong offset {wrong_offset}, inconsistent {inconsistent}, unexpected {unexpected}\n");
         for lost in first_lost {
             text += &format!(
                 "  lost: partition {}, sequence {}, acknowledged at offset {}\n",
@@ -395,7 +395,7 @@ impl LabReport {
         }
         text += &format_spread("write gap per failover", self.timeline.gaps());
         text += &format_spread("time to first new leader", self.timeline.phase(|phases| phases.new_leader_ms));
-        text += &format_spread("time to a fresh client's writes", self.timeline.phase(|phases| phases.fresh_write_ms));
+        text += &format_spread("time until a new client writes", self.timeline.phase(|phases| phases.fresh_write_ms));
         text += &format_spread("time to create a topic", self.timeline.phase(|phases| phases.create_topic_ms));
         if let Some(error) = &self.error {
             text += &format!("error: {error}\n");

@@ -50,7 +50,7 @@ pub(super) async fn run_headless(
     let mut runner = ScenarioRunner { scenario, world, cluster, nodes: &mut nodes, load: &load };
     let error = match scenario {
         Scenario::Chaos => runner.run_chaos(&plan).await?,
-        Scenario::Saturated => runner.run_saturated(&plan, arguments.beside.as_deref()).await?,
+        Scenario::Saturated => runner.run_saturated(&plan, arguments.load_command.as_deref()).await?,
         Scenario::Scale => ScaleScenario::new(world, cluster, runner.nodes, &load, &plan).run().await.err(),
         _ => runner.run(&plan).await?,
     };
@@ -128,7 +128,7 @@ impl ScenarioRunner<'_> {
             sleep_until(started + interval * round).await;
             let Some(node) = self.pick_target(round, &mut rng).await else {
                 return Ok(Some(
-                    "cannot pick a node to fail: a partition has no leader, or no controller is active".to_owned(),
+                    "cannot inject a fault: a partition has no leader, or no controller is active".to_owned(),
                 ));
             };
             if let Some(error) = self.run_failover(node).await? {

@@ -84,7 +84,7 @@ fn render_counts(load: &Load) -> String {
     let state = load.recorder().lock();
     let (checker, timeline) = (&state.checker, &state.timeline);
     let gap = match (timeline.is_in_outage(), timeline.gaps().last()) {
-        (true, _) => "in progress (needs 2 of the 3 voters running, with their data)".to_owned(),
+        (true, _) => "ongoing (writes need 2 of the 3 voters up, with their data)".to_owned(),
         (false, Some(gap)) => format_seconds(*gap),
         (false, None) => "none yet".to_owned(),
     };

@@ -240,7 +240,7 @@ impl Sender {
             }
             let records = Some(batch.records.clone().into());
             let data = PartitionProduceData { index: batch.partition.index.0, records, ..Default::default() };
-            topics.last_mut().expect("`topics` should end with this batch's topic").partition_data.push(data);
+            topics.last_mut().expect("the batch's topic should be last in the list").partition_data.push(data);
         }
         let timeout_ms = i32::try_from(self.options.request_timeout.as_millis()).unwrap_or(i32::MAX);
         ProduceRequest { acks: ACKS_ALL, timeout_ms, topic_data: topics, ..Default::default() }

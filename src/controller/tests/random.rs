@@ -23,7 +23,7 @@ fn invariants_hold_for_random_commands() {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
         let mut world = World::at_level(NODES, [FeatureLevel::DISK_SIZES, FeatureLevel::MAX][seed as usize % 2]);
-        world.pace_ms = 3_000; // short enough that some leader candidates count as recently registered
+        world.step_ms = 3_000; // short enough that some leader candidates count as recently registered
         let mut restarts = 0;
         for _ in 0..STEPS {
             let command = command(&mut rng, &world, &mut restarts);

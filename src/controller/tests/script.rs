@@ -111,7 +111,7 @@ impl ScriptRunner {
                 self.world.recover(&nodes(args.named.get("lost").unwrap_or(&"")));
                 Some(Vec::new())
             }
-            "hear" => {
+            "connected" => {
                 self.world.connected = nodes(args.plain.first().unwrap_or(&""));
                 Some(Vec::new())
             }
@@ -121,8 +121,8 @@ impl ScriptRunner {
                 self.world.controllers = args.named.iter().map(parse_level).collect();
                 Some(Vec::new())
             }
-            "pace" => {
-                self.world.pace_ms = args.plain[0].parse().expect("the pace should be in milliseconds");
+            "clock-step" => {
+                self.world.step_ms = args.plain[0].parse().expect("the step should be in milliseconds");
                 Some(Vec::new())
             }
             "plan" => Some(self.plan(args)),
@@ -190,7 +190,7 @@ impl ScriptRunner {
     fn command(&self, verb: &str, args: &Args<'_>) -> Option<Command> {
         let epoch_of = |node| args.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
         Some(match verb {
-            "found" => Command::CreateCluster(CreateCluster {
+            "bootstrap" => Command::CreateCluster(CreateCluster {
                 cluster: ClusterIdentity { id: CLUSTER, ..Default::default() },
                 initial_voters: (1..)
                     .map(NodeId)
@@ -250,7 +250,7 @@ impl ScriptRunner {
     fn registration(&self, args: &Args<'_>) -> Register {
         let node = args.node();
         let mut it = registration(node.0);
-        if let Some(incarnation) = args.named.get("run") {
+        if let Some(incarnation) = args.named.get("incarnation") {
             it.incarnation = IncarnationId(text_id(incarnation));
         }
         if let Some(disks) = args.named.get("disk") {
@@ -380,7 +380,7 @@ impl ScriptRunner {
 
     /// Returns the planned reassignments, one per line.
     fn plan(&self, args: &Args<'_>) -> Vec<String> {
-        let evacuated = nodes(args.named.get("emptied").unwrap_or(&"")).into_iter().collect();
+        let evacuated = nodes(args.named.get("evacuate").unwrap_or(&"")).into_iter().collect();
         let planned = plan(&self.world.image, &evacuated);
         let list = |nodes: &[NodeId]| nodes.iter().map(|it| it.to_string()).collect::<Vec<_>>().join(",");
         let format_move = |it: &Reassignment| {
@@ -394,7 +394,7 @@ impl ScriptRunner {
         topic.partitions().map(|(index, it)| format!("{name}-{index} {}", describe(it))).collect()
     }
 
-    /// Runs a failure detector command, such as `at 120 broken 1` or `until 900 heard=2,3`.
+    /// Runs a failure detector command, such as `at 120 broken 1` or `until 900 heartbeats=2,3`.
     fn run_liveness(&mut self, verb: &str, args: &Args<'_>) -> Option<Vec<String>> {
         let time = Millis(args.plain.first()?.parse().ok()?);
         match verb {
@@ -403,15 +403,15 @@ impl ScriptRunner {
                 let reporter = args.number("by").map_or(NodeId(0), NodeId);
                 for node in nodes(args.plain.get(2)?) {
                     match *args.plain.get(1)? {
-                        "expect" => self.liveness.track(node, time),
-                        "heard" => self.liveness.on_heartbeat(node, time),
-                        "goodbye" => self.liveness.on_stream_closed(node, true, time),
+                        "track" => self.liveness.track(node, time),
+                        "heartbeat" => self.liveness.on_heartbeat(node, time),
+                        "closed" => self.liveness.on_stream_closed(node, true, time),
                         "broken" => self.liveness.on_stream_closed(node, false, time),
-                        "refused" => self.liveness.on_probe_refused(node),
-                        "taken" => self.liveness.on_probe_accepted(node),
-                        "answered" => self.liveness.on_probe_response(node, time),
-                        "unanswered" => self.liveness.on_probe_failed(node, time),
-                        "lost" => self.liveness.on_peer_report(reporter, node, time),
+                        "probe-refused" => self.liveness.on_probe_refused(node),
+                        "probe-accepted" => self.liveness.on_probe_accepted(node),
+                        "probe-response" => self.liveness.on_probe_response(node, time),
+                        "probe-failed" => self.liveness.on_probe_failed(node, time),
+                        "unreachable" => self.liveness.on_peer_report(reporter, node, time),
                         _ => return None,
                     }
                 }
@@ -426,9 +426,9 @@ impl ScriptRunner {
         }
     }
 
-    /// Ticks the failure detector, with heartbeats from the nodes in `heard=`. Each fenced node is reported once.
+    /// Ticks the failure detector, with heartbeats from the nodes in `heartbeats=`. Each fenced node is reported once.
     fn tick_until(&mut self, until: Millis, args: &Args<'_>) -> Vec<String> {
-        let alive = nodes(args.named.get("heard").unwrap_or(&""));
+        let alive = nodes(args.named.get("heartbeats").unwrap_or(&""));
         let mut lines = Vec::new();
         let step = args.number("stall").unwrap_or(50);
         while self.now.0 + step <= until.0 {
@@ -458,7 +458,7 @@ impl Printer<'_> {
 
     fn record(&self, record: &MetadataRecord) -> Vec<String> {
         vec![match record {
-            MetadataRecord::ClusterCreated { .. } => "ClusterFounded".to_owned(),
+            MetadataRecord::ClusterCreated { .. } => "ClusterCreated".to_owned(),
             MetadataRecord::FeatureLevelSet { level } => format!("FeatureLevelSet {level}"),
             MetadataRecord::FeatureSet { feature, level } => format!("FeatureSet {feature}={level}"),
             MetadataRecord::ControllerActivated { node, epoch, activation } => {
@@ -537,7 +537,7 @@ impl Printer<'_> {
             Ok(Reply::AlteredPartitions(all)) => {
                 all.iter().map(|it| format_outcome(&altered(it), &it.outcome)).collect()
             }
-            Ok(Reply::PartitionOutcomes(all)) if all.is_empty() => vec!["nobody".to_owned()],
+            Ok(Reply::PartitionOutcomes(all)) if all.is_empty() => vec!["no partitions".to_owned()],
             Ok(Reply::PartitionOutcomes(all)) => {
                 all.iter().map(|it| format_outcome(&format!("{}-{}", it.topic, it.partition), &it.outcome)).collect()
             }

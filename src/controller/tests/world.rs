@@ -29,7 +29,7 @@ pub(crate) struct World {
     pub controllers: Vec<ControllerLevel>,
     pub now: WallMillis,
     /// The simulated time between commands. By default, enough time passes that no node counts as newly registered.
-    pub pace_ms: i64,
+    pub step_ms: i64,
     pub recovery: RecoveryId,
     commands: u128,
 }
@@ -43,7 +43,7 @@ impl World {
             connected: Vec::new(),
             controllers: Vec::new(),
             now: WallMillis(1_000_000),
-            pace_ms: 60_000,
+            step_ms: 60_000,
             recovery: RecoveryId::default(),
             commands: 0,
         }
@@ -100,7 +100,7 @@ impl World {
     /// Runs a command, encodes and decodes its records, applies them and checks the invariants.
     pub fn run(&mut self, command: &Command) -> (Vec<MetadataRecord>, Result<Reply, Rejection>) {
         self.commands += 1;
-        self.now.0 += self.pace_ms;
+        self.now.0 += self.step_ms;
         let at = MetadataIndex(self.index.0 + 1);
         let env = Env {
             index: at,

@@ -96,7 +96,7 @@ mod tests {
         while map.put(&keys.to_be_bytes(), Offset(keys * 3)) {
             keys += 1;
         }
-        assert!(map.put(&7i64.to_be_bytes(), Offset(21)), "updating an existing key needs no free slot");
+        assert!(map.put(&7i64.to_be_bytes(), Offset(21)), "a full map should still update an existing key");
         assert_eq!(keys, 900);
         assert!((0..keys).all(|key| map.get(&key.to_be_bytes()) == Some(Offset(key * 3))));
         assert!((keys..2 * keys).all(|key| map.get(&key.to_be_bytes()).is_none()));

@@ -354,7 +354,7 @@ fn corruption_not_caused_by_a_crash_is_reported_and_not_truncated() {
 
     file(&disk, "00000000000000000000.log").set_len(first).expect("disk I/O succeeds");
     let error = open(&disk, LastShutdown::ProcessCrash, 2).err().expect("a durable batch is missing");
-    assert!(error.to_string().contains("ends at 1, but was durable up to 2"), "{error}");
+    assert!(error.to_string().contains("ends at offset 1, but was flushed up to 2"), "{error}");
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl FetchResult {
         let until = match &self.records {
             ReadLocation::Memory(slice) => slice.next,
             ReadLocation::File(_, next) => *next,
-            ReadLocation::Cold(_) => unreachable!("an uncached read should have been located on disk by now"),
+            ReadLocation::Cold(_) => unreachable!("`locate` should have resolved the read to a position in a file"),
         };
         self.aborted = std::mem::take(&mut self.search).run(until)?;
         Ok(self)

@@ -73,7 +73,7 @@ mod tests {
         }
         let sizes = shares.iter().map(|share| share.bytes).collect();
         drop(shares);
-        assert_eq!(total.0.load(Ordering::Relaxed), 0, "dropping the shares should release all memory");
+        assert_eq!(total.0.load(Ordering::Relaxed), 0, "dropping every log's share should free all memory");
         sizes
     }
 
@@ -83,6 +83,6 @@ mod tests {
         assert_eq!(simulate(100, wanted), [wanted; 100], "every log should get all the memory it wants");
         let many = simulate(5_000, wanted);
         let (min, max) = (many.iter().min().unwrap(), many.iter().max().unwrap());
-        assert!(*min > MAX_TAIL_BYTES / 5_000 / 2, "unfair shares: smallest {min}, largest {max}");
+        assert!(*min > MAX_TAIL_BYTES / 5_000 / 2, "memory is shared unfairly: logs got from {min} to {max} bytes");
     }
 }

@@ -123,7 +123,7 @@ mod tests {
         let mut watches = Watches::default();
         watches.arm(&kept);
         (1..10_000).for_each(|tag| watches.arm(&Watch::new(tag, &queue)));
-        assert!(watches.armed.len() <= MIN_PRUNE_LEN, "{} watches were not pruned", watches.armed.len());
+        assert!(watches.armed.len() <= MIN_PRUNE_LEN, "pruning left too many watches: {}", watches.armed.len());
         assert!(Arc::ptr_eq(&watches.armed[0], &kept));
     }
 }

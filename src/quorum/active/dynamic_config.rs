@@ -17,7 +17,7 @@ pub(crate) fn validate(scope: &ConfigScope, name: &str, value: &str) -> Result<(
         return Err(format!("{name} = {value} would have no effect: {reason}"));
     }
     if name != key.name && key.name.starts_with("max.connection") && value == Value::Integer(0) {
-        return Err(format!("{name} = 0: expected at least 1, or no client could connect to this listener to undo it"));
+        return Err(format!("{name} must be at least 1, because 0 would lock every client out of the listener"));
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ impl InternalTopicExpander {
         info!(
             event = "internal_topic.replicas_added",
             topic = internal.name,
-            "started raising an internal topic to its configured replication"
+            "started adding replicas to an internal topic to reach its configured replication factor"
         );
         // If the command fails, the next check retries it.
         if let Err(error) = self.controller.submit(command, internal_origin("GrowInternalTopic")).await {
@@ -46,7 +46,7 @@ impl InternalTopicExpander {
                 event = "internal_topic.add_replicas_failed",
                 topic = internal.name,
                 %error,
-                "failed to raise the replication of an internal topic"
+                "failed to add replicas to an internal topic"
             );
         }
     }

@@ -269,7 +269,7 @@ impl Bootstrap {
         let member = plan.by_directory(directory).ok_or_else(not_listed)?;
         match self.me.node {
             Some(configured) if configured != member.node => {
-                Err(format!("the plan assigns node id {}, but the node was started with id {configured}", member.node))
+                Err(format!("the bootstrap plan gives this node id {}, but its own id is {configured}", member.node))
             }
             _ => Ok(()),
         }
@@ -443,9 +443,7 @@ impl Bootstrap {
             (Ok(_), Some(_)) => {
                 RoundOutcome::Wait(format!("waiting for {} to bootstrap the cluster", self.me.seeds[0]))
             }
-            (Ok(_), None) => {
-                RoundOutcome::Wait("this node is not a seed, and the seeds have no cluster yet".to_owned())
-            }
+            (Ok(_), None) => RoundOutcome::Wait("this node is waiting for the seed nodes to form a cluster".to_owned()),
         }
     }
 
@@ -476,7 +474,7 @@ impl Bootstrap {
             problems.push("two seeds have the same node id".to_owned());
         }
         if directories.len() < voters.len() {
-            problems.push("two seeds are the same node".to_owned());
+            problems.push("two seed addresses point to the same node".to_owned());
         }
         if voters.len() > MAX_INITIAL_VOTERS {
             problems.push(format!("cannot bootstrap a cluster with more than {MAX_INITIAL_VOTERS} seeds"));
@@ -527,7 +525,7 @@ fn to_initial_voter(
     }
     if seed.pending_cluster_id.is_some() {
         return Err(format!(
-            "{address} is bootstrapping another cluster; if most of its voters are lost, empty its data directory"
+            "{address} is bootstrapping another cluster; if that cluster lost its quorum, wipe the node's data"
         ));
     }
     let directory = decode_directory(&seed.directory_id).ok_or_else(|| format!("{address} has no directory id"))?;

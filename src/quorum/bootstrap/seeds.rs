@@ -52,7 +52,7 @@ impl Seeds {
             let send = |channel| async { ControllerClient::new(channel).prepare(plan.clone()).await };
             match call(peer, send).await {
                 Ok(proto::PrepareReply { rejection_reason: rejection }) => {
-                    rejection.map(|reason| format!("{address} rejected the plan: {reason}"))
+                    rejection.map(|reason| format!("{address} rejected the bootstrap plan: {reason}"))
                 }
                 Err(error) => Some(error.to_string()),
             }
@@ -70,7 +70,7 @@ impl Seed {
             Ok(reply) => reply.state.ok_or_else(|| format!("{address} sent an unrecognized response")),
             Err(error @ PeerError::Unreachable { .. }) => Err(error.to_string()),
             Err(_) if serves_kafka(&*self.network, address).await => {
-                Err(format!("{address} is a port for Kafka clients: seeds are peer ports"))
+                Err(format!("{address} is a Kafka client port; a seed needs a peer port"))
             }
             Err(error) => Err(error.to_string()),
         }

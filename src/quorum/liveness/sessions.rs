@@ -374,9 +374,9 @@ impl<S: Stream<Item = Result<proto::SessionRequest, Status>> + Unpin> Session<S>
                 return Ok(());
             }
             (Message::Hello(_), Some(_)) => {
-                return Err(Status::failed_precondition("received a second Hello in a session"));
+                return Err(Status::failed_precondition("the node sent a second Hello message in one session"));
             }
-            (_, None) => return Err(Status::failed_precondition("a session must begin with Hello")),
+            (_, None) => return Err(Status::failed_precondition("a session must begin with a Hello message")),
         };
         self.events.send(event).await.map_err(|_| Status::unavailable("the controller is shutting down"))
     }

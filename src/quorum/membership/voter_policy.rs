@@ -257,7 +257,7 @@ mod tests {
         assert!(!policy.has_slot_for(NodeId(4), &[voter(1), voter(2), voter(3)]));
         let silent = member(2, true, 2 * UNRESPONSIVE);
         let voters = next(&[voter(1), silent, voter(4), learner(3)]);
-        assert_eq!(voters, [1, 2, 4], "voters should not be spread over racks while one is unresponsive");
+        assert_eq!(voters, [1, 2, 4], "rack balancing should wait while a voter is unresponsive");
         let voters = next(&[voter(1), voter(2), voter(4), learner(5)]);
         assert_eq!(voters, [1, 2, 4], "a learner with an unknown rack should not replace a voter");
     }

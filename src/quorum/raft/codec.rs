@@ -23,7 +23,7 @@ type RaftMembership = Membership<RaftId, Member>;
 
 /// Returns the error for a message that lacks a required field.
 pub(crate) fn missing_field(part: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("a Raft message has no {part}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("received a Raft message that has no {part}"))
 }
 
 pub(crate) fn encode_vote(vote: &VoteOf<Types>) -> proto::Vote {
@@ -98,8 +98,7 @@ fn encode_membership(membership: &RaftMembership) -> proto::Membership {
 fn decode_membership(membership: proto::Membership) -> io::Result<RaftMembership> {
     let voters = |set: proto::VoterSet| set.raft_ids.into_iter().map(RaftId).collect();
     let member = |member: proto::Member| {
-        let directory =
-            member.directory_id.as_ref().try_into().map_err(|_| missing_field("directory id of 16 bytes"))?;
+        let directory = member.directory_id.as_ref().try_into().map_err(|_| missing_field("valid directory id"))?;
         let decoded =
             Member { node: NodeId(member.node_id), directory: DirectoryId(Uuid(directory)), address: member.address };
         Ok((RaftId(member.raft_id), decoded))

@@ -408,7 +408,7 @@ impl LogTail {
         if self.entries.is_empty() {
             self.end = entry.index();
         }
-        assert!(entry.index() == self.end, "appended entry {}, but expected index {}", entry.index(), self.end);
+        assert!(entry.index() == self.end, "the new entry has index {}, expected {}", entry.index(), self.end);
         self.entries.push_back((entry, bytes));
         self.end += 1;
         self.bytes += bytes;

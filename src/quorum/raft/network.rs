@@ -316,7 +316,7 @@ pub(crate) fn check_recipient(ours: ClusterIdentity, me: RaftId, cluster: &[u8],
         return Ok(());
     }
     let wanted = RaftId(to);
-    Err(Status::failed_precondition(format!("this is voter {me}, not {wanted}: its disk was replaced or wiped")))
+    Err(Status::failed_precondition(format!("this node is voter {me}, not {wanted}: was its disk replaced?")))
 }
 
 /// Returns the gRPC status for a malformed request.

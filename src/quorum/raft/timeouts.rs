@@ -141,7 +141,7 @@ mod tests {
         }
         now = deliver_heartbeats(&mut timeouts, now + LATENCY_MEMORY, ms(100));
         let after_pause = timeouts.election_deadline(ms(1), 0.0, now) - now;
-        assert!(after_pause <= ms(1_200), "one pause should at most double the timeout");
+        assert!(after_pause <= ms(1_200), "one late heartbeat should at most double the election timeout");
         assert_eq!(timeouts.slack(now + LATENCY_MEMORY), Duration::ZERO);
     }
 

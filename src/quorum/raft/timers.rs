@@ -187,7 +187,7 @@ async fn watch_voter(
         // A dying process may still accept connections briefly. In that case, the next iteration probes again.
         if disconnected && probe_port(Arc::clone(network), voter.address.clone()).await == PortStatus::Refused {
             if is_expected(voter.id.node()) {
-                info!(event = "quorum.peer_stopped", voter = %voter.id, "a stopping or fenced controller has exited");
+                info!(event = "quorum.peer_stopped", voter = %voter.id, "another controller exited, as expected");
             } else {
                 warn!(event = "quorum.peer_died", voter = %voter.id, "detected that another controller's process died");
             }

@@ -89,7 +89,7 @@ pub struct EncodedRecords(pub Bytes);
 
 impl fmt::Display for EncodedRecords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes of metadata records", self.0.len())
+        write!(f, "metadata records ({} bytes)", self.0.len())
     }
 }
 

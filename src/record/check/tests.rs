@@ -107,7 +107,7 @@ fn malformed_records_are_rejected() {
     let malformed = |record, reason| RecordError::Malformed { record, reason };
     let first = HEADER_LEN; // a record starts with its length, attributes, timestamp delta and offset delta
     assert_eq!(corrupt_records(|b| b[first + 3] = 2), RecordError::OffsetDelta { record: 0, offset_delta: 1 });
-    assert_eq!(corrupt_records(|b| b[first] += 2), malformed(0, "trailing bytes after the last field"));
+    assert_eq!(corrupt_records(|b| b[first] += 2), malformed(0, "extra bytes follow the last field"));
     assert_eq!(corrupt_records(|b| b[first] = 0), malformed(0, "the record is empty"));
     assert_eq!(corrupt_records(|b| b[first] = 0x7e), malformed(0, "the record length is out of bounds"));
     assert_eq!(corrupt_records(|b| b[first + 4] = 0x7e), malformed(0, "the key length is out of bounds"));
@@ -116,7 +116,7 @@ fn malformed_records_are_rejected() {
     assert_eq!(corrupt_records(|b| b[first + 10] = 0x7e), malformed(0, "invalid header count"));
     assert_eq!(corrupt_records(|b| b[first + 10] = 1), malformed(0, "invalid header count"));
     assert_eq!(corrupt_records(|b| b[first + 11] = 0x7e), malformed(0, "a header length is out of bounds"));
-    assert_eq!(corrupt_records(|b| b.push(0)), malformed(3, "trailing bytes after the last record"));
+    assert_eq!(corrupt_records(|b| b.push(0)), malformed(3, "extra bytes follow the last record"));
     assert_eq!(corrupt_records(|b| b.truncate(b.len() - 1)), malformed(2, "the record length is out of bounds"));
     let more = |b: &mut Vec<u8>| {
         put_i32(b, 57, i32::MAX);
@@ -171,7 +171,7 @@ fn every_rejected_record_is_reported() {
     };
     let (kind, records, message) = validate(BatchRules { keys_required: true, ..RULES });
     assert_eq!((kind, records), (RecordErrorKind::Invalid, vec![0, 3]));
-    assert_eq!(message, "Compacted topic cannot accept message without key, and 1 more were rejected");
+    assert_eq!(message, "Compacted topic cannot accept message without key, and 1 more record(s) were rejected");
     let (kind, records, _) = validate(BatchRules { keys_required: true, timestamps, ..RULES });
     assert_eq!((kind, records), (RecordErrorKind::InvalidTimestamp, vec![0, 2, 3]));
 

@@ -179,9 +179,9 @@ impl Harness {
             "lead" => self.lead(args),
             "append" | "flush" | "open" | "ack" | "close" | "tick" | "metadata" | "broker" | "policy" | "outcome"
             | "log_start" => self.leader_event(args),
-            "may_append" | "latest" | "low_watermark" | "isr" | "cut_off" | "resign" => self.leader_query(args),
-            "follow" | "detach" | "connect" | "opened" | "data" | "flushed" | "marks" | "moved_start" | "closed"
-            | "truncated" | "restarted" => self.follower_event(args),
+            "may_append" | "latest" | "low_watermark" | "isr" | "isolated" | "resign" => self.leader_query(args),
+            "follow" | "detach" | "connect" | "opened" | "data" | "flushed" | "watermarks" | "moved_start"
+            | "closed" | "truncated" | "restarted" => self.follower_event(args),
             "producers" | "produce" | "replicate" | "marker" | "offsets" | "truncate" | "expire" | "restart"
             | "snapshot" | "committed" | "stable" => self.producer_event(args),
             _ => self.waiter_event(args),
@@ -316,7 +316,7 @@ impl Harness {
             "latest" => leader.latest_offset().map_or_else(|e| e.to_string(), |offset| offset.to_string()),
             "low_watermark" => leader.low_watermark().to_string(),
             "isr" => format!("{} under min isr: {}", list(&leader.isr()), leader.is_under_min_isr()),
-            "cut_off" => leader.is_isolated().to_string(),
+            "isolated" => leader.is_isolated().to_string(),
             _ => {
                 let follower = self.leader.take().unwrap().resign();
                 let text = format!("replica end={} hw={}", follower.log().end, follower.high_watermark());
@@ -332,7 +332,7 @@ impl Harness {
             let text = match effect {
                 LeaderEffect::HighWatermark(offset) => format!("high watermark {offset}"),
                 LeaderEffect::WakeAt(at) => format!("wake at {}", at.0),
-                LeaderEffect::RejectStream(stream) => format!("refuse stream {}", stream.0),
+                LeaderEffect::RejectStream(stream) => format!("reject stream {}", stream.0),
                 LeaderEffect::ProposeIsr(proposal) => {
                     let isr: Vec<_> = proposal.isr.iter().map(|(id, epoch)| format!("{id}@{epoch}")).collect();
                     let (attempt, leader_epoch) = (proposal.attempt, proposal.leader_epoch);
@@ -386,7 +386,7 @@ impl Harness {
                 }
             }
             "flushed" => follower.on_flushed(Offset(args.position(1)), &mut effects),
-            "marks" => follower.on_watermarks(stream(), watermarks(args), &mut effects),
+            "watermarks" => follower.on_watermarks(stream(), watermarks(args), &mut effects),
             "moved_start" => follower.on_log_start(Offset(args.position(1)), &mut effects),
             "closed" => follower.on_stream_closed(stream(), &mut effects),
             "truncated" => {
@@ -499,8 +499,8 @@ impl Harness {
             "high_watermark" => {
                 self.produce_waiters.on_high_watermark(Offset(args.position(1)), |token| done.push(token));
             }
-            "cut" => self.produce_waiters.on_truncated(Offset(args.position(1)), |token| done.push(token)),
-            "deposed" => self.produce_waiters.drain(|token| done.push(token)),
+            "truncate_waiters" => self.produce_waiters.on_truncated(Offset(args.position(1)), |token| done.push(token)),
+            "drain_waiters" => self.produce_waiters.drain(|token| done.push(token)),
             other => panic!("unknown command: {other}"),
         }
         self.output.extend(done);
@@ -583,7 +583,7 @@ fn outcome(args: &Args<'_>) -> ProposalOutcome {
             partition_epoch: PartitionEpoch(args.value_or("partition_epoch", 0) as i32),
             isr: args.nodes("isr").unwrap_or_default(),
         },
-        "refused" => ProposalOutcome::Rejected,
+        "rejected" => ProposalOutcome::Rejected,
         "outdated" => ProposalOutcome::Outdated,
         _ => ProposalOutcome::Unknown,
     }

@@ -42,7 +42,7 @@ enum DataFrameError {
     Record(#[from] RecordError),
     #[error(transparent)]
     Partition(#[from] PartitionError),
-    #[error("batch has leader epoch {batch}, which is newer than the leader's epoch {leader}")]
+    #[error("a replicated batch has leader epoch {batch}, which is newer than the leader's current epoch {leader}")]
     FutureEpoch { batch: LeaderEpoch, leader: LeaderEpoch },
     #[error("the data frame contains no records")]
     Empty,

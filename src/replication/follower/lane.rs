@@ -44,9 +44,7 @@ pub(super) struct ConnectTarget {
 enum DialError {
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error(
-        "{address} does not match the current registration of broker {wanted}; it identified itself as broker {found}"
-    )]
+    #[error("the node at {address} claims to be broker {found} and does not match the registration of broker {wanted}")]
     WrongBroker { address: String, wanted: NodeId, found: NodeId },
     #[error("the leader did not respond with a HelloAck")]
     NoHelloAck,

@@ -67,7 +67,7 @@ impl proto::controller_server::Controller for ControllerService {
         let proto::JoinQuorumRequest { cluster_id, member, is_raft_running } = request.into_inner();
         let controller = self.controller_for(&cluster_id)?;
         let member = member.as_ref().and_then(Member::from_message);
-        let member = member.ok_or_else(|| Status::invalid_argument("the request has no valid member"))?;
+        let member = member.ok_or_else(|| Status::invalid_argument("the JoinQuorum request lacks a valid `member`"))?;
         let result = match controller.on_join(member, is_raft_running) {
             Ok(has_slot) => JoinResult::HasVoterSlot(has_slot),
             Err(leader) => JoinResult::NotActive(not_active(leader)),

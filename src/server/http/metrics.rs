@@ -105,7 +105,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Writes the process metrics. Omits any that cannot be read, for example on a system without `/proc`.
 pub(crate) fn write_process(disk: &dyn Disk, out: &mut Exposition) {
-    let mut version = out.gauge("dohle_build_info", "The Dohle version, as a label.");
+    let mut version = out.gauge("dohle_build_info", "Always 1. The `version` label holds the Dohle version.");
     version.sample(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
     if let Ok(descriptors) = disk.list(Path::new("/proc/self/fd")) {
         out.gauge("process_open_fds", "Open file descriptors.").value(descriptors.len());
@@ -199,10 +199,10 @@ fn name_and_help(kind: TrafficKind) -> (&'static str, &'static str) {
             "Produced batches that failed, excluding not-leader errors and duplicates.",
         ),
         TrafficKind::FetchRequests => {
-            ("kafka_server_brokertopicmetrics_totalfetchrequests_total", "Partition reads for client fetches.")
+            ("kafka_server_brokertopicmetrics_totalfetchrequests_total", "Partition reads for Fetch requests.")
         }
         TrafficKind::FailedFetchRequests => {
-            ("kafka_server_brokertopicmetrics_failedfetchrequests_total", "Failed partition reads for fetches.")
+            ("kafka_server_brokertopicmetrics_failedfetchrequests_total", "Partition reads that failed.")
         }
     }
 }
@@ -218,7 +218,7 @@ fn write_logs(partitions: &[Arc<Partition>], image: &Image, out: &mut Exposition
         .for_each(|(it, ends, _)| start.sample(&[("topic", &it.name), ("partition", &it.index)], ends.log_start));
     let mut end = out.gauge("kafka_log_log_logendoffset", "Offset of the partition's next record.");
     known.iter().for_each(|(it, ends, _)| end.sample(&[("topic", &it.name), ("partition", &it.index)], ends.end));
-    let mut lag = out.gauge("kafka_cluster_partition_laststableoffsetlag", "Last stable offset lag in offsets.");
+    let mut lag = out.gauge("kafka_cluster_partition_laststableoffsetlag", "High watermark minus last stable offset.");
     for (it, ..) in &known {
         lag.sample(&[("topic", &it.name), ("partition", &it.index)], it.last_stable_offset_lag());
     }

@@ -148,7 +148,7 @@ impl Acceptor {
     /// Passes a connection to the next reactor. Blocks the accept loop while the connection limits are reached.
     async fn assign(&mut self, from: SocketAddr, stream: Box<dyn DetachedStream>) {
         let Ok(slot) = self.quota.acquire(from.ip()).await else {
-            return warn!(event = "kafka.too_many_connections", %from, "rejected a connection: reached {MAX_PER_IP}");
+            return warn!(event = "kafka.too_many_connections", %from, "rejected a connection over {MAX_PER_IP}");
         };
         let (context, config, closing) = (self.context.clone(), self.config, self.closing.clone());
         self.next = (self.next + 1) % self.reactors.len();

@@ -97,7 +97,7 @@ pub struct DecompressionPool {
 
 impl DecompressionPool {
     pub fn new(executor: &dyn Executor) -> Self {
-        let workers = (0..DECOMPRESSION_THREADS).map(|_| executor.worker("batch-open")).collect();
+        let workers = (0..DECOMPRESSION_THREADS).map(|_| executor.worker("decompression")).collect();
         Self { workers, next: AtomicUsize::new(0) }
     }
 

@@ -22,7 +22,7 @@ impl PeerRequestHandler {
     /// broker then returns NOT_COORDINATOR to its client.
     pub async fn handle(&self, request: KafkaRequest) -> Result<Bytes, Status> {
         if request.cluster_id.as_ref() != self.0.cluster().0.0.as_slice() {
-            return Err(Status::failed_precondition("this node belongs to another cluster"));
+            return Err(Status::failed_precondition("the request's cluster id does not match this node's"));
         }
         if request.forwarded_for.is_some() {
             return Err(Status::unimplemented("forwarded client requests are not supported"));

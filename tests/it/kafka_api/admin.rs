@@ -325,7 +325,7 @@ fn debug_level_set_at_runtime_logs_partition_errors() {
     wire.try_produce("__consumer_offsets", batch(b"forged"));
     assert_eq!(
         cluster.wait_for_event(1, "partition.request_rejected")["error"],
-        "only coordinators write to an internal topic"
+        "clients may not write to an internal topic"
     );
 }
 

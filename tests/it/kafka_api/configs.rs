@@ -114,7 +114,7 @@ fn error_names_a_resource_that_cannot_be_configured() {
     let resources = vec![change(CLIENT_METRICS, "all", &[("interval.ms", SET, Some("1000"))])];
     let response = wire.call_latest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
     let message = response.responses[0].error_message.as_ref().map(Text::as_str);
-    assert_eq!(message, Some("client metrics \"all\" has no configuration that can be changed"));
+    assert_eq!(message, Some("the configuration of client metrics \"all\" cannot be changed"));
 }
 
 #[test]

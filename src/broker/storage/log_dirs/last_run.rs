@@ -41,7 +41,7 @@ impl LogDirs {
                     event = "log_dir.last_run_unreadable",
                     %dir,
                     %error,
-                    "failed to read last-run.json; it is ignored"
+                    "ignoring last-run.json because the file could not be read"
                 );
                 None
             });

@@ -171,7 +171,7 @@ impl ResetScope {
         committed: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<Vec<TopicPartition>, CliError> {
         if self.all_topics && committed.is_empty() {
-            let message = "group has no committed offsets\nhint: select topics with --topic".to_owned();
+            let message = "the group has no committed offsets\nhint: select topics with --topic".to_owned();
             return Err(CliError { exit: Exit::Failed, message });
         }
         if self.all_topics {

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     fn reader(history: &Arc<EventHistory>, follow: bool) -> EventReader {
-        let permit = Arc::clone(&history.readers).try_acquire_owned().expect("the reader limit should not be reached");
+        let permit = Arc::clone(&history.readers).try_acquire_owned().expect("a reader permit should be available");
         EventReader { history: Arc::clone(history), last_read: 0, follow, _permit: permit }
     }
 

@@ -15,7 +15,7 @@ pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out
         write_replicas(image, broker.node(), out);
         write_state(image, broker.node(), out);
         let strays = image.nodes().get(broker.node()).into_iter().flat_map(|node| node.strays.values());
-        out.gauge("dohle_stray_replicas", "Stray replicas that this broker has set aside.")
+        out.gauge("dohle_stray_replicas", "Replicas on this broker whose topic is not in the metadata.")
             .value(strays.map(|topic| topic.partitions.len()).sum::<usize>());
         let offline = broker.offline_replicas().len();
         out.gauge("kafka_server_replicamanager_offlinereplicacount", "Offline replicas on this broker.").value(offline);

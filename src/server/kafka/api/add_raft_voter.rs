@@ -35,7 +35,7 @@ async fn add(context: &RequestContext, request: &AddRaftVoterRequest) -> Result<
     let has_role = view.nodes().get(voter.node).is_none_or(|node| node.registration.roles.controller);
     if !has_role || !voter.is_registered(context) {
         let reason =
-            format!("no node {} with directory {} and the controller role exists", voter.node, voter.directory);
+            format!("node {} is not a registered controller with directory id {}", voter.node, voter.directory);
         return Err(ApiError::with_reason(ErrorCode::InvalidRequest, reason));
     }
     voter.set_membership(context, "always", authorized).await?;

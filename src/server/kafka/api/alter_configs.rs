@@ -181,7 +181,7 @@ fn parse_target(resource_type: i8, name: &Text) -> Result<ConfigTarget, ApiError
         GROUP if name.is_empty() => Err(invalid("Default group resources are not allowed.")),
         GROUP => Ok(ConfigTarget::Group(name.to_string())),
         CLIENT_METRICS => {
-            Err(invalid(format!("{} {name:?} has no configuration that can be changed", type_name(CLIENT_METRICS))))
+            Err(invalid(format!("the configuration of {} {name:?} cannot be changed", type_name(CLIENT_METRICS))))
         }
         other => Err(invalid(format!("Unknown resource type {other}"))),
     }

@@ -226,7 +226,7 @@ fn to_synonym(key: &Key, entry: &SourcedValue) -> Option<DescribeConfigsSynonym>
 /// Returns the key's documentation. If the key has no effect in Dohle, appends a sentence that explains why.
 fn documentation(key: &Key) -> Text {
     match ignore_reason(key.name).or_else(|| unsupported_reason(key)) {
-        Some(reason) => format!("{} It has no effect: {reason}.", key.doc).into(),
+        Some(reason) => format!("{} This setting has no effect in Dohle: {reason}.", key.doc).into(),
         None => Text::from_static(key.doc),
     }
 }

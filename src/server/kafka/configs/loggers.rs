@@ -58,14 +58,14 @@ pub(crate) fn alter(context: &RequestContext, change: &Alteration, validate_only
 fn parse_level((logger, operation): (String, ConfigOperation)) -> Result<LogLevel, ApiError> {
     let invalid_config = |message: String| ApiError::new(ErrorCode::InvalidConfig, message);
     if logger != ROOT {
-        return Err(invalid_config(format!("Logger {logger} does not exist! The only one is {ROOT}.")));
+        return Err(invalid_config(format!("Logger {logger} does not exist! The only logger is {ROOT}.")));
     }
     let ConfigOperation::Set(value) = operation else {
-        return Err(invalid(format!("The level of the {ROOT} logger can only be set.")));
+        return Err(invalid(format!("The {ROOT} logger supports only the SET operation.")));
     };
     let found = LEVELS.into_iter().find_map(|(name, level)| name.eq_ignore_ascii_case(&value).then_some(level));
     let names = || LEVELS.map(|(name, _)| name).join(", ");
     found.ok_or_else(|| {
-        invalid_config(format!("Cannot set the log level of {ROOT} to {value}: it is none of {}.", names()))
+        invalid_config(format!("Cannot set the log level of {ROOT} to {value}. Valid levels are {}.", names()))
     })
 }

@@ -213,7 +213,7 @@ mod tests {
         let (first, lease) = sessions.check_out(id, 1, false, now).unwrap();
         assert_eq!(error(id, 2, false), Some(invalid_epoch), "a checked-out session should reject other requests");
         lease.check_in(first, now);
-        assert_eq!(error(id, 1, false), Some(invalid_epoch), "an epoch should be usable only once");
+        assert_eq!(error(id, 1, false), Some(invalid_epoch), "a session epoch should not be reusable");
         let (_, lease) = sessions.check_out(id, 2, false, now).unwrap();
         drop(lease);
         assert_eq!(error(id, 3, false), Some(not_found), "dropping the lease should close the session");

@@ -145,7 +145,7 @@ impl ListenerQuota {
             if !std::mem::replace(&mut has_warned, true) {
                 warn!(
                     event = "kafka.connection_limit_reached",
-                    listener, "stopped accepting connections: reached {MAX_CONNECTIONS}"
+                    listener, "stopped accepting connections because the {MAX_CONNECTIONS} limit was reached"
                 );
             }
             changed.await;
