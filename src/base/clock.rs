@@ -15,7 +15,6 @@ impl WallMillis {
     }
 }
 
-/// The wall clock of this node.
 pub trait WallClock: Send + Sync + 'static {
     fn now(&self) -> WallMillis;
 }

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use super::ids::Uuid;
 
-/// A file system.
 pub trait Disk: Send + Sync + 'static {
     /// Opens or creates a file, depending on the mode.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
@@ -46,7 +45,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the free and total space of the file system at `path`. An unlimited file system reports huge values.
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
 
-    /// Returns the id of the machine's current boot. Unsynced writes may have been lost only if this id has changed.
+    /// Returns an id that changes when the machine reboots. Unsynced writes survive as long as the id is unchanged.
     fn boot_id(&self) -> io::Result<BootId>;
 }
 
@@ -170,7 +169,7 @@ impl Eq for FileRange {}
 
 impl fmt::Debug for FileRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "file range of {} bytes starting at byte {}", self.length, self.position)
+        write!(f, "file range of {length} bytes starting at byte {start}", length = self.length, start = self.position)
     }
 }
 
@@ -195,7 +194,7 @@ pub struct DiskSpace {
     pub total: u64,
 }
 
-/// Identifies one boot of a machine, and therefore one lifetime of its page cache.
+/// Identifies one boot of a machine. A changed id means that unsynced writes in the page cache may be lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BootId(pub Uuid);
 

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use tokio::sync::{oneshot, watch};
 
-/// A boxed, type-erased future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A boxed future that stays on the thread that created it.
@@ -30,7 +29,7 @@ pub type Job = Box<dyn FnOnce() + Send>;
 
 /// Starts tasks and threads.
 pub trait Executor: Send + Sync + 'static {
-    /// Spawns a task on the current runtime. Unlike an essential task, it may exit without stopping the node.
+    /// Spawns a task on the current runtime. The node keeps running when this task finishes.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task;
 
     /// Starts a worker that runs jobs one at a time, in submission order.
@@ -39,10 +38,10 @@ pub trait Executor: Send + Sync + 'static {
     /// Returns how many reactors (threads with their own async runtime) can run in parallel.
     fn cores(&self) -> usize;
 
-    /// Starts a reactor.
+    /// Starts a reactor, which is a thread with its own async runtime.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor>;
 
-    /// Returns the signal that fires when a task panics or an essential task exits.
+    /// Returns the signal that fires when any task panics, or when a task that the node depends on exits.
     fn failure(&self) -> &FailureSignal;
 }
 
@@ -107,7 +106,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
 }
 
 /// A handle to a running task. Dropping it aborts the task at its next await.
-#[must_use = "a task is stopped when its handle is dropped"]
+#[must_use = "dropping this handle aborts the task"]
 pub struct Task(tokio::task::JoinHandle<()>);
 
 impl Task {

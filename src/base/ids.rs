@@ -26,7 +26,7 @@ macro_rules! number {
 }
 
 number! {
-    /// A member of the cluster, controller or broker or both; Kafka's `node.id` and `broker.id`.
+    /// The id of a broker or controller: Kafka's `node.id` or `broker.id`.
     NodeId(i32)
 }
 number! {
@@ -46,8 +46,8 @@ number! {
     PartitionEpoch(i32)
 }
 number! {
-    /// Identifies one registration of a broker. The value is the registration's Raft index or the broker's previous
-    /// epoch plus one, whichever is greater.
+    /// Identifies one registration of a broker, and grows with each new one. It is the registration's index in the
+    /// metadata log, or the previous epoch plus one if that is greater.
     BrokerEpoch(i64)
 }
 number! {
@@ -84,7 +84,8 @@ pub struct LogEnd {
 
 impl LogEnd {
     pub(crate) const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
-    /// The log end that a broker reports, after a metadata recovery, for a replica whose directory is missing.
+    /// The value that a broker reports as a replica's log end if the replica's directory is missing. It is used after a
+    /// metadata recovery (`quorum recover` or `metadata restore`).
     pub(crate) const MISSING: Self = Self { epoch: LeaderEpoch(-2), offset: Offset(0) };
 }
 
@@ -161,20 +162,20 @@ impl BootstrapId {
 }
 
 number! {
-    /// Identifies one recovery of the metadata, by `quorum recover` or `metadata restore`. Zero if there was none.
+    /// Identifies a disaster recovery of the metadata (`quorum recover` or `metadata restore`). Zero means none.
     ///
     /// The high half is the [recovery epoch](Self::epoch), and the low half is random.
     RecoveryId(u64)
 }
 
 impl RecoveryId {
-    /// Each metadata recovery raises the leader epochs by at least this much.
+    /// Restoring the metadata after a disaster raises every partition's leader epoch by at least this much.
     const EPOCH_GAP: i64 = 1 << 16;
     /// The start of 2026, in seconds since 1970.
     const CLOCK_ORIGIN: i64 = 1_767_225_600;
 
-    /// Creates the id of a metadata recovery that raises all leader epochs above `highest_known`. Returns `None` if too
-    /// few leader epochs would remain for later elections.
+    /// Creates the id for a disaster recovery of the cluster metadata. The recovery raises all leader epochs above
+    /// `highest_known`. Returns `None` if too few epochs would remain for later elections.
     ///
     /// The epochs of the lost history are unknown, and may include other recoveries from the same backup. The new epoch
     /// is therefore at least the number of seconds since 2026.
@@ -192,13 +193,13 @@ impl RecoveryId {
         LeaderEpoch(((self.0 >> 32) as u32).cast_signed())
     }
 
-    /// Returns whether this metadata recovery supersedes `earlier`, meaning that it set a much higher leader epoch.
+    /// Returns whether this recovery of the metadata replaces `earlier`, judging by its much higher leader epoch.
     pub(crate) fn supersedes(self, earlier: Self) -> bool {
         i64::from(self.epoch().0) - i64::from(earlier.epoch().0) >= Self::EPOCH_GAP / 2
     }
 
-    /// Returns whether this metadata recovery lies between two leader epochs: after `log_epoch`, in which a log was
-    /// last written, and at or before the partition's current `leader_epoch`.
+    /// Returns whether a partition's log was last written before this disaster recovery of the metadata, while its
+    /// current leader dates from the recovery or later. `log_epoch` is the last leader epoch in the log.
     pub(crate) fn separates(self, log_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
         self.has_happened() && (LeaderEpoch(0)..self.epoch()).contains(&log_epoch) && leader_epoch >= self.epoch()
     }
@@ -208,7 +209,7 @@ impl RecoveryId {
     }
 }
 
-/// The identity that two nodes must share before they exchange metadata.
+/// Identifies a cluster and the history of its metadata. Nodes exchange metadata only if their identities match.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ClusterIdentity {
     pub id: ClusterId,
@@ -217,7 +218,7 @@ pub struct ClusterIdentity {
 }
 
 impl ClusterIdentity {
-    /// Encodes the identity for peer RPCs. Omits unset ids at the end, so older releases see a plain cluster id.
+    /// Encodes the identity for RPCs. Trailing ids that are unset are omitted, for compatibility with older releases.
     pub fn encode(self) -> Bytes {
         let mut bytes = self.id.0.0.to_vec();
         if !self.bootstrap.0.is_zero() || self.recovery.has_happened() {
@@ -241,7 +242,7 @@ impl ClusterIdentity {
         })
     }
 
-    /// Returns whether both identities come from the same cluster bootstrap, ignoring later metadata recoveries.
+    /// Returns whether both identities come from the same cluster bootstrap. Their recovery ids may differ.
     pub(crate) fn has_same_origin(self, other: Self) -> bool {
         (self.id, self.bootstrap) == (other.id, other.bootstrap)
     }

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-/// Size of the in-memory cache of recent records for a log that has no followers. Consumers read older records from the
-/// page cache. The limit is small so that the memory written by appends stays in the CPU cache.
+/// Size of the in-memory cache of recent records for a log without followers. It is small so that appends keep reusing
+/// memory that is in the CPU cache. Consumers read older records from the page cache.
 pub(crate) const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
 
-/// Total memory for the cached tails of all logs on a node. Followers read older data from the page cache.
+/// Total memory that a node uses to cache the newest records of its logs. Older records are read from the files.
 pub(crate) const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
 
 /// Capacity of a worker's job queue. A longer queue would only hide that the disk cannot keep up.
 pub(crate) const MAX_QUEUED_JOBS: usize = 1024;
 
-/// How long the peer port waits for a new connection's first byte, which selects the kind of traffic (lane).
+/// How long a node waits for the first byte of a connection from another node. That byte names the traffic type.
 pub(crate) const LANE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of accepted connections queued for a server. Further ones wait in the kernel's backlog.
@@ -77,7 +77,7 @@ pub const MAX_COMMAND_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 /// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
 pub(crate) const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
 
-/// Delay between successive voters' election attempts after the Raft leader dies. It lasts a few round trips.
+/// When the Raft leader dies, voters start elections one after another, this far apart (a few round trips).
 pub(crate) const ELECTION_STAGGER: Duration = Duration::from_millis(25);
 
 /// Backoff before reconnecting to another voter.
@@ -95,7 +95,7 @@ pub(crate) const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
 /// A voter that has had no contact with the leader for this long counts as absent from the quorum.
 pub(crate) const MAX_VOTER_SILENCE: Duration = Duration::from_secs(1);
 
-/// If a controller's metadata was last known to be current this long ago, brokers are told it may be stale.
+/// A controller warns brokers that its metadata may be stale after this long without proof that it is current.
 pub(crate) const MAX_STALENESS: Duration = Duration::from_secs(1);
 
 /// A learner may become a voter if it lags by at most this many Raft entries, which it can copy quickly.
@@ -145,12 +145,12 @@ pub(crate) const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause between two probes of a node's port, because a restarting process refuses connections for a moment.
 pub(crate) const PORT_PROBE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Delay before probing a node again if its connection broke but its port still accepted connections. The kernel closes
-/// the sockets of a dead process one by one, and may close the listening socket last.
+/// Delay before probing a node's port again, if the connection to the node broke but the port was still open. The node
+/// may have died anyway: the kernel can close a dead process's listening socket after its other sockets.
 pub(crate) const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
 
-/// Timeout of a liveness probe, as a number of timer ticks. Counting ticks instead of elapsed time excludes periods in
-/// which the probing node gets no CPU.
+/// Timeout for checking whether another node is alive, in timer ticks. Ticks are counted instead of elapsed time, so
+/// that the other node does not appear dead just because this process was paused.
 pub(crate) const PROBE_TICKS: u32 = 20;
 pub(crate) const PROBE_TICK: Duration = Duration::from_millis(20);
 
@@ -160,12 +160,12 @@ pub(crate) const MAX_PROBES: usize = 16;
 /// Timeout for a seed node's response during cluster bootstrap.
 pub(crate) const SEED_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a cluster's only seed node waits before bootstrapping a new cluster. If the node's disk was wiped, this
-/// gives the existing cluster time to contact the node, as Raft retries at least every 500 ms.
+/// How long a cluster's only seed node waits before bootstrapping a new cluster. The node may be a wiped member of an
+/// existing cluster. If so, that cluster contacts it during the wait, as Raft retries at least every 500 ms.
 pub(crate) const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
 
-/// How many ids of deleted topics (tombstones) the metadata keeps: 1.6 MB in a snapshot. Once a topic's tombstone is
-/// evicted, its leftover replicas are set aside instead of deleted.
+/// How many ids of deleted topics the metadata remembers (1.6 MB in a snapshot). Once an id is forgotten, brokers
+/// cannot tell that the topic was deleted, so they move its leftover replicas aside instead of deleting them.
 pub(crate) const MAX_TOPIC_TOMBSTONES: usize = 100_000;
 
 /// A broker that lags by more entries than this receives a metadata snapshot instead of the log.
@@ -200,8 +200,8 @@ pub(crate) const MAX_INITIAL_VOTERS: usize = 15;
 /// Maximum number of partitions created per request, as in Kafka. Huge metadata entries delay all other entries.
 pub(crate) const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
-/// How long leader elections avoid a broker that has just restarted, because clients back off from a broker that
-/// refused connections. librdkafka backs off for up to 10 s, and resets its backoff after 10 s without a retry.
+/// How long leader elections avoid a broker that has just restarted. Clients that failed to connect while it was down
+/// may still be backing off. librdkafka waits up to 10 s, and resets its backoff after 10 s without a retry.
 pub(crate) const RESTART_COOLDOWN: Duration = Duration::from_secs(15);
 
 /// Maximum leader changes per step of a preferred leader election, so that brokers and clients can keep up.
@@ -227,7 +227,7 @@ pub(crate) const MAX_PRODUCERS_PER_PARTITION: usize = 10_000;
 /// How long a producer may keep retrying a batch: the `delivery.timeout.ms` of Kafka's clients.
 pub(crate) const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
 
-/// To keep batches in order, a connection remembers rejected batches for up to this many partitions.
+/// Maximum number of rejected batches that a connection remembers in order to stop later batches overtaking them.
 pub(crate) const MAX_SEQUENCE_GAPS: usize = 4_096;
 
 /// Timeout for one attempt to send a command to a controller. The next attempt uses another controller.
@@ -248,7 +248,7 @@ pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
 /// Interval between a broker's heartbeats.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Capacity of a session's queue of outgoing messages.
+/// Capacity of the queue of outgoing messages in a heartbeat session between a broker and a controller.
 pub(crate) const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
 
 /// How long a broker is suspected to be dead after a connection to it broke, unless newer information arrives.
@@ -258,7 +258,7 @@ pub(crate) const SUSPICION_MS: u64 = 1_000;
 /// takes this long to detect a dead broker, and clients rely on that.
 pub(crate) const FENCED_ADVERTISE_MS: u64 = 9_000;
 
-/// If a partition's leader is dead, a replica that may take over holds client requests for up to this long.
+/// How long a follower holds client requests after the leader dies, in case the follower becomes the new leader.
 pub(crate) const MAX_PARKED: Duration = Duration::from_millis(300);
 
 /// Bytes of batches that one partition holds while it waits for a leader. Further batches are rejected.
@@ -275,17 +275,17 @@ pub(crate) const METADATA_SUSPICION_WAIT: Duration = Duration::from_millis(10);
 /// useless, but a long wait would keep the client from trying other nodes.
 pub(crate) const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long ListOffsets reuses the controller's confirmation that this broker's metadata is current. Reuse reduces
-/// controller load. The interval is shorter than the time needed to replace an unresponsive partition leader.
+/// How long ListOffsets assumes that this broker's metadata is current after the controller has confirmed it. This
+/// reduces controller load. Replacing an unresponsive partition leader takes longer than this interval.
 pub(crate) const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 
 /// How long ListOffsets waits for the active controller to confirm that this broker's metadata is current.
 pub(crate) const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often high watermarks and recovery points are checkpointed. After a crash, the logs supply newer state.
+/// How often high watermarks and recovery points are written to the checkpoint files.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A log directory that ran out of space is usable again once this percentage or `MIN_FREE_BYTES` is free.
+/// A full log directory becomes usable again once this percentage of its disk, or `MIN_FREE_BYTES`, is free.
 pub(crate) const MIN_FREE_PERCENT: u64 = 5;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -293,7 +293,7 @@ pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 /// recovered writes and preallocates a 4 MiB manifest. Later it preallocates an 18 MiB write-ahead log.
 pub const STORE_RESERVE_BYTES: u64 = 32 * 1024 * 1024;
 
-/// Pause between attempts to restore the metadata store's space reserve while the disk is too full.
+/// Pause between attempts to reserve disk space for the metadata store while the disk is too full.
 pub(crate) const STORE_RESERVE_RETRY: Duration = Duration::from_secs(1);
 
 /// The flush interval for `durability=interval` if `flush.ms` is not set.
@@ -301,7 +301,7 @@ pub(crate) const FLUSH_INTERVAL_MS: u64 = 1_000;
 
 /// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
 pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
-/// How long a broker may delay publishing new metadata while the directories of new partitions are being created.
+/// How long a broker waits for the directories of new partitions to be created before it publishes new metadata.
 pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
 /// Threads that flush logs. Concurrent flushes share one write of the file system's journal.
@@ -360,7 +360,8 @@ pub(crate) const DECOMPRESSION_THREADS: usize = 4;
 /// Bytes of requests that each Kafka connection may always buffer: one socket read plus a few queued requests.
 pub(crate) const REQUEST_ALLOWANCE_BYTES: usize = 192 * 1024;
 
-/// Request memory shared by Kafka connections that exceed `REQUEST_ALLOWANCE_BYTES`. They wait if none is left.
+/// Size of the memory pool for requests. A Kafka connection draws on it once the connection buffers more than
+/// `REQUEST_ALLOWANCE_BYTES`, and waits if the pool is empty.
 pub(crate) const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
 
 /// Response memory shared by all Kafka connections. When it is used up, each connection gets one response at a time and
@@ -403,8 +404,8 @@ pub(crate) const MAX_GROUP_PROTOCOLS: usize = 64;
 /// not fit in a record of the coordinator's log.
 pub(crate) const MAX_GROUP_MEMBER_BYTES: usize = 1024 * 1024;
 
-/// Part of `dohle.group.member.memory.bytes` is reserved for ordinary consumers. A request may use that reserve if it
-/// adds at most this many bytes to a group, which is enough to subscribe to several hundred topics.
+/// A request that adds at most this many bytes to a group counts as small. This fits a subscription to hundreds of
+/// topics. Part of the `dohle.group.member.memory.bytes` budget is reserved for small requests.
 pub(crate) const MAX_SMALL_MEMBER_BYTES: usize = 64 * 1024;
 
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
@@ -436,7 +437,7 @@ pub(crate) const MAX_UNCOMMITTED_RECORDS: i64 = 100_000;
 /// Threads that load coordinators.
 pub(crate) const COORDINATOR_LOAD_THREADS: usize = 2;
 
-/// How often standby coordinators check for new records to replay.
+/// How often a follower of a coordinator's partition replays new records, to be ready to take over.
 pub(crate) const STANDBY_REPLAY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for a Kafka request between brokers. It is longer than a coordinator may take to load and commit.
@@ -456,7 +457,7 @@ pub(crate) const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 /// How long the first request that needs an internal topic waits for an active controller to create it.
 pub(crate) const INTERNAL_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long internal topic creation waits for a new cluster's brokers to join, so that they can be given replicas.
+/// How long to wait for more brokers to join a new cluster before placing the replicas of an internal topic.
 pub(crate) const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a request about the quorum waits for an active controller. These requests carry no timeout.
@@ -492,7 +493,7 @@ pub(crate) const REPLICATION_CREDIT_BYTES: u32 = 16 * 1024 * 1024;
 /// Maximum bytes of records in one replication frame, unless a single batch is larger. This is large enough to make the
 /// overhead per frame negligible, and small enough for many partitions to share a connection fairly.
 pub(crate) const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
-/// The frame size for throttled replication. Many short bursts of work delay clients less than a few long ones.
+/// Maximum bytes per message in throttled replication. Smaller messages hold up client requests for less time.
 pub(crate) const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 
 /// HTTP/2 window sizes for replication, large enough that `REPLICATION_CREDIT_BYTES` is the only flow limit.
@@ -549,7 +550,7 @@ pub(crate) const HEALTH_POLL: Duration = Duration::from_secs(1);
 /// How often cluster health is checked while no controller is active.
 pub(crate) const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
 
-/// Connect and response timeouts of admin commands. They are longer than a node waits for an active controller.
+/// Connect and response timeouts of admin commands. They allow for a node that waits for an active controller.
 pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -559,7 +560,7 @@ pub(crate) const MAX_METRIC_LABEL_BYTES: usize = 255;
 
 /// A rebalance plan considers the sizes of only the largest partitions, up to this many.
 pub(crate) const MAX_REBALANCE_SIZES: usize = 10_000;
-/// Maximum number of replica swaps between brokers in a rebalance plan. Finding each one scans all partition sizes.
+/// Maximum number of replica swaps in a rebalance plan. Each swap requires a scan of all partition sizes.
 pub(crate) const MAX_REBALANCE_EXCHANGES: usize = 200;
 /// A rebalance swaps two replicas only if that evens out their brokers' disk usage by at least this many bytes.
 pub(crate) const MIN_REBALANCE_GAIN_BYTES: u64 = 64 << 20;

@@ -8,103 +8,105 @@
 /// A bug that can be injected. The simulator selects it by its variant name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
-    /// The leader acknowledges a write before any follower has replicated it.
+    /// Planted bug: the leader acknowledges a write before any follower has replicated it.
     AckBeforeReplication,
-    /// The leader accepts an acknowledgement from a follower's outdated stream. Breaks replication rule R6.
+    /// Planted bug: the leader accepts an acknowledgement that a follower sent on a replication stream that has been
+    /// replaced. See replication rule R6.
     AckOfOldStream,
-    /// A follower joins the ISR before it reaches the leader epoch's start offset. Breaks replication rule R8.
+    /// Planted bug: a follower joins the ISR before it has caught up to the start of the current leader epoch. See
+    /// replication rule R8.
     JoinBelowEpochStart,
-    /// After a leader change, a follower truncates its log to its lagging high watermark (KIP-101).
+    /// Planted bug: after a leader change, a follower truncates its log to its lagging high watermark (KIP-101).
     TruncateToHighWatermark,
-    /// Records are committed while the ISR is smaller than `min.insync.replicas`. Breaks replication rule R7.
+    /// Planted bug: records are committed while the ISR is smaller than `min.insync.replicas`. See replication rule R7.
     MinIsrSkipped,
-    /// A broker that has lost unsynced data stays in the ISR (KIP-966).
+    /// Planted bug: a broker that has lost unsynced data stays in the ISR (KIP-966).
     MachineCrashUnnoticed,
-    /// A flush reports success without syncing.
+    /// Planted bug: a flush reports success without syncing.
     FlushWithoutSync,
-    /// Consumers read past the high watermark.
+    /// Planted bug: consumers read past the high watermark.
     ReadUncommitted,
-    /// A follower does not track producer state, so it accepts duplicate batches once it becomes the leader.
+    /// Planted bug: a follower does not track producer state, so it accepts duplicate batches once it leads.
     ProducersForgotten,
-    /// A controller does not sync its vote, and loses it in a machine crash.
+    /// Planted bug: a controller does not sync its vote, and loses it in a machine crash.
     VoteNotSynced,
-    /// With `durability=fsync`, unflushed records count as committed.
+    /// Planted bug: with `durability=fsync`, unflushed records count as committed.
     UnflushedCounted,
-    /// The controller adds a replica to the ISR despite a stale broker epoch (KIP-903).
+    /// Planted bug: the controller adds a replica to the ISR despite a stale broker epoch (KIP-903).
     StaleBrokerEpoch,
-    /// Recovery after a machine crash skips the checksum and keeps a partially written batch.
+    /// Planted bug: recovery after a machine crash skips the checksum and keeps a partially written batch.
     TornBatchAccepted,
-    /// A snapshot is stored in two steps instead of atomically, and counts as complete after the first step.
+    /// Planted bug: a snapshot is stored in two steps, not atomically, and counts as complete after the first.
     HalfSnapshotKept,
-    /// A controller that is deposed while proposing records proposes the same stale records once re-elected.
+    /// Planted bug: a re-elected controller proposes metadata records from its previous term again, unchanged.
     StaleProposal,
-    /// A controller whose disk was wiped keeps voting under its old identity.
+    /// Planted bug: a controller whose disk was wiped keeps voting under its old identity.
     WipedVoterVotes,
-    /// Compaction deletes the old segments before their compacted replacements are durable.
+    /// Planted bug: compaction deletes the old segments before their compacted replacements are durable.
     SwapWithoutSync,
-    /// A broker whose metadata stream from the controller breaks does not reconnect, and reports no error.
+    /// Planted bug: a broker neither reconnects nor reports an error when its metadata stream breaks.
     FeedNotResumed,
-    /// A deleted topic's log keeps writing to its directory, which may now belong to a new topic of the same name.
+    /// Planted bug: a deleted topic's log keeps writing to its directory, which a recreated topic may now own.
     RemovedLogGoesOn,
-    /// Compaction marks records as cleaned although their keys did not fit in the key map.
+    /// Planted bug: compaction marks records as cleaned although their keys did not fit in its key-to-offset map.
     KeysNotRemembered,
-    /// After an unclean election, a replica keeps records that the new leader lacks. Breaks replication rule R3.
+    /// Planted bug: after an unclean election, a replica keeps records that the new leader lacks. See rule R3.
     UncleanElectionForgotten,
-    /// A broker stays subscribed to a controller that has lost the quorum.
+    /// Planted bug: a broker stays subscribed to a controller that has lost the quorum.
     StaleFeedKept,
-    /// An offset commit is acknowledged before its records are committed.
+    /// Planted bug: an offset commit is acknowledged before its records are committed.
     OffsetsNotAwaited,
-    /// A new group coordinator replays its log only up to the known high watermark instead of to the end.
+    /// Planted bug: a new group coordinator replays its log only up to the known high watermark, not to the end.
     CoordinatorLoadsHalf,
-    /// A re-elected group coordinator reuses the state from its previous term.
+    /// Planted bug: a re-elected group coordinator reuses the state from its previous term.
     CoordinatorStateKept,
-    /// A group member is not removed when its session times out.
+    /// Planted bug: a group member is not removed when its session times out.
     SilentMemberKept,
-    /// Members of earlier generations may commit offsets.
+    /// Planted bug: members of earlier generations may commit offsets.
     OldGenerationCommits,
-    /// A group member is assigned a partition before the previous owner has released it (KIP-848).
+    /// Planted bug: a group member is assigned a partition before the previous owner has released it (KIP-848).
     OwnerNotAwaited,
-    /// An abandoned transaction never times out.
+    /// Planted bug: an abandoned transaction never times out.
     TransactionTimeoutIgnored,
-    /// A failed write of a transaction marker is not retried.
+    /// Planted bug: a failed write of a transaction marker is not retried.
     MarkersTriedOnce,
-    /// Transaction markers are written before the decision to commit or abort is itself committed.
+    /// Planted bug: transaction markers are written before the decision to commit or abort is itself committed.
     MarkersBeforeDecision,
-    /// A fenced producer can still use transactions.
+    /// Planted bug: a fenced producer can still use transactions.
     ReplacedProducerGoesOn,
-    /// A partition acknowledges a transaction marker before the marker is committed.
+    /// Planted bug: a partition acknowledges a transaction marker before the marker is committed.
     MarkersNotAwaited,
-    /// A partition accepts a batch without verifying that its transaction is still open (KIP-890).
+    /// Planted bug: a partition accepts a batch without verifying that its transaction is still open (KIP-890).
     LateBatchTaken,
-    /// A `read_committed` fetch omits transactions that were aborted in a later segment.
+    /// Planted bug: a `read_committed` fetch omits transactions that were aborted in a later segment.
     AbortedInOneSegment,
-    /// A request for stable offsets returns offsets that an open transaction is about to replace.
+    /// Planted bug: a request for stable offsets returns offsets that an open transaction is about to replace.
     PendingOffsetsIgnored,
-    /// A new group coordinator loses the pending offsets of open transactions.
+    /// Planted bug: a new group coordinator loses the pending offsets of open transactions.
     PendingOffsetsForgotten,
-    /// Compaction treats an aborted record as the latest record for its key.
+    /// Planted bug: compaction treats an aborted record as the latest record for its key.
     AbortedRecordsCompacted,
-    /// A replica added by a reassignment joins the ISR before it has copied anything.
+    /// Planted bug: a replica added by a reassignment joins the ISR before it has copied anything.
     NewReplicaInSync,
-    /// When a reassignment checks that enough replicas will stay in sync, it also counts those it is removing.
+    /// Planted bug: a reassignment counts the replicas it is removing among those that will stay in sync.
     LeavingReplicaCounted,
-    /// A replica is deleted when its reassignment starts, so its records are lost if the reassignment is cancelled.
+    /// Planted bug: a reassignment deletes the old replica at the start, so cancelling it loses that replica's records.
     LeavingReplicaDeleted,
-    /// While the Raft voter set is changing (joint consensus), controllers ignore the old voter set.
+    /// Planted bug: while the Raft voter set is changing (joint consensus), controllers ignore the old voter set.
     JointVotersSkipped,
-    /// Controllers treat learners as voters.
+    /// Planted bug: controllers treat learners as voters.
     LearnerVotes,
-    /// A broker deletes a replica whose topic is missing from the metadata, although the topic was never deleted.
+    /// Planted bug: a broker deletes a replica whose topic is missing from the metadata but was never deleted.
     UnknownTopicDeleted,
-    /// Clusters get no unique bootstrap id, so a wiped node can form a new cluster that passes for the original.
+    /// Planted bug: only cluster ids are compared, so a new cluster formed by a wiped node passes for the old one.
     BootstrapIdOmitted,
-    /// After a power loss, a partition's previous leader is re-elected without comparing the replicas' logs.
+    /// Planted bug: after a power loss, a partition's last leader is re-elected without comparing the replicas' logs.
     LastLeaderElected,
-    /// Raft timeouts neither adapt to latency nor back off.
+    /// Planted bug: Raft timeouts neither adapt to latency nor back off.
     FixedRaftTimeouts,
-    /// A former leader returns OFFSET_OUT_OF_RANGE without checking whether it is still the leader.
+    /// Planted bug: a former leader returns OFFSET_OUT_OF_RANGE without checking whether it is still the leader.
     StaleLeaderOutOfRange,
-    /// A broker deletes a replica because metadata restored from a backup assigns the replica to another broker.
+    /// Planted bug: a broker deletes a replica because metadata restored from a backup assigns it to another broker.
     RolledBackMoveDeleted,
 }
 

@@ -54,7 +54,6 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>>;
 }
 
-/// A stream, real or simulated.
 pub type Connection = Box<dyn ByteStream>;
 
 /// A stream that is not registered with any runtime.

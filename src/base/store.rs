@@ -36,7 +36,6 @@ pub trait Store: Send + Sync + 'static {
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A key and its value.
 pub type KeyValue = (Vec<u8>, Vec<u8>);
 
 /// A separate key space within the metadata store.

@@ -9,7 +9,7 @@ use super::executor::Executor;
 use super::network::Network;
 use super::store::StoreFactory;
 
-/// A node's access to the operating system. It is built once and passed down as clones, instead of being global.
+/// A node's access to the operating system. Components receive a clone of it instead of using global state.
 #[derive(Clone)]
 pub struct World {
     pub network: Arc<dyn Network>,

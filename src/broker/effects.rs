@@ -66,7 +66,7 @@ pub(super) async fn run(broker: Broker) {
     }
 }
 
-/// Waits for the running round of log maintenance to finish. Waits forever if no round is running.
+/// Waits for the running background check of log retention to finish. Waits forever if none is running.
 async fn wait_for_round(
     round: &mut Option<BoxFuture<'static, maintenance::MaintenanceOutcome>>,
 ) -> maintenance::MaintenanceOutcome {
@@ -84,7 +84,7 @@ struct EffectRunner {
     worker: Arc<dyn Worker>,
     maintenance: LogMaintenance,
     compactions: CompactionQueue,
-    /// The round of log maintenance that is running, if any.
+    /// The background check of log retention that is running, if any.
     round: Option<BoxFuture<'static, maintenance::MaintenanceOutcome>>,
     timers: BinaryHeap<Reverse<(Millis, u64, TimerTarget)>>,
     /// A sequence number that orders timers with the same deadline.
@@ -92,7 +92,7 @@ struct EffectRunner {
     in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
-/// The partition that a timer belongs to. All targets compare equal, so they do not affect the order of timers.
+/// The partition that a timer belongs to. All values compare equal, so this field does not affect timer order.
 struct TimerTarget(Arc<Partition>);
 
 impl PartialEq for TimerTarget {
@@ -268,8 +268,8 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
     }
 }
 
-/// Backs up the records that are about to be truncated, starting at `from`, if they predate a metadata recovery. That
-/// recovery may have elected another leader although only this replica held some acknowledged records.
+/// Backs up the records from offset `from` on before they are truncated, if the cluster metadata has been restored
+/// since they were written. The restored metadata may have chosen a leader that lacks acknowledged records.
 fn save_if_from_before_recovery(
     broker: &Broker,
     partition: &Partition,
@@ -284,13 +284,13 @@ fn save_if_from_before_recovery(
             partition = %partition.index,
             from_offset = %from,
             path = %path.display(),
-            "saved a copy of records that are being truncated because the leader lacks them after a metadata recovery"
+            "backed up the records this follower is about to truncate, as they predate a cluster metadata recovery"
         );
     }
     Ok(())
 }
 
-/// The smallest log that may be reset (emptied) on a full disk. Resetting it frees more space than it uses.
+/// On a full disk, a log is reset (emptied) only if it has at least this size, as the reset itself needs space.
 const MIN_RESET_BYTES: u64 = 64 * 1024;
 
 async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {

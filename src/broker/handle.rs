@@ -55,7 +55,7 @@ pub(super) struct Inner {
     pub(super) link: ControllerLink,
     /// The latest metadata that this broker has applied and published.
     pub(super) image: watch::Sender<Arc<Image>>,
-    /// The metadata image that the partitions' current roles come from. The lock is held while roles change.
+    /// The metadata last applied to the partitions. The lock is held while they switch between leader and follower.
     pub(super) applied: Mutex<Arc<Image>>,
     /// The start time of the last completed [`Broker::refresh_metadata`], on the clock of [`BrokerContext::now`].
     pub(super) metadata_refreshed_at: AtomicU64,
@@ -71,7 +71,7 @@ pub(super) struct Inner {
     pub(super) producer_ids: Arc<ProducerIds>,
     /// Held while an internal topic is being created, so that concurrent requests wait instead of also creating it.
     pub(super) creating_internal_topics: Mutex<()>,
-    /// The workers that open and remove logs, in metadata order.
+    /// The workers that open and remove logs, in the order of the metadata changes that require it.
     pub(super) openers: Vec<Arc<dyn Worker>>,
     /// The worker that deletes the files of removed partitions, which can be slow.
     pub(super) remover: Arc<dyn Worker>,
@@ -120,7 +120,7 @@ impl Broker {
         self.0.image.subscribe()
     }
 
-    /// Returns the latest metadata. First waits briefly until a broker is serving and no broker is suspected dead.
+    /// Returns the latest metadata. First waits briefly if it lists no usable broker, or lists one that seems dead.
     pub(crate) async fn stable_image(&self) -> Arc<Image> {
         drop(timeout(METADATA_BROKER_WAIT, self.wait_for_serving_broker()).await);
         let context = &self.0.context;
@@ -176,7 +176,7 @@ impl Broker {
     pub(crate) async fn image_after(&self, index: MetadataIndex) -> Arc<Image> {
         let mut images = self.0.image.subscribe();
         let newer = images.wait_for(|image| image.applied() > index).await.map(|image| Arc::clone(&image));
-        newer.expect("the image channel should stay open while the broker exists")
+        newer.expect("the metadata image channel should stay open while the broker exists")
     }
 
     /// Submits a command to the active controller, then waits up to `max_wait` for this broker to apply the result.
@@ -352,7 +352,7 @@ impl Broker {
         .into_iter()
         .sum::<usize>();
         if acquired > 0 {
-            info!(event = "broker.leadership_acquired", partitions = acquired, "this broker took over leaderships");
+            info!(event = "broker.leadership_acquired", partitions = acquired, "this broker became a partition leader");
         }
         let (broker, image) = (self.clone(), Arc::clone(&new));
         let finish = move || {
@@ -366,7 +366,7 @@ impl Broker {
         self.clean_log_dirs(image).await;
     }
 
-    /// In the background, deletes the files of removed partitions and rescans the set-aside (stray) replicas.
+    /// Starts background jobs that delete the files of removed partitions and scan for unassigned (stray) replicas.
     async fn clean_log_dirs(&self, image: Arc<Image>) {
         if self.0.log_dirs.take_stray_review(&image) {
             let log_dirs = Arc::clone(&self.0.log_dirs);
@@ -445,8 +445,8 @@ impl Broker {
         }
     }
 
-    /// Rechecks full log directories and resumes replication in them. Followers resume even if the disk is still full,
-    /// because they need the leader's log start offset to delete old records. Blocks on disk I/O.
+    /// Checks whether full log directories have free space again, and resumes their followers either way. A follower
+    /// must learn the leader's log start offset before it can free space by deleting old records. Blocks on disk I/O.
     pub(super) fn recheck_full_dirs(&self) {
         let full_log_dirs = &self.0.context.full_log_dirs;
         for dir in &full_log_dirs.full() {

@@ -33,11 +33,11 @@ pub struct BrokerIdentity {
     pub node: NodeId,
     pub cluster: ClusterIdentity,
     pub directory: DirMeta,
-    /// The node's data directory. It stores the log directory ids, so they are known even if a disk fails.
+    /// The node's data directory. It holds a copy of each log directory's id, in case that directory's disk fails.
     pub data_dir: PathBuf,
     pub log_dirs: Vec<PathBuf>,
     pub last_run: LastShutdown,
-    /// The previous run's broker epoch and clean-shutdown flag, used to detect outdated log directories.
+    /// The previous run's broker epoch and whether it stopped cleanly. Used to detect old copies of log directories.
     pub expected_last_run: Option<(BrokerEpoch, bool)>,
     /// The peer addresses of the controllers that are known at startup.
     pub controllers: Vec<String>,

@@ -121,7 +121,7 @@ impl Partitions {
         self.offline.borrow().get(&(topic, index)).map(|offline| Arc::clone(&offline.reason))
     }
 
-    /// Returns whether this `Partition` instance is still in the table.
+    /// Returns whether this exact `Partition` instance is still one of the broker's open replicas.
     pub fn contains(&self, partition: &Arc<Partition>) -> bool {
         self.get(partition.topic, partition.index).is_some_and(|current| Arc::ptr_eq(&current, partition))
     }
@@ -130,14 +130,14 @@ impl Partitions {
         self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// Removes the partitions of deleted topics (step 1 of applying an image). Blocks on disk I/O.
+    /// Removes the partitions of deleted topics. This is the first step in applying new metadata. Blocks on disk I/O.
     pub fn remove_deleted(&self, delta: &Delta) {
         for id in delta.topics.iter().filter(|(_, changed)| changed.deleted).map(|(id, _)| id) {
             self.remove_topic(*id);
         }
     }
 
-    /// Applies changed topic settings to partitions, together with their roles (step 2 of applying an image).
+    /// Passes changed topic settings to the local partitions, along with their leader or follower roles.
     pub(crate) fn configure(&self, image: &Image, delta: &Delta) {
         self.context.copy_throttle.on_metadata(image, self.context.me);
         if delta.configs.is_empty() {
@@ -159,7 +159,7 @@ impl Partitions {
         }
     }
 
-    /// Applies the role of each changed partition, opening its log first if necessary (step 3 of applying an image).
+    /// Makes this broker the leader or a follower of each changed partition, opening its log first if necessary.
     /// Returns the number of partitions that this broker has become the leader of. Blocks on disk I/O.
     pub fn apply_metadata(&self, image: &Image, changed: &[(TopicId, PartitionIndex)]) -> usize {
         let is_leader = |partition: Arc<Partition>| partition.epoch_if_leader().is_some();
@@ -173,7 +173,7 @@ impl Partitions {
         new_leaders
     }
 
-    /// Deletes or sets aside unassigned replicas. Runs once at startup, after the assigned replicas are opened.
+    /// Deletes or moves aside replicas that are not assigned to this broker. Runs once, after startup opens the logs.
     pub fn remove_strays(&self, image: &Image, recovery: RecoveryId) {
         // Match by topic name, because the topic id in an offline replica's directory may be damaged.
         let is_in_use = |name: &str, index| {
@@ -198,7 +198,7 @@ impl Partitions {
         self.leaderless.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notifies partitions of the brokers whose status changed (the last step of applying an image).
+    /// Tells the local partitions about brokers whose status changed, for example because they were fenced.
     pub(crate) fn apply_node_changes(&self, old: &Image, new: &Image, delta: &Delta) {
         for node in &delta.nodes {
             self.on_node_changed(old, new, *node);
@@ -239,7 +239,7 @@ impl Partitions {
         Some(OpenedLog { key, name: Arc::clone(&topic.name), result: self.open(image, topic, key.1) })
     }
 
-    /// Adds logs that were opened in the background to the table. `image` may have changed in the meantime.
+    /// Registers logs that were opened in the background as replicas. The metadata may have changed in the meantime.
     pub(super) fn install(&self, image: &Image, opened: Vec<OpenedLog>) {
         let me = self.context.me;
         for OpenedLog { key, name, result } in opened {
@@ -285,7 +285,7 @@ impl Partitions {
         Ok(Some(partition))
     }
 
-    /// Adds an opened partition to the table and returns it, or records that it is offline.
+    /// Registers and returns a newly opened partition. If opening failed, records the replica as offline instead.
     fn insert(&self, key: PartitionKey, name: &Arc<str>, opened: OpenResult) -> Option<Arc<Partition>> {
         let Some(opened) = opened.transpose() else {
             self.leaderless().entry(key).and_modify(|is_missing| *is_missing = true);
@@ -472,15 +472,15 @@ fn replicas(image: &Image, assigned: &Assigned) -> Vec<ReplicaInfo> {
         .collect()
 }
 
-/// Returns a broker's status for one partition. A broker whose replica is offline counts as inactive. Otherwise, every
-/// commit would wait for that replica, and the controller would reject any ISR that includes the replica.
+/// Returns a broker's status for one partition. A broker whose replica is offline counts as inactive. If it counted as
+/// active, commits would wait for that replica, and the controller would reject ISRs that include it.
 fn replica_status(image: &Image, assigned: &Assigned, node: NodeId) -> BrokerStatus {
     let is_offline = !assigned.only(node).and(assigned.state.offline).is_empty();
     let status = broker_status(image, node);
     BrokerStatus { active: status.active && !is_offline, ..status }
 }
 
-/// Returns the broker status that partition leaders need. An unregistered broker counts as inactive.
+/// Returns a broker's status, as partition leaders use it to manage the ISR. An unregistered broker counts as inactive.
 fn broker_status(image: &Image, node: NodeId) -> BrokerStatus {
     let unknown = BrokerStatus { broker_epoch: BrokerEpoch(-1), active: false, disk_full: false };
     let status =

@@ -34,6 +34,8 @@ pub(super) enum Exit {
 pub(super) struct Console {
     pub(super) out: Box<dyn Write>,
     pub(super) err: Box<dyn Write>,
+    /// Returns the hint for an error that has none of its own.
+    pub(super) default_hint: fn() -> String,
 }
 
 impl Console {
@@ -48,11 +50,11 @@ impl Console {
         self.out.flush()
     }
 
-    /// Writes a command's error to stderr, as text or JSON depending on `output`. Text always includes a hint.
+    /// Writes a command's error to stderr, as text or JSON. The text form always includes a hint on what to do next.
     pub(super) fn print_error(&mut self, error: &impl Display, output: Output) {
         match output {
             Output::Table if error.to_string().contains("\nhint: ") => self.eprintln(&format!("error: {error}")),
-            Output::Table => self.eprintln(&format!("error: {error}\n{}", super::help_hint())),
+            Output::Table => self.eprintln(&format!("error: {error}\n{}", (self.default_hint)())),
             Output::Json => self.eprintln(&serde_json::json!({ "error": error.to_string() }).to_string()),
         }
     }

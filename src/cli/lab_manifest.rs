@@ -41,7 +41,7 @@ impl LabManifest {
         Self { dir: dir.to_owned(), process: host::id(), nodes }
     }
 
-    /// Replaces `lab.json` atomically. The file need not survive a reboot, and fsync would stall the workload.
+    /// Replaces `lab.json` atomically. Skips fsync, which would stall the lab, as the file need not survive a reboot.
     pub(super) fn write(&self, world: &World) -> io::Result<()> {
         let text = serde_json::to_vec(self).map_err(io::Error::other)?;
         let temp_path = self.dir.join("lab.tmp");

@@ -68,7 +68,7 @@ impl From<Exit> for ExitCode {
 
 /// Parses the process arguments, runs the selected command and returns its exit code.
 pub fn main() -> ExitCode {
-    let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()) };
+    let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()), default_hint: help_hint };
     let cli = match Cli::try_parse_from(host::arguments()) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() => {
@@ -92,7 +92,7 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-/// Returns the hint for an error that has none of its own: the `--help` of the subcommand on the command line.
+/// Builds the default hint for an error message, which suggests running the current subcommand with `--help`.
 fn help_hint() -> String {
     let root = Cli::command();
     let (mut command, mut path) = (&root, vec![root.get_name()]);

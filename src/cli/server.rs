@@ -190,8 +190,8 @@ async fn serve(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::er
     Ok(())
 }
 
-/// Waits until the node is ready, then logs a message and notifies the service manager. The message must contain both
-/// of Kafka's startup lines verbatim, because test container libraries wait for one or the other.
+/// Waits until the node is ready, then logs this and notifies the service manager. The log message quotes two of
+/// Kafka's startup messages verbatim, because test container libraries detect readiness by searching for them.
 async fn announce_ready<Never>(node: &RunningNode) -> Never {
     node.ready().await;
     info!(

@@ -25,14 +25,14 @@ struct ClusterInner {
     bootstrap: Vec<String>,
     client_id: Text,
     cache: Mutex<MetadataCache>,
-    /// The broker that currently receives the requests that any broker can handle, such as Metadata.
+    /// The broker currently used for requests that do not need a specific broker, such as Metadata.
     current: Mutex<CurrentBroker>,
 }
 
 #[derive(Default)]
 struct CurrentBroker {
     connection: Option<BrokerConnection>,
-    /// How often the client has switched brokers after a failure. This count selects the next address to try.
+    /// The number of times the client has switched brokers after a failure. Used to pick the next address to try.
     failovers: usize,
 }
 
@@ -87,7 +87,7 @@ impl KafkaCluster {
         Ok(())
     }
 
-    /// Applies the leader hint from an error response. A `node` of -1 means that there is no hint.
+    /// Caches the new leader that a broker named in an error response (KIP-951). Does nothing if `node` is -1.
     pub(super) fn apply_hint(&self, partition: &TopicPartition, node: i32, epoch: i32, endpoint: Option<(&str, i32)>) {
         if node >= 0 {
             let leader = LeaderAndEpoch { node: NodeId(node), epoch: LeaderEpoch(epoch) };

@@ -25,8 +25,8 @@ use crate::wire::header::ResponseHeader;
 use crate::wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
 
-/// The version of the ApiVersions request to send. Every broker since Kafka 2.4 supports this version. A broker that
-/// does not support the requested version would respond in a different format.
+/// The version of the ApiVersions request to send. Version 3 works with every broker since Kafka 2.4. A newer version
+/// could be unsupported, and the broker would then respond in a different format.
 const API_VERSIONS_VERSION: i16 = 3;
 
 const RECEIVE_BYTES: usize = 64 * 1024;
@@ -209,7 +209,7 @@ pub struct ResponseHandle<R: Request> {
 }
 
 impl<R: Request> ResponseHandle<R> {
-    /// Waits for the response. A timeout closes the connection, so no other request can get the late response.
+    /// Waits for the response. Closes the connection on timeout, so that a late response cannot reach another request.
     pub async fn recv(self) -> Result<R::Response, ClientError> {
         let address = || self.connection.0.address.clone();
         let Ok(received) = timeout_at(self.deadline, self.receiver).await else {
@@ -271,7 +271,8 @@ fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<SentRequest>>) -> Result<()
     let result = match decoded {
         Ok((header, body)) if header.correlation_id == request.correlation_id => Ok(body),
         Ok((header, _)) => {
-            Err(format!("received correlation id {}, expected {}", header.correlation_id, request.correlation_id))
+            let (actual, expected) = (header.correlation_id, request.correlation_id);
+            Err(format!("received correlation id {actual}, expected {expected}"))
         }
         Err(error) => Err(error.to_string()),
     };

@@ -31,7 +31,7 @@ use crate::wire::{ErrorCode, Records, Text};
 /// How long a leader may delay a fetch response while there is no data.
 const MAX_FETCH_WAIT: Duration = Duration::from_millis(250);
 
-/// The fetch timeout. A live leader responds soon after `MAX_FETCH_WAIT`.
+/// The timeout of a Fetch request. Must exceed `MAX_FETCH_WAIT`, the time that a leader may wait for new records.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often the consumer checks whether a partition's retry backoff has expired.
@@ -205,7 +205,7 @@ impl Fetcher {
                 partition_max_bytes: MAX_CONSUMER_PARTITION_BYTES,
                 ..Default::default()
             };
-            topics.last_mut().expect("the partition's topic should be last in the list").partitions.push(part);
+            topics.last_mut().expect("the Fetch request should have a topic entry").partitions.push(part);
         }
         let max_wait_ms = MAX_FETCH_WAIT.as_millis() as i32;
         FetchRequest { max_wait_ms, min_bytes: 1, max_bytes: MAX_CONSUMER_FETCH_BYTES, topics, ..Default::default() }

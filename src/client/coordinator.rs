@@ -20,7 +20,7 @@ use crate::wire::messages::offset_commit::{
 use crate::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponseGroup};
 use crate::wire::{ErrorCode, Text};
 
-/// The timeout of a coordinator request. Some requests wait for a commit to the offsets topic.
+/// The timeout of a group coordinator request. Allows time for the coordinator to write to the offsets topic.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last version of OffsetFetch and OffsetCommit that identifies topics by name instead of by id.
@@ -73,7 +73,7 @@ impl KafkaCluster {
         }
     }
 
-    /// Runs `operation` on every broker, to reach all coordinators, and concatenates the results.
+    /// Runs `operation` on every broker, since any broker may be a coordinator, and concatenates the results.
     pub(crate) async fn with_all_coordinators<T>(
         &self,
         timeout: Duration,
@@ -123,7 +123,7 @@ impl Coordinator {
         Ok(groups)
     }
 
-    /// Describes classic groups. Skips `Dead` groups, which is how older brokers report a missing group.
+    /// Describes classic groups. Skips groups in state `Dead`, since older brokers use it for groups that do not exist.
     async fn classic_groups(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
         let request = DescribeGroupsRequest { groups: ids.to_vec(), ..Default::default() };
         let response = self.0.call(&request, REQUEST_TIMEOUT).await?;

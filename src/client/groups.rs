@@ -36,7 +36,7 @@ pub struct MemberView {
 }
 
 impl GroupView {
-    /// Converts a classic group. Members that are not consumers, such as Kafka Connect workers, get no partitions.
+    /// Converts a DescribeGroups entry. Partitions are decoded only for groups of consumers, not for Kafka Connect.
     pub(super) fn from_classic(group: classic::DescribedGroup) -> Result<Self, DecodeError> {
         let are_consumers = group.protocol_type == PROTOCOL_TYPE;
         let member = |member: classic::DescribedGroupMember| {

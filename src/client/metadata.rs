@@ -105,7 +105,7 @@ impl MetadataCache {
         }
     }
 
-    /// Applies the leader hint from an error response (KIP-951), if it is newer than the cached leader.
+    /// Caches the leader that a broker named in an error response (KIP-951), if it is newer than the cached leader.
     pub(super) fn apply_hint(
         &mut self,
         partition: &TopicPartition,

@@ -1,5 +1,5 @@
-//! A small Kafka client for the lab, benchmarks, the group and transaction commands, and deterministic simulations. The
-//! server never uses it.
+//! A small Kafka client, used by `dohle lab`, the benchmarks, the CLI's group and transaction commands, and simulation
+//! tests. The server does not use it.
 //!
 //! ```text
 //!   Producer ──┐                      ┌── Connection ⇢ broker 1
@@ -68,7 +68,7 @@ use crate::base::clock::WallClock;
 use crate::base::executor::Executor;
 use crate::base::network::Network;
 
-/// The parts of a [`World`] that a client needs.
+/// The parts of a [`World`] (the real or simulated environment) that a client needs.
 #[derive(Clone)]
 pub struct ClientRuntime {
     pub network: Arc<dyn Network>,

@@ -104,7 +104,7 @@ impl PendingRecord {
     }
 }
 
-/// Delivers a record's result to the caller. Holds the record's space in the producer's buffer until dropped.
+/// The sender for one record's result. Also reserves the record's space in the producer's buffer until dropped.
 struct Completion {
     sender: oneshot::Sender<Result<Offset, ClientError>>,
     _permit: OwnedSemaphorePermit,
@@ -116,7 +116,7 @@ impl Completion {
     }
 }
 
-/// A future that resolves to a record's offset. Errors other than a broker's rejection leave the outcome unknown.
+/// A future for a sent record's offset. After an error, the record may still be written unless a broker rejected it.
 #[must_use = "await the delivery to learn whether the record was written"]
 pub struct Delivery(oneshot::Receiver<Result<Offset, ClientError>>);
 

@@ -19,7 +19,7 @@ use crate::wire::{ErrorCode, Text};
 /// The timeout of a coordinator request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The transaction timeout sent when fencing a producer. The value is unused, as fencing starts no transaction.
+/// The transaction timeout in the InitProducerId request that fences a producer. No transaction ever uses it.
 const FENCE_TXN_TIMEOUT_MS: i32 = 60_000;
 
 /// A transactional id with its producer and its current transaction, if any.

@@ -1,4 +1,4 @@
-//! Server keys for broker behaviour: topic defaults, replication, logs, committed offsets and transactions.
+//! Broker configuration keys for topic defaults, replication, logs, committed offsets and transactions.
 
 use super::key::{Constraint, DAY, GIB, HOUR, KIB, Key, LONG_MAX, MIB, MINUTE, SECOND, Scope, ValueType};
 use super::key::{boolean, double, int, list, long, scoped, short, text, unset};
@@ -105,7 +105,7 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
     ],
 );
 
-/// Dynamic keys that are set per broker or cluster-wide. Most are defaults for topic keys.
+/// Keys that can be changed at runtime, for one broker or for all. Most provide defaults for topic configs.
 pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     Scope::ClusterWide,
     [

@@ -8,11 +8,11 @@ use super::problem::Origin;
 
 const DURABILITY: &str = "dohle.durability";
 
-/// The server keys whose values are read only from the cluster metadata.
+/// The config keys that must be the same on all nodes, and are therefore read only from the cluster metadata.
 pub(crate) const CLUSTER_SETTING_KEYS: [&str; 3] =
     ["min.insync.replicas", "unclean.leader.election.enable", DURABILITY];
 
-/// Returns the values that this node's startup configuration gives to the keys in `CLUSTER_SETTING_KEYS`.
+/// Returns the cluster-wide settings (`CLUSTER_SETTING_KEYS`) that are set in this node's startup configuration.
 pub(crate) fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {
     let flushes_every_record = settings.number(key!("log.flush.interval.messages")) == 1;
     let value = |key| match key {

@@ -1,4 +1,4 @@
-//! Group keys, and the server keys that provide their defaults and bounds.
+//! Per-group configuration keys, and the broker configuration keys that set their defaults and allowed ranges.
 
 use super::key::{Constraint, INT_MAX, Key, MIB, MINUTE, SECOND, Scope};
 use super::key::{boolean, int, list, long, scoped, synonym, text};
@@ -95,7 +95,7 @@ pub(super) const KEYS: &[Key] = &scoped(
     ],
 );
 
-/// Server keys for groups that are read once at startup.
+/// Broker configuration keys that apply to consumer groups and are read once at startup.
 pub(super) const SERVER: &[Key] = &scoped(
     Scope::ReadOnly,
     [
@@ -154,7 +154,7 @@ pub(super) const SERVER: &[Key] = &scoped(
     ],
 );
 
-/// Server keys for groups that can be changed at runtime.
+/// Broker configuration keys that apply to consumer groups and can be changed at runtime.
 pub(super) const SERVER_DYNAMIC: &[Key] = &scoped(
     Scope::ClusterWide,
     [int("group.consumer.assignment.interval.ms", SECOND)

@@ -12,7 +12,7 @@ pub(super) struct IgnoreRule {
     pub reason: &'static str,
 }
 
-/// Returns the ignore rule for a key. `name` may have a per-listener prefix.
+/// Finds the rule that explains why Dohle ignores a Kafka key. `name` may start with `listener.name.<listener>.`.
 pub(super) fn rule_for_key(name: &str) -> Option<&'static IgnoreRule> {
     let find_rule = |name: &str| KEYS.iter().find(|rule| rule.matches(name));
     find_rule(name).or_else(|| table::strip_listener_prefix(name).find_map(find_rule))
@@ -25,7 +25,7 @@ pub fn ignore_reason(name: &str) -> Option<&'static str> {
     rule_for_key(name).or_else(inherited).map(|rule| rule.reason)
 }
 
-/// Returns the ignore rule for an environment variable meant for Kafka's scripts or container images.
+/// Finds the rule that explains why Dohle ignores an environment variable of Kafka's scripts or container images.
 pub(super) fn rule_for_variable(name: &str) -> Option<&'static IgnoreRule> {
     VARIABLES.iter().find(|rule| rule.matches(name))
 }
@@ -127,7 +127,7 @@ const KEYS: &[IgnoreRule] = &[
         &["metadata.log.max.*", "metadata.log.segment.*", "metadata.max.*", "internal.metadata.*"],
         "Dohle limits the size of the metadata log automatically",
     ),
-    note(&["broker.heartbeat.interval.ms"], "each broker stays connected to the controller to show it is alive"),
+    note(&["broker.heartbeat.interval.ms"], "the controller detects live brokers by their open connections"),
     note(
         &[
             "num.network.threads",
@@ -193,7 +193,7 @@ const KEYS: &[IgnoreRule] = &[
     ),
     note(
         &["log.cleaner.io.buffer.*", "log.initial.task.delay.ms", "log.preallocate", "server.max.startup.time.ms"],
-        "this key tunes a Kafka internal that does not exist in Dohle",
+        "this key tunes a part of Kafka that does not exist in Dohle",
     ),
     note(
         &["quota.window.*", "controller.quota.window.*", "replication.quota.window.*", "alter.log.dirs.replication.*"],

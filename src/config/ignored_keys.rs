@@ -336,9 +336,9 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
         double("sasl.kerberos.ticket.renew.window.factor", 0.8)
             .doc("Fraction of a Kerberos ticket's lifetime after which it is renewed."),
         short("sasl.login.refresh.buffer.seconds", 300)
-            .doc("Minimum time before its expiry that a SASL login token is refreshed."),
+            .doc("A SASL login token is refreshed at least this many seconds before it expires."),
         short("sasl.login.refresh.min.period.seconds", 60)
-            .doc("Minimum time that a SASL login token is used before it is refreshed."),
+            .doc("Minimum number of seconds to wait before refreshing a SASL login token."),
         double("sasl.login.refresh.window.factor", 0.8)
             .doc("Fraction of a SASL login token's lifetime after which it is refreshed."),
         double("sasl.login.refresh.window.jitter", 0.05).doc("Random jitter in a login token's refresh time."),

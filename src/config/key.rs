@@ -28,7 +28,7 @@ pub struct Key {
     pub doc: &'static str,
     /// The server keys that a topic or group key inherits its value from, in order of precedence.
     pub synonyms: &'static [Synonym],
-    /// The server keys that give the lower and upper bound of a group key.
+    /// For a per-group key, the names of the server keys that set its minimum and maximum allowed value.
     pub bounded_by: [Option<&'static str>; 2],
     /// Alternative names that are accepted for this key.
     pub aliases: &'static [&'static str],
@@ -73,14 +73,14 @@ pub enum DefaultValue {
     Text(&'static str),
 }
 
-/// A constraint on a value in addition to its type. For a list, it applies to each element.
+/// A constraint on a config value, such as a range. For a list, it applies to each element.
 #[derive(Clone, Copy, Debug)]
 pub enum Constraint {
     Any,
     NotEmpty,
     AtLeast(i64),
     Within(i64, i64),
-    /// An inclusive range, plus one allowed value outside it.
+    /// Accepts integers in an inclusive range, and one extra value outside that range.
     WithinOr(i64, i64, i64),
     Ratio,
     /// One of these strings, compared case-insensitively.
@@ -89,7 +89,7 @@ pub enum Constraint {
     Format(&'static str, fn(&str) -> bool),
 }
 
-/// A server key that provides the default for a topic or group key. Multiplying by `factor` converts the unit.
+/// A server key that provides the default for a topic or group key. Its value is multiplied by `factor`.
 #[derive(Clone, Copy, Debug)]
 pub struct Synonym {
     pub name: &'static str,
@@ -213,7 +213,7 @@ impl Key {
         self.scope != Scope::ReadOnly
     }
 
-    /// Returns Kafka's error message for an invalid value. Adds the expected format if that message lacks it.
+    /// Builds Kafka's error message for an invalid value, adding the expected format where Kafka omits it.
     fn kafka_reason(&self, text: &str) -> String {
         match (self.kind, self.constraint) {
             (ValueType::Boolean, _) => "Expected value to be either true or false".to_owned(),
@@ -262,7 +262,7 @@ impl Key {
         }
     }
 
-    /// Validates a string and returns its canonical spelling. If the key has a `OneOf` list, ignores `choices`.
+    /// Validates a string and returns its canonical spelling. A `OneOf` constraint on the key overrides `choices`.
     fn parse_string(&self, text: &str, choices: &[&str]) -> Option<String> {
         let choices = if let Constraint::OneOf(choices) = self.constraint { choices } else { choices };
         let is_valid = match self.constraint {
@@ -431,7 +431,7 @@ pub(super) const fn unset(name: &'static str, kind: ValueType) -> Key {
     new_key(name, kind, DefaultValue::Unset)
 }
 
-/// Sets the scope of every key in a table.
+/// Gives all `keys` the same `scope`, which says where a key is set and whether it can change at runtime.
 pub(super) const fn scoped<const N: usize>(scope: Scope, mut keys: [Key; N]) -> [Key; N] {
     let mut index = 0;
     while index < N {
@@ -504,12 +504,12 @@ impl Key {
     }
 }
 
-/// Creates a synonym for a server key with the same unit.
+/// Refers to the server key `name` as the source of a default value that needs no unit conversion.
 pub(super) const fn synonym(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
 }
 
-/// Creates a synonym for a server key in a larger unit, such as hours. Its value is multiplied by `factor`.
+/// Refers to the server key `name` as the source of a default value. `factor` converts its unit, such as hours to ms.
 pub(super) const fn scaled_synonym(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }

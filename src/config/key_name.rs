@@ -1,4 +1,4 @@
-//! Key names that the compiler checks against the key tables.
+//! Typed names of configuration keys. A misspelled name or a wrong value type is a compile error.
 //!
 //! The typed getters take a [`KeyName`], which `key!` creates. The getter's signature selects the expected value type.
 //!
@@ -44,13 +44,13 @@ const SERVER: u8 = 0;
 const TOPIC: u8 = 1;
 const GROUP: u8 = 2;
 
-/// The name of a declared key with values of type `T`. `NAMESPACE` defaults to the server keys.
+/// The name of a configuration key with values of type `T`. `NAMESPACE` says if it is a server, topic or group key.
 pub struct KeyName<T, const NAMESPACE: u8 = SERVER>(&'static str, PhantomData<T>);
 
-/// The name of a declared topic key whose values have the type `T`.
+/// The name of a topic config key, such as `retention.ms`, whose values have the type `T`.
 pub(crate) type TopicKeyName<T> = KeyName<T, TOPIC>;
 
-/// The name of a declared group key whose values have the type `T`.
+/// The name of a config key that is set per consumer group and whose values have the type `T`.
 pub(crate) type GroupKeyName<T> = KeyName<T, GROUP>;
 
 impl<T: KeyType, const NAMESPACE: u8> KeyName<T, NAMESPACE> {
@@ -106,7 +106,7 @@ impl<T, const NAMESPACE: u8> fmt::Display for KeyName<T, NAMESPACE> {
 
 /// A Rust type that a key's value can be read as.
 pub trait KeyType {
-    /// The key type that can be read as `Self`. `Long` matches any integer key, and `Text` matches any string key.
+    /// The config value type that converts to `Self`. `Long` stands for all integer types, `Text` for all string types.
     const KIND: ValueType;
 }
 

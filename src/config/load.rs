@@ -31,7 +31,7 @@ pub struct Setting {
     pub key: &'static Key,
     pub value: Value,
     pub origin: Origin,
-    /// The overridden values of this key, ordered from highest to lowest precedence.
+    /// The values from other sources that the effective value overrides, from highest to lowest precedence.
     pub overridden: Vec<(Value, Origin)>,
 }
 
@@ -78,7 +78,7 @@ pub fn load(
     (loader.resolved, loader.problems)
 }
 
-/// Returns whether Kubernetes injected this variable, as it does for a service named `dohle` or `kafka`.
+/// Returns whether the variable looks like one that Kubernetes sets for a service, such as `KAFKA_SERVICE_HOST`.
 fn is_kubernetes_variable(name: &str, value: &str) -> bool {
     name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
@@ -334,7 +334,7 @@ impl ResolvedConfig {
         set.unwrap_or_else(|| (key.default(), &Origin::Default))
     }
 
-    /// Returns the name and value of the server keys that give a group key its lower and upper bound.
+    /// Looks up the server keys that set the minimum and maximum of a per-group `key`. Returns their names and values.
     pub(crate) fn bounds(&self, key: &Key) -> [Option<(&'static str, i64)>; 2] {
         key.bounded_by.map(|name| match self.declared(name?).value {
             Value::Integer(bound) => Some((name?, bound)),

@@ -185,7 +185,7 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
             .kafka_default("GSSAPI")
             .doc("SASL mechanisms that clients may use. Kerberos (GSSAPI) is not supported."),
         unset("sasl.jaas.config", ValueType::Password)
-            .doc("SASL login configuration in JAAS syntax. A listener's value for SASL/PLAIN lists the users."),
+            .doc("SASL login configuration in JAAS syntax. For SASL/PLAIN, it defines the users of a listener."),
         text("ssl.client.auth", "none")
             .one_of(&["none", "requested", "required"])
             .doc("Whether clients must present a TLS certificate."),
@@ -222,7 +222,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         ),
         int("max.connections", INT_MAX)
             .at_least(0)
-            .doc("Maximum connections per broker. New clients wait. Lowering the limit closes the longest idle ones."),
+            .doc("Connection limit per broker. Extra clients wait. Lowering the limit closes the idlest connections."),
         int("max.connections.per.ip", INT_MAX)
             .at_least(0)
             .doc("Maximum connections from one IP address. Further connections are closed."),

@@ -47,7 +47,7 @@ pub struct NodeConfig {
     pub seeds: SeedConfig,
     /// The directory for the node's identity and the cluster metadata.
     pub data_dir: PathBuf,
-    /// The old default directory, `./dohle-data`, which may still hold data. `None` unless a Kafka key sets `data_dir`.
+    /// The old default data directory, `./dohle-data`. Set only if a Kafka key like `log.dirs` determines `data_dir`.
     pub legacy_data_dir: Option<PathBuf>,
     /// The directories that store partitions. Never empty.
     pub log_dirs: Vec<PathBuf>,
@@ -126,7 +126,7 @@ impl NodeConfig {
         (node, problems)
     }
 
-    /// Returns a copy of the configuration with another data directory.
+    /// Returns a copy that uses `data_dir`. If `log.dirs` is unset, the copy also stores its partitions there.
     pub(crate) fn with_data_dir(&self, data_dir: &Path) -> Self {
         let is_log_dir_inside = self.settings.list(LOG_DIRS).is_empty();
         let log_dirs = if is_log_dir_inside { vec![data_dir.join(LOG_SUBDIR)] } else { self.log_dirs.clone() };
@@ -181,7 +181,7 @@ impl<'a> Validator<'a> {
         roles
     }
 
-    /// Returns the peer listen address. By default, it is a wildcard address only if a client listener uses a wildcard.
+    /// Returns the address to listen on for other nodes. Unless configured, its host is taken from `listeners`.
     fn peer_listen(&self, roles: Roles, listeners: &[ListenerConfig], seeds: &SeedConfig) -> Address {
         if let Some(named) = self.explicit_peer_listen() {
             return named;
@@ -193,7 +193,7 @@ impl<'a> Validator<'a> {
         if is_fixed { preferred } else { next_free_address(preferred, &taken) }
     }
 
-    /// Returns the configured peer listen address: `dohle.peer.listen`, or else the controller listener.
+    /// Returns the configured address for node-to-node traffic: `dohle.peer.listen`, or else the controller listener.
     fn explicit_peer_listen(&self) -> Option<Address> {
         let explicit = self.settings.optional_text(PEER_LISTEN);
         let explicit = explicit.map(|text| {
@@ -205,8 +205,8 @@ impl<'a> Validator<'a> {
         explicit.or_else(|| named().find(|(name, _)| reserved.contains(name)).map(|(_, address)| address))
     }
 
-    /// Returns `dohle.peer.advertised`, or else the advertised address of the controller listener. A controller
-    /// listener on `localhost` is skipped: copied config files often contain one, but other nodes cannot reach it.
+    /// Returns the address advertised to peers: `dohle.peer.advertised`, or else that of the controller listener. Skips
+    /// `localhost` listeners, which are common in copied configs but unreachable from other machines.
     fn peer_advertised(&self) -> Option<Address> {
         if let Some(explicit) = self.settings.optional_text(PEER_ADVERTISED) {
             return Address::parse(explicit, PEER_PORT);
@@ -358,7 +358,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Returns the key that set a listener's protocol: the protocol map, or `fallback` if the listener's name decided.
+    /// Returns `listener.security.protocol.map` if it overrides the protocol in the listener's name, else `fallback`.
     fn protocol_key(&self, listener: &str, fallback: KeyName<Vec<String>>) -> KeyName<()> {
         let matches_name =
             Protocol::from_name(listener).is_some_and(|own| self.mapped_protocol(listener) == Some(own.name()));
@@ -418,7 +418,7 @@ impl<'a> Validator<'a> {
         SeedConfig::Peers(self.parse_peers(SEEDS, entries.iter().map(String::as_str)))
     }
 
-    /// Rejects a multi-broker ZooKeeper config that has no seeds, because each broker would form a separate cluster.
+    /// Rejects a ZooKeeper-based config for several brokers that lacks `dohle.seeds`. Each would form its own cluster.
     fn check_zookeeper_config(&mut self, seeds: &SeedConfig) {
         let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == SeedConfig::Alone) else { return };
         let implies_cluster = |key: &KeyName<i64>| {
@@ -440,7 +440,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Derives the seeds from `controller.quorum.*`. A controller that lists only itself forms a single-node cluster.
+    /// Derives the peers to contact at startup from `controller.quorum.*`. A controller listing only itself runs alone.
     fn quorum_seeds(&mut self, roles: Roles) -> SeedConfig {
         let (voters, servers) = (self.settings.list(QUORUM_VOTERS), self.settings.list(QUORUM_SERVERS));
         let peers = if voters.is_empty() {
@@ -469,7 +469,8 @@ impl<'a> Validator<'a> {
         peers
     }
 
-    /// Reports an error if the peer address defaults to loopback, where a seed on another machine cannot reach it.
+    /// Reports an error if this node's address for node-to-node traffic defaults to loopback, although the
+    /// configuration lists a cluster member on another machine, which could not connect to that address.
     fn check_peer_reachable(&mut self, peer: &Address, seeds: &SeedConfig) {
         let SeedConfig::Peers(seeds) = seeds else { return };
         let is_set = self.settings.optional_text(PEER_LISTEN).is_some();
@@ -485,7 +486,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Warns if a seed address uses one of this node's client ports. Seed addresses must use the peer port.
+    /// Warns if the configuration lists a cluster member with a Kafka client port instead of the node-to-node port.
     fn check_seed_ports(&mut self, peer: &Address, listeners: &[ListenerConfig], seeds: &SeedConfig) {
         let SeedConfig::Peers(seeds) = seeds else { return };
         let is_for_clients = |port: u16| port != peer.port && listeners.iter().any(|it| it.bind.port == port);
@@ -500,7 +501,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Returns the key that the seeds were read from.
+    /// Returns the configuration key that listed the seeds, which are the nodes to contact at startup.
     fn seeds_key(&self) -> KeyName<Vec<String>> {
         let mut keys = [SEEDS, QUORUM_VOTERS].into_iter();
         keys.find(|key| !self.settings.list(*key).is_empty()).unwrap_or(QUORUM_SERVERS)

@@ -35,7 +35,7 @@ pub struct Problem {
 }
 
 impl Origin {
-    /// Returns whether both origins are of the same kind, and so have the same precedence.
+    /// Returns whether two settings come from the same kind of source, such as a file, and so have equal precedence.
     pub(crate) fn has_same_precedence(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }

@@ -1,4 +1,4 @@
-//! Tests that feed configuration text into the module and check the resulting settings and messages.
+//! Tests that load configuration text and check the resulting settings and messages.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ fn lines(problems: &[Problem]) -> String {
     problems.iter().map(|problem| format!("{problem}\n")).collect()
 }
 
-/// Loads the file and describes the problems and the resulting node configuration.
+/// Loads `text` as a configuration file, and returns its problems and the resulting node configuration as text.
 fn describe_node(text: &str) -> String {
     let (node, problems) = NodeConfig::load(Some(properties(text)), [], &[]);
     let listeners: Vec<String> = node.listeners.iter().map(|listener| listener.to_string()).collect();

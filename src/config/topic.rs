@@ -137,10 +137,10 @@ pub(super) const KEYS: &[Key] = &scoped(
         // Replication throttling.
         list("leader.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Replicas that Kafka would throttle. Dohle instead throttles every replica that a reassignment adds."),
+            .doc("Replicas to throttle in Kafka. Dohle always throttles the replicas that a reassignment adds."),
         list("follower.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Replicas that Kafka would throttle. Dohle instead throttles every replica that a reassignment adds."),
+            .doc("Replicas to throttle in Kafka. Dohle always throttles the replicas that a reassignment adds."),
         // Dohle has no tiered storage. These keys are declared because Kafka's tools request every topic key.
         boolean("remote.storage.enable", false)
             .one_of(&["false"])

@@ -39,7 +39,7 @@ pub fn unsupported_reason(key: &Key) -> Option<&'static str> {
     find_unsupported(key).map(|(_, reason)| reason).or_else(|| no_effect_reason(key))
 }
 
-/// Returns an explanation if the key is a security key that accepts any value but has no effect yet.
+/// Explains why a security key has no effect, if it is one that Dohle accepts but ignores. Otherwise returns `None`.
 pub(super) fn no_effect_reason(key: &Key) -> Option<&'static str> {
     let is_harmless = HARMLESS_PREFIXES.iter().any(|prefix| key.name.starts_with(prefix));
     (is_harmless && find_unsupported(key).is_none()).then_some("TLS, SASL and authorization are not supported yet")
@@ -53,7 +53,7 @@ pub(crate) fn rejection_reason(key: &Key, value: &Value) -> Option<&'static str>
     (!is_off).then_some(reason)
 }
 
-/// Looks up a key in `UNSUPPORTED`.
+/// For a key of an unsupported security feature, returns the values that mean "off" and the rejection message.
 fn find_unsupported(key: &Key) -> Option<(&'static [&'static str], &'static str)> {
     UNSUPPORTED.iter().find(|(name, ..)| *name == key.name).map(|(_, off, reason)| (*off, *reason))
 }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
     use crate::config::table;
 
-    /// Every new security key must be added deliberately to `UNSUPPORTED` or `HARMLESS_PREFIXES`.
+    /// Checks that every security-related key is listed in `UNSUPPORTED` or matches `HARMLESS_PREFIXES`.
     #[test]
     fn every_security_key_is_rejected_or_harmless() {
         const SECURITY_TERMS: &[&str] =

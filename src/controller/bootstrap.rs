@@ -11,10 +11,10 @@ use crate::metadata::record::{Activation, FeatureLevel};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateCluster {
     pub cluster: ClusterIdentity,
-    /// The initial voters. Their node ids are reserved and are not assigned to other nodes.
+    /// The initial members of the controller quorum. Their node ids are never assigned to other nodes.
     pub initial_voters: Vec<(NodeId, DirectoryId)>,
-    /// Cluster-wide settings that override each node's configuration file. In particular, partition leaders and the
-    /// controller must agree on `min.insync.replicas` (replication rule R7).
+    /// Cluster-wide settings that override each node's configuration file. They ensure, for example, that partition
+    /// leaders and the controller use the same `min.insync.replicas`. See replication rule R7.
     pub configs: Vec<(String, String)>,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
     Ok(())
 }
 
-/// Picks the cluster's first producer id at random. The id is small enough to be an exact JSON number.
+/// Picks the cluster's first producer id at random. The id is below 2^53, so JSON tools can read it without rounding.
 ///
 /// Logs adopted from an earlier cluster still contain that cluster's producer ids. If this cluster reused them, a new
 /// batch could be mistaken for a duplicate and dropped.

@@ -206,8 +206,8 @@ pub fn encode_reply(reply: &Reply) -> Kind {
     }
 }
 
-/// Decodes the controller's reply or rejection. The caller must first handle `Kind::NotActive` and
-/// `Kind::UnknownOutcome`. They carry no command result, so this function fails on them.
+/// Decodes the controller's reply or rejection. Fails on `Kind::NotActive` and `Kind::UnknownOutcome`, which carry no
+/// command result. The caller must handle those two kinds first.
 pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejection>, MalformedRecord> {
     Ok(Ok(match reply.ok_or(MalformedRecord::UnknownKind)? {
         Kind::Rejection(error) => return decode_rejection(error).map(Err),

@@ -36,7 +36,7 @@ impl<'a> Draft<'a> {
         self.records.push(record);
     }
 
-    /// Records the changes in at most one `PartitionsChanged` and one `PartitionsReassigned` record per topic.
+    /// Adds metadata records for the partition changes: per topic, at most one for state and one for replica lists.
     pub(crate) fn record_changes(&mut self, changes: Changes) {
         for (topic, changes) in changes.states {
             self.record(MetadataRecord::PartitionsChanged { topic, changes });
@@ -114,7 +114,7 @@ impl Changes {
         self.states.entry(topic).or_default().push(change);
     }
 
-    /// Adds a change that may also affect the partition's replica list.
+    /// Adds a partition's change from `before` to `after`, which may include a change to its replica list.
     pub fn replace(&mut self, topic: TopicId, partition: PartitionIndex, before: &Partition, after: Partition) {
         if before.replicas == after.replicas {
             self.add(topic, PartitionChange { partition, state: after.state });
@@ -126,23 +126,23 @@ impl Changes {
 
 /// The inputs to a controller decision other than the command and the metadata image.
 pub struct Env<'a> {
-    /// The metadata log index at which the command's records are expected to be appended. New epochs are derived from
-    /// it. The epochs stay unique and increasing even if the records are appended at a higher index.
+    /// The expected index of the command's records in the metadata log, from which new epochs are derived. The actual
+    /// index may be higher, but the epochs are still unique and increasing.
     pub index: MetadataIndex,
-    /// The current wall-clock time. It only affects preferences, such as the choice among equally safe leaders.
+    /// The wall-clock time. Safety never depends on it: it only helps to choose among valid options, such as leaders.
     pub now: WallMillis,
     /// A random seed for generating topic ids, unique to this decision.
     pub seed: u128,
     pub defaults: Defaults,
-    /// The id of the most recent metadata recovery.
+    /// Identifies the last time that an operator restored lost cluster metadata with `dohle quorum recover`.
     pub recovery: RecoveryId,
-    /// The members of the controller quorum. Includes controller-only nodes, which never register in the image.
+    /// The members of the controller quorum, including controller-only nodes, which the metadata image does not list.
     pub controllers: &'a [ControllerLevel],
-    /// Returns whether the process that registered the node is connected to this controller, even if it is fenced.
+    /// Returns whether the process that last registered as this node is connected to the controller, even if fenced.
     pub is_connected: &'a dyn Fn(&Node) -> bool,
     /// Validates the value of one configuration key.
     pub check_config: &'a dyn Fn(&ConfigScope, &str, &str) -> Result<(), String>,
-    /// Validates the combination of all configuration values in a scope.
+    /// Checks that the config values of one resource, such as a topic or broker, are consistent with each other.
     pub check_combined: &'a dyn Fn(&ConfigScope, &ConfigValues<'_>) -> Result<(), String>,
     /// Returns the default value of a list-typed configuration key, or `None` for other keys.
     pub list_default: &'a dyn Fn(&ConfigScope, &str) -> Option<String>,
@@ -151,7 +151,7 @@ pub struct Env<'a> {
 /// A controller and the highest feature level that it supports, if it has reported one.
 pub type ControllerLevel = (NodeId, Option<FeatureLevel>);
 
-/// All configuration values that are set in one scope, by key.
+/// All config values that are set on one resource, such as a topic or broker, by key.
 pub type ConfigValues<'a> = BTreeMap<&'a str, &'a str>;
 
 /// The defaults for new topics.

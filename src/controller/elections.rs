@@ -47,11 +47,11 @@ pub(super) struct ChangePlan {
     pub isr: ReplicaSet,
     /// Replicas that may have lost committed records. They are removed from the ELR.
     pub lost: ReplicaSet,
-    /// Whether the replicas in `lost` may have lost their entire log. If so, none can be the last known leader.
+    /// Whether the replicas in `lost` may have lost their entire log. If so, they cannot remain `last_known_leader`.
     pub wiped: bool,
     pub offline: ReplicaSet,
     pub recovery: LeaderRecovery,
-    /// Replicas that have flushed all committed records to disk. The election drops any outside the ISR and ELR.
+    /// Replicas that have flushed all committed records to disk. Only ISR and ELR members stay in this set.
     pub flushed: ReplicaSet,
     pub election: Election,
 }
@@ -65,12 +65,12 @@ pub(super) enum Election {
     Move,
     /// Elect the first replica in the assignment if possible.
     Preferred,
-    /// Keep the current leader, but fall back to any active replica if no clean election is possible.
+    /// Keep the current leader if possible. If no ISR or ELR member can lead, elect a replica that may lack records.
     Unclean,
 }
 
 impl ChangePlan {
-    /// Creates a plan that keeps the partition's state. Used after a change to a node or to the configuration.
+    /// Creates an election input from the partition's current state. Used after a node or the configuration changes.
     pub fn new(partition: &Partition, election: Election) -> Self {
         let PartitionState { isr, offline, recovery, flushed, .. } = partition.state;
         Self { isr, lost: ReplicaSet::EMPTY, wiped: false, offline, recovery, flushed, election }
@@ -92,9 +92,9 @@ pub(super) struct Elector<'a> {
 struct Suitability {
     /// Replicas that are not fenced, and may therefore remain leader.
     serving: ReplicaSet,
-    /// Replicas on active nodes, which may become leader.
+    /// Replicas that may become leader, because their node is neither fenced nor shutting down.
     active: ReplicaSet,
-    /// Active replicas on nodes that have free disk space and are not draining. Elections try these first.
+    /// The replicas that elections try first: their node is active, has free disk space and is not being emptied.
     favored: ReplicaSet,
 }
 
@@ -113,8 +113,8 @@ impl<'a> Elector<'a> {
         }
     }
 
-    /// Computes the new state like [`Self::resolve`], but always bumps the partition epoch. This invalidates any ISR
-    /// change that the leader still has in flight.
+    /// Computes the partition's new leader, ISR and ELR, and bumps the partition epoch even if they are unchanged. This
+    /// invalidates any ISR change that the leader still has in flight.
     pub fn resolve_and_bump(&self, index: PartitionIndex, partition: &Partition, plan: &ChangePlan) -> PartitionState {
         let state = &partition.state;
         let unchanged = || PartitionState { partition_epoch: state.partition_epoch.next(), ..*state };
@@ -231,9 +231,9 @@ impl<'a> Elector<'a> {
         existing.or_else(|| self.pick(partition, usable.active, usable))
     }
 
-    /// Picks a partition's first leader after a metadata recovery. Unless unclean elections are enabled, waits until a
-    /// replica known to be complete reports its log. The data may otherwise be on a lost disk or an unregistered
-    /// broker.
+    /// Picks a partition's first leader after lost cluster metadata was restored from a possibly outdated copy. Waits
+    /// until all brokers are active and, unless unclean elections are enabled, a replica known to have all committed
+    /// records has reported its log end. Electing earlier could lose records.
     fn pick_after_recovery(
         &self,
         index: PartitionIndex,
@@ -253,14 +253,14 @@ impl<'a> Elector<'a> {
         self.pick_most_complete(index, partition, Election::Keep, usable).filter(|_| is_ready && may_elect)
     }
 
-    /// Returns the log end that a node has reported for a leaderless partition.
+    /// Returns the last epoch and end offset that a broker has reported for its replica of a leaderless partition.
     fn reported_end(&self, node: NodeId, index: PartitionIndex, partition: &Partition) -> Option<LogEnd> {
         // Only reports from the current, leaderless epoch count, because logs can change while there is a leader.
         let (leader_epoch, end) = self.image.nodes().get(node)?.log_ends.get(&(self.topic, index))?;
         (partition.state.leader.is_none() && *leader_epoch == partition.state.leader_epoch).then_some(*end)
     }
 
-    /// Finds the active replica with the most complete log. Returns `None` until every active replica has reported.
+    /// Finds the active replica with the most complete log. Returns `None` until all have reported their end offsets.
     fn pick_most_complete(
         &self,
         index: PartitionIndex,
@@ -303,7 +303,7 @@ impl<'a> Elector<'a> {
         pick_among(usable.favored).or_else(|| pick_among(usable.active))
     }
 
-    /// Picks the first replica in `set` whose node did not register recently, or else the one that registered first.
+    /// Picks a leader from `set`, avoiding nodes that just registered. If all just did, picks the earliest to register.
     fn pick_stable(&self, partition: &Partition, set: ReplicaSet) -> Option<usize> {
         let candidates = || partition.members(set).filter_map(|node| self.image.nodes().get(node));
         let is_stable = |node: &&Node| !registered_recently(node, self.now);
@@ -383,7 +383,7 @@ pub(super) fn update_topic(draft: &Draft<'_>, topic: TopicId, enables_fsync: boo
     }
 }
 
-/// Records the log end positions that a node reported, and runs the elections that were waiting for the report.
+/// Records the last epoch and end offset of a broker's logs, and runs the leader elections that waited for them.
 pub(super) fn report_log_ends(
     draft: &mut Draft<'_>,
     node: NodeId,
@@ -430,7 +430,7 @@ pub(super) fn elect(draft: &mut Draft<'_>, request: &ElectLeaders) -> Vec<Partit
     results
 }
 
-/// Returns a limited number of partitions for which an election of this kind is needed and would succeed.
+/// Returns up to `MAX_ELECTIONS_PER_DECISION` partitions for which a `kind` election is needed and would succeed.
 fn find_electable(draft: &Draft<'_>, kind: ElectionKind) -> Vec<(String, PartitionIndex)> {
     let all = draft.image().topics().iter_by_name().flat_map(|topic| {
         let elector = Elector::new(draft, topic.id);
@@ -477,7 +477,7 @@ fn elect_one(draft: &mut Draft<'_>, name: &str, index: PartitionIndex, kind: Ele
             ElectionKind::Preferred => RejectionCode::PreferredLeaderNotAvailable
                 .with_detail(format!("node {preferred} cannot lead {name}-{index}: it is inactive or out of sync")),
             ElectionKind::Unclean => RejectionCode::EligibleLeadersNotAvailable.with_detail(format!(
-                "partition {name}-{index} has no active replica, or is waiting for a log end report"
+                "partition {name}-{index} has no active replica, or a replica has not yet reported its log end offset"
             )),
         });
     };
@@ -510,12 +510,12 @@ pub(crate) fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, Pa
     due.take(MAX_ELECTIONS_PER_DECISION).collect()
 }
 
-/// Returns the inactive brokers. After a metadata recovery, elections wait until each is active or removed.
+/// Returns the inactive brokers. After the metadata is restored from an old copy, elections wait for these brokers.
 pub(crate) fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
     image.nodes().iter().filter(|node| node.is_broker() && !node.is_active()).map(|node| node.id)
 }
 
-/// Retries the election for each partition that awaits recovery. Call this after unfencing or removing a broker.
+/// Retries the elections that were postponed after a metadata restore. Call this after unfencing or removing a broker.
 ///
 /// Metadata that was recovered from a minority or restored from a backup may be older than the logs, so neither its
 /// ISRs nor its assignments can be trusted. No leader is elected until every registered broker is active, and has
@@ -538,8 +538,10 @@ pub(super) fn resume_after_recovery(draft: &mut Draft<'_>) {
     draft.record_changes(changes);
 }
 
-/// Finds active brokers that store the partition but are not assigned to it, and adds them to the replica list and ELR.
-/// Returns `None` if there are none. Such brokers exist if a metadata recovery lost a reassignment.
+/// Finds active brokers that store a log of the partition but are not among its replicas. Returns the partition with
+/// them added as replicas and as eligible leader replicas (ELR), or `None` if no broker can be added.
+///
+/// Such brokers exist if the metadata was restored from a copy that predates a reassignment.
 fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partition: &Partition) -> Option<Partition> {
     let holders = image.nodes().iter().filter(|node| {
         let has_stray = node.strays.get(&id).is_some_and(|stray| stray.partitions.contains_key(&index));
@@ -555,8 +557,8 @@ fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partit
     })
 }
 
-/// Gives new partitions a leader epoch above the epoch of the last metadata recovery. The same partitions may have
-/// existed before the recovery, and their old records must not be mistaken for new records.
+/// Raises the initial leader epoch of new partitions if the cluster metadata was restored from an old copy. Brokers may
+/// still hold logs of these partitions from before the restore, whose records must not be mistaken for new ones.
 pub(super) fn skip_lost_epochs(draft: &Draft<'_>, partitions: &mut [Partition]) {
     let first_epoch = draft.env.recovery.epoch().next();
     for state in partitions.iter_mut().map(|partition| &mut partition.state) {

@@ -96,7 +96,7 @@ pub(super) fn require_level(draft: &Draft<'_>, level: FeatureLevel) -> Result<()
         .because(format!("the request needs feature level {level}: finalize the upgrade first")))
 }
 
-/// Returns the feature level of a new cluster, which is the highest that all initial voters support.
+/// Returns a new cluster's feature level: the highest that all initial members of the controller quorum support.
 pub(super) fn initial_level(draft: &Draft<'_>) -> FeatureLevel {
     supported_levels(draft.image(), draft.env.controllers).into_values().fold(FeatureLevel::MAX, Ord::min)
 }

@@ -1,9 +1,9 @@
-//! Handles AlterPartition, with which a leader changes its ISR. The change is a compare-and-set on the leader epoch and
-//! the partition epoch (replication rules R8 and R10).
+//! Handles AlterPartition, with which a leader changes its ISR. A change is accepted only if the leader epoch and the
+//! partition epoch in the request are still current.
 //!
 //! Per-partition errors, in the order in which they are checked:
 //! - UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION: the topic or partition does not exist.
-//! - NOT_CONTROLLER: the request's epoch is newer than the controller's.
+//! - NOT_CONTROLLER: the controller does not know the request's epoch yet.
 //! - FENCED_LEADER_EPOCH: the leader has been replaced, and must not retry.
 //! - INVALID_REQUEST: the sender is not the leader, or the proposed ISR is invalid.
 //! - INVALID_UPDATE_VERSION: the partition epoch is stale. The leader retries once it has the new metadata.
@@ -90,7 +90,7 @@ fn find_partition<'d>(draft: &'d Draft<'_>, change: &AlterPartition) -> Result<&
     let Some(topic) = draft.image().topics().get(change.topic) else {
         return Err(RejectionCode::UnknownTopicId.because(format!("there is no topic with id {}", change.topic)));
     };
-    let unknown = || format!("topic {} has no partition {}", topic.name, change.partition);
+    let unknown = || format!("topic {name} has no partition {index}", name = topic.name, index = change.partition);
     topic.partition(change.partition).ok_or_else(|| RejectionCode::UnknownTopicOrPartition.because(unknown()))
 }
 
@@ -103,7 +103,7 @@ fn validate(
 ) -> Result<ReplicaSet, Rejection> {
     let state = &partition.state;
     if change.leader_epoch > state.leader_epoch || change.partition_epoch > state.partition_epoch {
-        return Err(RejectionCode::NotController.because("the request's epoch is newer than the controller's"));
+        return Err(RejectionCode::NotController.because("the controller does not know the request's epoch yet"));
     }
     if change.leader_epoch < state.leader_epoch {
         let reason = format!("the leader epoch is {}, not {}", state.leader_epoch, change.leader_epoch);
@@ -131,7 +131,7 @@ fn validate(
     Ok(isr)
 }
 
-/// Checks that a proposed ISR member is active and its broker epoch is current. Current members may be shutting down.
+/// Checks that a node may be in the proposed ISR. A node that is shutting down may stay in the ISR but not join it.
 fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> Result<(), Rejection> {
     let IsrMember { node, epoch } = member;
     let is_new = !partition.only(node).is_subset_of(partition.state.isr);
@@ -150,7 +150,7 @@ fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> 
     Err(RejectionCode::IneligibleReplica.because(reason))
 }
 
-/// Plans an ISR change. Also moves leadership, if possible, off a broker that is shutting down, draining or full.
+/// Plans an ISR change. Tries to replace a leader that is shutting down, being drained or out of disk space.
 fn plan_change(draft: &Draft<'_>, partition: &Partition, change: &AlterPartition, isr: ReplicaSet) -> ChangePlan {
     let known = partition.state.flushed;
     let flushed = if change.flushed { known.with(isr) } else { known.without(isr.without(partition.state.isr)) };

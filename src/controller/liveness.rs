@@ -32,28 +32,28 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The number of times that a node's peer port must refuse a connection before the node is considered dead.
+/// How many connections a node's cluster-internal port must refuse before the controller considers the node dead.
 const MIN_REFUSED_CONNECTS: u32 = 2;
 /// How many other nodes must report a silent node as unreachable before it can be fenced ahead of its session timeout.
 const MIN_PEER_REPORTS: usize = 2;
-/// How many times a quorum must confirm this controller's leadership before nodes are fenced when most go silent at
-/// once. The confirmations may be several ticks apart, because Raft heartbeats are less frequent than ticks.
+/// If most nodes go silent at once, the controller itself may be cut off. It then fences them only after a Raft quorum
+/// has confirmed its leadership this many times. The confirmations need not arrive in consecutive ticks.
 const MIN_CONFIRMATIONS: u32 = 2;
 
 /// The timeouts of the failure detector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FailureDetectorConfig {
-    /// How long a node may be silent before it is probed.
+    /// How long a node may send no heartbeat before the controller and the other nodes check whether it is reachable.
     pub suspect_after: Duration,
-    /// How long to wait before fencing a node whose session stream broke, if another node also cannot reach it.
+    /// How long after a node's controller connection breaks it is fenced, if any peer also reports it unreachable.
     pub broken_stream: Duration,
-    /// How long to wait before fencing a silent node that neither the controller nor two other nodes can reach.
+    /// How long a node may show no sign of life before it is fenced, if the controller and two peers cannot reach it.
     pub corroborated_silence: Duration,
     /// How long a node may be silent before it is fenced without other evidence (`broker.session.timeout.ms`).
     pub session_timeout: Duration,
     /// The interval between calls to `Liveness::tick`.
     pub tick: Duration,
-    /// The maximum delay of a tick. After a longer delay, the controller assumes it stalled and restarts all timeouts.
+    /// If the periodic liveness check is later than this, the controller assumes it stalled and restarts all timeouts.
     pub max_tick_delay: Duration,
     /// How long a report that a node is unreachable counts as evidence of its failure.
     pub report_ttl: Duration,
@@ -129,9 +129,9 @@ pub(crate) struct Liveness {
     config: FailureDetectorConfig,
     sessions: BTreeMap<NodeId, NodeSession>,
     last_tick: Option<Millis>,
-    /// When this controller last resumed after a stall. A node's silence before the stall ended is ignored.
+    /// When this controller last resumed after being stalled. Heartbeats missed before this time do not count.
     trusted_since: Millis,
-    /// While most nodes are silent, the number of times that a quorum has confirmed this controller as leader.
+    /// While most nodes send no heartbeats, counts how often the Raft quorum has confirmed this controller as leader.
     outage: Option<u32>,
 }
 
@@ -169,32 +169,32 @@ impl Liveness {
         self.sessions.remove(&node);
     }
 
-    /// Records a heartbeat or a new stream, which clears all evidence of the node's failure.
+    /// Records that the node sent a heartbeat or reconnected, and clears all evidence that it has failed.
     pub fn on_heartbeat(&mut self, node: NodeId, now: Millis) {
         self.sessions.insert(node, NodeSession::new(now));
     }
 
-    /// Records that a node's session stream closed or broke, even if the node is not being tracked yet.
+    /// Records that a node's heartbeat connection closed or broke, even if the node is not being tracked yet.
     pub fn on_stream_closed(&mut self, node: NodeId, graceful: bool, now: Millis) {
         let session = self.sessions.entry(node).or_insert_with(|| NodeSession::new(now));
         session.stream = if graceful { StreamState::Closed } else { StreamState::Broken { since: now, refused: 0 } };
     }
 
-    /// Records that the node's peer port refused a connection.
+    /// Records that the node refused a connection to its cluster-internal port, which suggests that its process died.
     pub fn on_probe_refused(&mut self, node: NodeId) {
         if let Some(NodeSession { stream: StreamState::Broken { refused, .. }, .. }) = self.sessions.get_mut(&node) {
             *refused += 1;
         }
     }
 
-    /// Records that the node's peer port accepted a connection, which resets the count of refused connections.
+    /// Records that the node accepted a connection to its cluster-internal port. Resets its count of refusals.
     pub fn on_probe_accepted(&mut self, node: NodeId) {
         if let Some(NodeSession { stream: StreamState::Broken { refused, .. }, .. }) = self.sessions.get_mut(&node) {
             *refused = 0;
         }
     }
 
-    /// Records that the node responded to a probe from this controller or from another node.
+    /// Records that the node answered a reachability check, whether sent by this controller or by any other node.
     pub fn on_probe_response(&mut self, node: NodeId, now: Millis) {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.last_response = now;
@@ -208,7 +208,7 @@ impl Liveness {
         }
     }
 
-    /// Records that `reporter` cannot reach node `lost`, because a stream broke or a probe failed.
+    /// Records that `reporter` cannot reach node `lost`, because their connection broke or a reachability check failed.
     pub fn on_peer_report(&mut self, reporter: NodeId, lost: NodeId, now: Millis) {
         if reporter != lost
             && let Some(session) = self.sessions.get_mut(&lost)
@@ -217,13 +217,13 @@ impl Liveness {
         }
     }
 
-    /// Returns the nodes that have been silent for long enough to be probed.
+    /// Returns the nodes that have sent no heartbeat for so long that their reachability should be checked.
     pub fn suspects(&self, now: Millis) -> Vec<NodeId> {
         let is_silent = |session: &NodeSession| now.since(self.alive_at(session)) >= self.config.suspect_after;
         self.sessions.iter().filter(|(_, session)| is_silent(session)).map(|(node, _)| *node).collect()
     }
 
-    /// Returns the nodes to fence. Every tick returns a failed node again until it sends a heartbeat or is untracked.
+    /// Returns the nodes to fence. A failed node is returned on every call until it sends a heartbeat or is untracked.
     ///
     /// `confirmed` is true if a quorum has confirmed this controller as leader since the last tick.
     pub fn tick(&mut self, now: Millis, confirmed: bool) -> Vec<FenceVerdict> {
@@ -262,7 +262,7 @@ impl Liveness {
         (self.silence(session, now) >= config.session_timeout).then_some(FenceReason::SessionTimeout)
     }
 
-    /// Returns whether probes by this controller and by enough other nodes confirm that the node is unreachable.
+    /// Returns whether the node has been unresponsive too long, and neither this controller nor two peers can reach it.
     fn is_corroborated(&self, session: &NodeSession, now: Millis) -> bool {
         let alive_at = self.alive_at(session);
         let elapsed = now.since(alive_at);
@@ -271,7 +271,7 @@ impl Liveness {
             && session.count_reports(now, self.config.report_ttl.min(elapsed)) >= MIN_PEER_REPORTS
     }
 
-    /// Returns the latest of the node's last heartbeat, its last probe response and the controller's last stall.
+    /// Returns when the node last showed a sign of life, or when this controller resumed from a stall if that is later.
     fn alive_at(&self, session: &NodeSession) -> Millis {
         session.last_heartbeat.max(session.last_response).max(self.trusted_since)
     }
@@ -281,7 +281,7 @@ impl Liveness {
         now.since(session.last_heartbeat.max(self.trusted_since))
     }
 
-    /// Detects whether most nodes went silent at once. If so, counts quorum confirmations of this node's leadership.
+    /// Detects whether most nodes stopped sending heartbeats at once. If so, counts Raft leadership confirmations.
     fn detect_outage(&mut self, now: Millis, confirmed: bool) {
         let silent = self.count_silent(now);
         let too_many = silent > 1 && silent * 2 > self.sessions.len();
@@ -292,7 +292,7 @@ impl Liveness {
         };
     }
 
-    /// Counts the nodes that still have an open stream but stopped sending heartbeats at about the same time.
+    /// Counts the nodes that are still connected but stopped sending heartbeats at about the same time as each other.
     fn count_silent(&self, now: Millis) -> usize {
         let is_silent = |session: &&NodeSession| {
             session.stream == StreamState::Open && self.silence(session, now) >= self.config.corroborated_silence

@@ -113,13 +113,13 @@ pub enum Command {
         bytes: u64,
     },
 
-    /// Records where a node's logs of leaderless partitions end, replacing the node's previous report.
+    /// Stores a node's log end positions for partitions that have no leader. Replaces the node's previous report.
     ReportLogEnds {
         node: NodeId,
         epoch: BrokerEpoch,
         log_ends: Arc<LogEnds>,
     },
-    /// Replaces a node's list of stray replicas, which are logs whose topic is not in the metadata.
+    /// Reports all logs on a node whose topic is not in the cluster metadata. Replaces the node's previous report.
     ReportStrays {
         node: NodeId,
         epoch: BrokerEpoch,

@@ -17,14 +17,14 @@ use crate::metadata::partitions::ReplicaSet;
 use crate::metadata::record::FeatureLevel;
 use std::collections::BTreeSet;
 
-/// A request to register a new incarnation of a node.
+/// A request to register a newly started node process with the controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Register {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// The broker epoch of the node's previous process, as stored on the node's disk. A stale epoch means that the
-    /// request was delayed and comes from an older process, or that the disk is outdated. An outdated disk cannot be
-    /// trusted to show how the node last shut down.
+    /// The broker epoch that the node read from its disk at startup. If it is not the node's latest epoch, either the
+    /// request is a delayed one from an older process, or the disk holds outdated data. In the second case, the disk's
+    /// record of how the node last shut down cannot be trusted.
     pub previous_epoch: Option<BrokerEpoch>,
     pub registration: Registration,
 }
@@ -112,7 +112,7 @@ fn validate(draft: &Draft<'_>, request: &Register) -> Result<(), Rejection> {
     if registration.max_feature_level < image.cluster().feature_level {
         let (level, supported) = (image.cluster().feature_level, registration.max_feature_level);
         let reason =
-            format!("node {node} supports feature level {supported}, but the cluster is at {level}: upgrade it");
+            format!("node {node} supports feature level {supported}, but the cluster needs {level}: upgrade the node");
         return Err(RejectionCode::UnsupportedVersion.because(reason));
     }
     let distinct: BTreeSet<_> = directories.iter().collect();
@@ -140,8 +140,8 @@ fn validate(draft: &Draft<'_>, request: &Register) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Fails if the process that last registered as this node is still connected. Without this check, a dead process's
-/// delayed registration, which lacks the current broker epoch, could replace the live process's registration.
+/// Fails if the process that last registered with this node id is still connected. This prevents a delayed request from
+/// an older, dead process from replacing the registration of the running process.
 fn check_disconnected(draft: &Draft<'_>, previous: &Node) -> Result<(), Rejection> {
     if !(draft.env.is_connected)(previous) {
         return Ok(());
@@ -197,7 +197,8 @@ pub(super) fn unfence(draft: &mut Draft<'_>, request: &Unfence) -> Result<bool, 
     Ok(true)
 }
 
-/// Fences a node. Removes it from every ISR and elects new leaders where possible (replication rule R12).
+/// Fences a node, removes it from every ISR, and elects new leaders for its partitions where possible. See replication
+/// rule R12.
 pub(super) fn fence(draft: &mut Draft<'_>, request: &Fence) -> Result<(), Rejection> {
     let Fence { node, epoch } = *request;
     if draft.node(node, epoch)?.is_fenced() {
@@ -246,7 +247,7 @@ pub(super) fn drain(draft: &mut Draft<'_>, node: NodeId, draining: bool) -> Resu
     Ok(())
 }
 
-/// Records a node's full log directories. Moves leadership from brokers that are out of space to other ISR members.
+/// Records which of a node's log directories are full. If a leader is out of space, tries to elect another ISR member.
 ///
 /// The ISR is unchanged: a full replica is still readable, and misses no records while nothing is appended.
 pub(super) fn report_full(draft: &mut Draft<'_>, request: &ReportFull) -> Result<(), Rejection> {

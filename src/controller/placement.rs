@@ -49,7 +49,7 @@ impl Assignment {
             return Err(placement_error(replication_factor, &reason));
         }
         if active.is_empty() {
-            let reason = "every active broker is being drained: undrain one, or start another";
+            let reason = "every active broker is being drained: stop draining one, or start another broker";
             return Err(placement_error(replication_factor, reason));
         }
         let not_full: Vec<&Node> = active.iter().copied().filter(|node| !node.is_full()).collect();
@@ -81,8 +81,8 @@ impl Assignment {
         Ok(Self { partitions })
     }
 
-    /// Returns the new partitions. In an `fsync` topic, marks the ISR as flushed, since empty logs have nothing to
-    /// flush.
+    /// Returns the new partitions. If the topic's durability is `fsync`, their ISR members start out marked as flushed
+    /// to disk, because their logs are empty.
     pub fn into_partitions(mut self, image: &Image, topic: TopicId) -> Vec<Partition> {
         if image.configs().commits_are_flushed(topic) {
             self.partitions.iter_mut().for_each(|partition| partition.state.flushed = partition.state.isr);
@@ -153,7 +153,7 @@ fn new_partition(image: &Image, replicas: &[NodeId]) -> Option<Partition> {
 struct ReplicaPlacer {
     racks: Vec<Vec<NodeId>>,
     nodes: usize,
-    /// The offset that determines the first rack, and the first node within that rack.
+    /// The starting position of the round-robin, which selects the first rack and the first node within that rack.
     start: usize,
 }
 
@@ -190,8 +190,8 @@ impl ReplicaPlacer {
     }
 }
 
-/// Returns where to place a partition's replica within a rack, as an offset from its first replica in that rack. `lap`
-/// is the number of its replicas already in the rack. Each `lap` gets a different offset, so no node repeats.
+/// Picks the node for a partition's next replica in a rack that already has `lap` of its replicas. Returns the node's
+/// distance, in the rack's node list, from the node that holds the first of those replicas.
 fn offset_in_rack(lap: usize, round: usize, rack_len: usize) -> usize {
     if lap == 0 { 0 } else { 1 + (lap - 1 + round) % (rack_len - 1) }
 }

@@ -34,7 +34,7 @@ pub(crate) fn plan(image: &Image, evacuated: &BTreeSet<NodeId>) -> Vec<Reassignm
     plan_with_sizes(image, evacuated, &BTreeMap::new())
 }
 
-/// Plans reassignments like [`plan`], and also balances bytes using the `sizes` of the largest partitions.
+/// Plans reassignments that empty the `evacuated` brokers or rebalance the cluster, using `sizes` to balance bytes.
 pub(crate) fn plan_with_sizes(
     image: &Image,
     evacuated: &BTreeSet<NodeId>,
@@ -66,7 +66,7 @@ pub(crate) fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -
         while planner.targets[&key].len() < replicas
             && let Some(node) = planner.pick_dest(key, |_| true)
         {
-            planner.targets.get_mut(&key).expect("the partition should still be in the planner's targets").push(node);
+            planner.targets.get_mut(&key).expect("the partition should still have target replicas").push(node);
             *planner.loads.entry(node).or_default() += 1;
         }
     }
@@ -78,8 +78,8 @@ fn eligible_brokers(image: &Image) -> impl Iterator<Item = &Node> {
     image.nodes().iter().filter(|node| node.is_broker() && node.accepts_load())
 }
 
-/// Returns the replica list to plan from, or `None` if the partition must not be moved. A reassignment in progress is
-/// replaced only if an unavailable replica could keep it from ever finishing.
+/// Returns the replica list that a rebalance starts from, or `None` if the partition must not be moved. A reassignment
+/// in progress is replaced only if an unavailable replica could keep it from ever finishing.
 fn initial_replicas(
     image: &Image,
     topic: TopicId,
@@ -111,7 +111,7 @@ struct Planner<'a> {
     loads: BTreeMap<NodeId, usize>,
     /// The replica count of each broker that may receive replicas, per topic.
     topic_loads: BTreeMap<TopicId, BTreeMap<NodeId, usize>>,
-    /// The disk size of each broker in `loads`. Empty unless every such broker has reported its size.
+    /// The disk size of each broker that may receive replicas. Empty unless all of them have reported their size.
     sizes: BTreeMap<NodeId, u64>,
     /// The number of partitions for which each broker is the preferred leader.
     leaders: BTreeMap<NodeId, usize>,
@@ -243,7 +243,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns two byte counts for each broker: how far it exceeds its fair share, and how far it may exceed it.
+    /// Returns two numbers per broker: the bytes it stores above its fair share, and the tolerance (10% of that share).
     fn excess_bytes(&self, by_size: &[(u64, PartitionKey)]) -> BTreeMap<NodeId, (i128, i128)> {
         let mut held: BTreeMap<NodeId, i128> = self.loads.keys().map(|node| (*node, 0)).collect();
         for (bytes, key) in by_size {
@@ -260,8 +260,8 @@ impl<'a> Planner<'a> {
         held.iter().map(excess).collect()
     }
 
-    /// Finds the replica swap that best evens out two brokers whose loads differ by `gap` bytes. Returns the size
-    /// difference between the two replicas, then the larger replica, then the smaller.
+    /// Finds the swap of a large replica on `source` for a small one on `dest` that best evens out their disk usage.
+    /// Returns the size difference in bytes, the large replica's partition and the small replica's partition.
     fn best_swap(
         &self,
         by_size: &[(u64, PartitionKey)],
@@ -318,7 +318,7 @@ impl<'a> Planner<'a> {
     }
 
     fn move_replica(&mut self, key: PartitionKey, from: NodeId, to: NodeId) {
-        let target = self.targets.get_mut(&key).expect("the partition to move should be in the planner's targets");
+        let target = self.targets.get_mut(&key).expect("the partition to move should have target replicas");
         let slot = target.iter().position(|node| *node == from);
         let slot = slot.expect("the source broker should hold a replica of the partition to move");
         target[slot] = to;
@@ -359,7 +359,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Returns whether `target` adds a replica to the partition.
+/// Returns whether the planned replica list `target` has a broker that is new to the partition.
 fn adds_replica(image: &Image, (topic, index): PartitionKey, target: &[NodeId]) -> bool {
     let partition = image.topics().get(topic).and_then(|topic| topic.partition(index));
     partition.is_some_and(|partition| target.iter().any(|node| partition.position(*node).is_none()))

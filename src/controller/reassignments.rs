@@ -102,8 +102,8 @@ fn merge_replicas(partition: &Partition, original: &[NodeId], target: &[NodeId])
     Ok(merged)
 }
 
-/// Checks that the change keeps enough replicas that have every committed record. When a reassignment is replaced or
-/// cancelled, the replicas that it was adding are removed at once, unless the new target includes them.
+/// Checks that enough replicas with all committed records remain after the change. Replacing or cancelling a
+/// reassignment can violate this, because it immediately drops the newly added replicas that are no longer wanted.
 fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: usize) -> Result<(), Rejection> {
     let needed = before.state.isr.len().min(merged.effective_min_isr(min_insync_replicas));
     let in_sync = merged.state.isr.len();
@@ -124,8 +124,8 @@ fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: usi
     )))
 }
 
-/// Applies `plan` to the partition, and completes its reassignment if enough target replicas are now in sync. Always
-/// bumps the partition epoch (see [`Elector::resolve_and_bump`]).
+/// Applies the ISR and leader change in `plan`, and completes the partition's reassignment if enough target replicas
+/// are now in sync. Always bumps the partition epoch (see [`Elector::resolve_and_bump`]).
 pub(super) fn resolve(
     elector: &Elector<'_>,
     index: PartitionIndex,

@@ -1,5 +1,5 @@
-//! Adopts and purges stray replicas, which are logs that brokers have set aside because their topic is not in the
-//! metadata.
+//! Handles stray replicas, which are logs on a broker whose topic is not in the cluster metadata. They can be adopted
+//! (turned back into a topic) or purged (deleted).
 //!
 //! Adopting recreates the topic with its old id on the brokers that hold it. If the topic exists, because the metadata
 //! was restored from a time when it had fewer partitions, adopting adds the missing partitions. Purging records a
@@ -19,14 +19,14 @@ use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
 use crate::metadata::{Image, MetadataRecord};
 
-/// The default config of an adopted topic. The original config is lost, and normal retention could delete the data.
+/// The config of a topic rebuilt from logs that have no metadata. Its real retention is unknown, so nothing expires.
 const UNLIMITED_RETENTION: [(&str, &str); 3] =
     [("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
 
-/// The stray replicas of one partition. Sorting puts the most complete one first.
+/// The leftover logs of one partition whose topic is not in the metadata. The most complete log sorts first.
 type Candidates = Vec<(Reverse<LogEnd>, NodeId)>;
 
-/// A request to turn stray replicas into a topic.
+/// A request to rebuild a topic from stray replicas, which are logs whose topic is not in the metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AdoptStrays {
     pub topic: TopicId,
@@ -65,7 +65,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     let holders = find_holders(image, topic)?;
     if let Some(absent) = elections::awaited_brokers(image).next() {
         return Err(RejectionCode::BrokerNotAvailable.because(format!(
-            "node {absent} is not active and may hold a more complete replica: start it or remove it first"
+            "node {absent} is not active and may hold a more complete replica: start or remove the node first"
         )));
     }
     let existing = image.topics().get(topic);
@@ -105,7 +105,7 @@ fn topic_exists(topic: &Topic) -> Rejection {
     RejectionCode::TopicAlreadyExists.because(format!("id {} is already used by topic {}", topic.id, topic.name))
 }
 
-/// Returns the nodes that hold strays of `topic`. Fails if there are none, or if the topic was deleted.
+/// Returns the nodes with logs of `topic` that the metadata does not list. Fails if none do, or the topic was deleted.
 fn find_holders(image: &Image, topic: TopicId) -> Result<Vec<(NodeId, &StrayTopic)>, Rejection> {
     let holders: Vec<_> = image.nodes().iter().filter_map(|node| Some((node.id, node.strays.get(&topic)?))).collect();
     if holders.is_empty() || image.topics().was_deleted(topic) {
@@ -114,8 +114,8 @@ fn find_holders(image: &Image, topic: TopicId) -> Result<Vec<(NodeId, &StrayTopi
     Ok(holders)
 }
 
-/// Builds partitions from stray replicas, starting at index `first`. The most complete replica of each partition
-/// becomes its leader. The new leader epoch is higher than every epoch in the partition's logs.
+/// Builds partitions, from index `first` on, for logs that the cluster metadata does not list. Each partition's most
+/// complete replica becomes its leader, with a leader epoch higher than every epoch in the partition's logs.
 fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) -> Result<Vec<Partition>, Rejection> {
     let mut replicas: BTreeMap<PartitionIndex, Candidates> = BTreeMap::new();
     for (node, stray) in holders {

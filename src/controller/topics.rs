@@ -123,13 +123,15 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
     Ok(TopicSummary { id, partitions: size.partitions, replication_factor: size.replication_factor })
 }
 
-/// Refuses to create an internal topic while brokers hold stray replicas of it. The new topic could not be deleted to
-/// make way for those replicas, so the offsets or transactions in them could never be restored.
+/// Refuses to create an internal topic while brokers hold logs of an earlier topic with that name. Restoring those logs
+/// would require deleting the new topic, and internal topics cannot be deleted.
 fn check_no_internal_strays(image: &Image, name: &str) -> Result<(), Rejection> {
     let strays = image.nodes().iter().filter(|_| INTERNAL_TOPICS.contains(&name)).flat_map(|node| node.strays.iter());
     match strays.filter(|(id, _)| !image.topics().was_deleted(**id)).find(|(_, stray)| stray.name == name) {
-        Some((id, _)) => Err(RejectionCode::PolicyViolation
-            .because(format!("brokers hold stray replicas of {name}: adopt or purge topic id {id} first"))),
+        Some((id, _)) => Err(RejectionCode::PolicyViolation.because(format!(
+            "brokers hold stray replicas of an earlier topic {name} (id {id}): first restore them with \
+             `dohle stray adopt` or delete them with `dohle stray purge`"
+        ))),
         None => Ok(()),
     }
 }
@@ -212,7 +214,7 @@ struct TopicSize {
 }
 
 impl TopicSize {
-    /// Validates the requested size and fills in the defaults.
+    /// Validates a new topic's partition count and replication factor, and fills in the defaults.
     fn resolve(topic: &NewTopic, defaults: super::Defaults) -> Result<Self, Rejection> {
         if let Some((_, replicas)) = topic.assignments.first() {
             let (has_factor, has_count) = (topic.replication_factor != -1, topic.partitions != -1);

@@ -7,7 +7,7 @@ use crate::base::limits::MAX_BATCH_BYTES;
 use crate::record::TransactionMarker;
 use crate::wire::{EncodeError, ErrorCode};
 
-/// The maximum chunk size in `write_in_chunks`. It bounds memory use when writing a large group's tombstones.
+/// The maximum number of items that `write_in_chunks` writes at once. This bounds memory use for large groups.
 const MAX_CHUNK_ITEMS: usize = 1_000;
 
 /// A record of an internal topic. A record without a value is a tombstone for its key.
@@ -79,8 +79,8 @@ impl AppendError {
     }
 }
 
-/// Collects encoded records into a batch. Fails if a record could not be encoded or the batch is too large. The size is
-/// checked after each record, because a small request can produce many copies of a long key.
+/// Collects encoded records into a batch. Fails if a record could not be encoded or the batch is too large. Stops as
+/// soon as the size limit is exceeded, because a small request can expand into many records with long keys.
 pub(crate) fn collect_batch(
     encoded: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
 ) -> Result<Vec<LogRecord>, AppendError> {

@@ -41,7 +41,7 @@ impl<T> Reply<T> {
     }
 }
 
-/// The ID of a request whose response may be delayed. It is valid for the lifetime of the coordinator.
+/// Matches a delayed response to its request. The ID is valid for the lifetime of the coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RequestId(pub u64);
 

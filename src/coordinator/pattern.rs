@@ -5,15 +5,15 @@
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// The length of the longest pattern that fits in a log record.
+/// The maximum length of a client's regular expression. A topic subscription must fit in a `__consumer_offsets` record.
 const MAX_PATTERN_BYTES: usize = i16::MAX as usize;
 
-/// A compiled pattern may use this many bytes, plus a fixed amount for each character of the pattern. This limit
-/// rejects patterns that would be slow to match against every topic, such as nested repetitions.
+/// The base size limit of a compiled regex, in bytes. The limit grows with the length of the pattern. It rejects
+/// patterns that would be slow to match against every topic name, such as nested repetitions.
 const BASE_COMPILED_BYTES: usize = 256 * 1024;
 const COMPILED_BYTES_PER_CHARACTER: usize = 64;
 
-/// Compiles a pattern that must match the whole name.
+/// Compiles a client's regular expression so that it only matches a whole topic name or transactional id.
 ///
 /// # Errors
 /// Returns a human-readable message if the pattern is invalid or too large.

@@ -1,4 +1,4 @@
-//! Starts and controls child processes, usually further Dohle nodes.
+//! Starts and controls child processes, which are usually other nodes of the cluster.
 //!
 //! A child must not outlive its parent, so dropping its handle kills it. A parent that is killed runs no destructors,
 //! so a child that knows its parent's pid also asks the kernel to kill it when the parent dies ([`die_with_parent`]).
@@ -26,7 +26,7 @@ impl Child {
         Self::spawn(command, log)
     }
 
-    /// Starts a shell command like [`Self::start`], except that the command keeps running if this process is killed.
+    /// Runs a shell command as a child process. The child keeps running if this process is killed.
     pub fn shell(line: &str, log: &Path) -> io::Result<Self> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", line]);

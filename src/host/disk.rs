@@ -115,7 +115,7 @@ struct OpenFile {
     fallback_logged: Arc<AtomicBool>,
 }
 
-/// The behaviour of `read_at_cached` on a file system without `RWF_NOWAIT`.
+/// How to handle a read that must not block, on a file system that does not support the `RWF_NOWAIT` flag.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReadFallback {
     /// Do a normal read, because the file system is in memory. This can block only on swapped-out pages.

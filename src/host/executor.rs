@@ -1,4 +1,4 @@
-//! Implements [`Executor`] with tokio tasks, a thread per worker, and a single-threaded runtime per reactor.
+//! Implements [`Executor`] on tokio. Workers (for blocking jobs) and reactors (for async tasks) each get a thread.
 
 use std::sync::Arc;
 use std::{io, thread};
@@ -59,7 +59,7 @@ impl Executor for ThreadExecutor {
     }
 }
 
-/// A handle to a reactor thread. When the last handle is dropped, the thread drops its tasks and exits.
+/// A handle to a thread that runs async tasks. Dropping the last handle cancels the tasks and ends the thread.
 struct ReactorHandle {
     tasks: mpsc::Sender<LocalTaskFactory>,
 }
@@ -87,9 +87,9 @@ impl Worker for WorkerHandle {
     }
 }
 
-/// Builds the runtime for Raft, broker sessions, metadata updates and the admin API. This runtime is separate from the
-/// data plane's runtimes, so that neither side can starve the other. It has one thread, because two threads would wake
-/// each other hundreds of times per second just to hand over the I/O driver.
+/// Builds the tokio runtime for the control plane: Raft, broker sessions, metadata updates and the admin API. It is
+/// separate from the data plane's runtimes, so that neither plane can starve the other. It has a single thread, because
+/// two threads would wake each other hundreds of times per second to take turns polling for I/O.
 pub(crate) fn control_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }

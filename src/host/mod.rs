@@ -2,7 +2,7 @@
 //!
 //! `cli` builds the [`World`] here and passes it down. No other module imports this one, so nothing can bypass those
 //! traits. The simulator's implementations are in `tests/sim/`.
-#![allow(clippy::disallowed_methods, reason = "this module wraps the OS calls that other modules may not make")]
+#![allow(clippy::disallowed_methods, reason = "only this module is allowed to call the operating system directly")]
 
 mod children;
 mod disk;

@@ -35,7 +35,7 @@ impl Network for TcpNetwork {
     }
 }
 
-/// Addresses used to find the default route. They come from ranges reserved for examples, so no real host has them.
+/// Addresses used to look up the default route. They are reserved for documentation, so no real host has them.
 const ROUTE_PROBE_V4: &str = "192.0.2.1:9";
 const ROUTE_PROBE_V6: &str = "[2001:db8::1]:9";
 
@@ -71,7 +71,7 @@ fn into_connection(socket: TcpStream, from: Option<SocketAddr>) -> Connection {
     Box::new(Socket(socket, from))
 }
 
-/// A TCP stream. Accepted streams also store the peer address, which the kernel discards on a connection reset.
+/// A TCP stream. An accepted stream caches the peer address, because the kernel forgets it if the peer resets.
 struct Socket(TcpStream, Option<SocketAddr>);
 
 impl ByteStream for Socket {
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
-    /// `accept` must succeed even if the client has reset the connection. An error would pause the accept loop.
+    /// Tests that `accept` succeeds even if the client already reset the connection, so the accept loop does not pause.
     #[tokio::test]
     async fn reset_before_accept_fails_on_first_read() {
         let mut listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();

@@ -59,8 +59,8 @@ pub fn id() -> u32 {
     std::process::id()
 }
 
-/// Raises the soft limit on open files to the hard limit. Systems often set a low soft limit to protect programs that
-/// cannot handle large file descriptor numbers.
+/// Raises the soft limit on open files to the hard limit. The default soft limit is often low only for the sake of
+/// programs that cannot handle large file descriptor numbers.
 pub(crate) fn raise_open_files_limit() -> io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     Ok(setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?)
@@ -85,8 +85,8 @@ pub fn cpu_time(pid: u32) -> io::Result<Duration> {
     Ok(stat.cpu_time)
 }
 
-/// Returns the CPU time of each kernel thread that does writeback or memory reclaim. The kernel does not charge this
-/// time to any user process, and it includes work that other programs caused.
+/// Returns the CPU time of each kernel thread that does writeback or memory reclaim. This time is not counted in any
+/// process's CPU time. It is system-wide, so it includes work done for other programs.
 pub(crate) fn write_back_times() -> io::Result<BTreeMap<u32, Duration>> {
     const PARENT_OF_KERNEL_THREADS: u32 = 2;
     const NAMES: [&str; 3] = ["kworker", "jbd2", "kswapd"];

@@ -23,19 +23,19 @@ const FILE_NAME: &str = ".reserve";
 /// The size of the blocks that `stat` counts in `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
-/// Tracks how much of the reserved disk space was released so that the metadata store could open.
+/// A placeholder file that takes up disk space. Deleting it lets the metadata store open when the disk is full.
 pub(super) struct Reserve {
     path: PathBuf,
     released_bytes: u64,
 }
 
-/// A handle to the thread that refills the reserve. Dropping it stops the thread.
+/// A handle to the thread that preallocates emergency disk space for the metadata store. Dropping it stops the thread.
 pub(super) struct Refill {
     _stop: SyncSender<()>,
 }
 
 impl Reserve {
-    /// Frees the reserved space in `directory` if the disk is so full that the metadata store might fail to open.
+    /// Frees the disk space reserved for the metadata store, if the disk is so full that the store might fail to open.
     pub fn release_if_needed(directory: &Path) -> Self {
         let path = directory.join(FILE_NAME);
         let is_low = statvfs(directory).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < 2 * STORE_RESERVE_BYTES);
@@ -56,8 +56,8 @@ impl Reserve {
         self.released_bytes > 0
     }
 
-    /// Reserves what is left of the released disk space again, before partitions can use that space. A background
-    /// thread grows the reserve to its full size as soon as there is enough free space.
+    /// Reserves disk space for the metadata store again, after startup may have freed it so that the store could open.
+    /// Takes what is still free right away. A background thread reserves the rest once the disk has enough room.
     pub fn restore(self) -> io::Result<Refill> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
         if self.is_released() {
@@ -73,7 +73,7 @@ impl Reserve {
     }
 }
 
-/// Refills the reserve if the disk has twice the missing space free. Returns `false` if the caller should retry.
+/// Preallocates `file` to `STORE_RESERVE_BYTES` if that takes at most half the free space. `false` means retry later.
 fn try_refill(file: &File) -> bool {
     let held_bytes = file.metadata().map_or(0, |file| file.blocks() * BLOCK_BYTES);
     let missing_bytes = STORE_RESERVE_BYTES.saturating_sub(held_bytes);

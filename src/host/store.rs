@@ -15,8 +15,8 @@ use crate::base::store::{KeyValue, Store, StoreBatch, StoreChange, StoreFactory,
 
 const MIB: usize = 1024 * 1024;
 
-/// The size of the block cache shared by all tables. It is small because data is read only at startup or when a lagging
-/// Raft voter needs to catch up. RocksDB's default would waste 6 MB per table.
+/// The size of the block cache shared by all RocksDB tables. It is small because the store is read only at startup or
+/// to help a lagging Raft voter catch up. RocksDB's default would waste 6 MB per table.
 const CACHE_BYTES: usize = MIB;
 
 pub(super) struct RocksStoreFactory;

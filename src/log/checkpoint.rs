@@ -62,7 +62,7 @@ fn encode_header(count: usize) -> String {
     format!("0\n{count}\n")
 }
 
-/// Parses every entry. Rejects a truncated file, which could otherwise be mistaken for an empty log after a crash.
+/// Parses every entry. Rejects a truncated file, because a lost entry could make a partition's log appear empty.
 fn parse(path: &Path, bytes: &[u8], mut parse_entry: impl FnMut(&[&str]) -> Option<()>) -> Result<(), LogError> {
     let malformed = |line, reason| LogError::Malformed { path: path.into(), line, reason };
     let text = std::str::from_utf8(bytes).map_err(|_| malformed(1, "the file is not valid UTF-8"))?;

@@ -31,11 +31,11 @@ pub struct LogEpochEnd {
 #[derive(Default)]
 pub(super) struct EpochCache {
     entries: Vec<EpochStart>,
-    /// The leader epochs of the records still to be replicated, as announced by the leader.
+    /// The epochs and start offsets that the leader sent for records that this follower has yet to replicate.
     expected: Vec<EpochStart>,
     /// Whether the entries have changed since the checkpoint file was written.
     dirty: bool,
-    /// The most recently written checkpoint file, or `None` once that file is durable.
+    /// The checkpoint file, if it has been written but not yet synced.
     unsynced: Option<Arc<dyn File>>,
 }
 
@@ -67,8 +67,8 @@ impl EpochCache {
         self.expected = epochs;
     }
 
-    /// Records the leader epoch of the next batch. First adds any earlier epochs that the leader announced but that
-    /// have no batches, either because they never had records or because compaction removed their records.
+    /// Records the leader epoch of the next batch. First records any earlier epochs that the partition leader reported
+    /// and this log lacks. Such an epoch has no batches: it never had records, or compaction removed them.
     pub(super) fn advance_to_batch(&mut self, epoch: LeaderEpoch, base: Offset) {
         let last = self.last();
         let is_known = |entry: &&EpochStart| last.is_some_and(|last| entry.epoch <= last.epoch);
@@ -80,7 +80,7 @@ impl EpochCache {
         self.begin(epoch, base);
     }
 
-    /// Adds the epochs that the leader announced and that begin at `log_end`.
+    /// Records the epochs that, according to the partition leader, start at `log_end`.
     pub(super) fn advance_to_end(&mut self, log_end: Offset) {
         let first = self.expected.partition_point(|entry| entry.start < log_end);
         for index in first..self.expected.partition_point(|entry| entry.start <= log_end) {
@@ -88,7 +88,7 @@ impl EpochCache {
         }
     }
 
-    /// See [`super::Log::epoch_end`].
+    /// Returns the largest known epoch <= the requested epoch, and its end offset. See [`super::Log::epoch_end`].
     pub(super) fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<LogEpochEnd> {
         let later = self.entries.partition_point(|entry| entry.epoch <= epoch);
         let end = match self.entries.get(later) {
@@ -107,8 +107,8 @@ impl EpochCache {
         Some(self.entries.get(after.checked_sub(1)?)?.epoch)
     }
 
-    /// Removes the epochs that start at or after `end`. An epoch that starts exactly at `end` has no records in this
-    /// log. If it were kept, a follower would keep asking its leader where that epoch ends.
+    /// Removes the epochs that start at or after `end`. An epoch that starts exactly at `end` has no records, and
+    /// keeping it would make a follower repeatedly ask its leader for that epoch's end offset.
     pub(super) fn truncate_end(&mut self, end: Offset) {
         let kept = self.entries.partition_point(|entry| entry.start < end);
         self.dirty |= kept < self.entries.len();
@@ -144,8 +144,8 @@ impl EpochCache {
         Ok(())
     }
 
-    /// Marks the checkpoint file as needing to be rewritten and synced, along with its directory. The previous broker
-    /// process may have exited without syncing them.
+    /// Forces the checkpoint file to be rewritten and synced, along with its directory. This is needed because the
+    /// previous broker process may have exited without syncing them.
     pub(super) fn mark_dirty(&mut self) {
         self.dirty = true;
     }
@@ -162,7 +162,7 @@ impl EpochCache {
     }
 }
 
-/// Rebuilds the epoch cache from the checkpoint file and the batches scanned in recovery. Batches take precedence.
+/// Rebuilds the epoch cache during recovery from the checkpoint file and the batches. In a conflict, the batches win.
 pub(super) struct EpochRebuilder {
     stored: Vec<EpochStart>,
     rebuilt: EpochCache,
@@ -177,7 +177,7 @@ impl EpochRebuilder {
         Self { pending: stored.clone().into(), stored, rebuilt: EpochCache::default(), end: Offset(0) }
     }
 
-    /// Starts the scan at `offset`. Earlier checkpoint entries cannot be verified, so they are trusted.
+    /// Notes that recovery scans batches from `offset`. Checkpoint entries up to that offset are accepted unverified.
     pub(super) fn start_scan(&mut self, offset: Offset) {
         while let Some(entry) = self.pending.pop_front_if(|entry| entry.start <= offset) {
             self.rebuilt.begin(entry.epoch, entry.start);

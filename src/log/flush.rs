@@ -83,8 +83,8 @@ impl Log {
         }
     }
 
-    /// Writes buffered state to disk and closes the log, which then rejects all calls. Returns a `Flush` that also
-    /// syncs the indexes, so that a cleanly closed log needs no recovery, even after a power loss.
+    /// Writes out buffered state and closes the log, which then rejects all calls. The returned `Flush` syncs the data
+    /// and the indexes. Once it has run, the log needs no recovery, even after a power loss.
     pub fn close(&mut self) -> Result<Flush, LogError> {
         self.check_usable()?;
         let (active, dir) = self.active();
@@ -94,8 +94,8 @@ impl Log {
         Ok(flush)
     }
 
-    /// Returns the position of the first segment to sync. This may be a segment that ends exactly at the recovery
-    /// point, because sealing that segment may have changed its index files after the last flush.
+    /// Returns the index of the first segment to sync. A segment that ends exactly at the recovery point is included,
+    /// because rolling it may have changed its index files after the last flush.
     pub(super) fn first_unflushed(&self) -> usize {
         self.segments.partition_point(|segment| segment.base() < self.recovery_point).saturating_sub(1)
     }
@@ -134,8 +134,8 @@ impl Log {
         self.recovery_point >= self.log_end && self.epochs.unsynced().is_none()
     }
 
-    /// Frees the memory and file descriptors of an idle partition. Flush the log first: files with unsynced data stay
-    /// open, because closing them could hide a disk error.
+    /// Frees the memory and file descriptors of an idle partition. Flush the log first. A file with unsynced data is
+    /// left open, because a write error on it could go unreported once it is closed.
     pub(crate) fn release(&mut self) -> Result<(), LogError> {
         self.check_usable()?;
         self.tail.clear();

@@ -44,7 +44,7 @@ pub(super) struct Index<E> {
     file: Option<Arc<dyn File>>,
 }
 
-/// The state of an index lookup: resolved, or needing a file search after the partition mutex is released.
+/// An index lookup. It is either answered from memory, or needs a file search without the partition mutex held.
 pub(super) enum IndexLookup<E> {
     Resolved(Option<E>),
     OnDisk(IndexFile),

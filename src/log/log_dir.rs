@@ -29,7 +29,7 @@ pub struct DirMeta {
     pub cluster: String,
     pub node: NodeId,
     pub directory: DirectoryId,
-    /// The id assigned when the cluster was first created. This directory's partitions belong to that cluster.
+    /// A unique id generated when the cluster was created. It tells which cluster this directory's partitions are from.
     pub bootstrap: BootstrapId,
 }
 
@@ -40,7 +40,7 @@ pub(crate) enum CheckpointKind {
     HighWatermark,
     LogStart,
     Cleaned,
-    /// Stores a shortened topic id for each partition instead of an offset. Kafka has no such file.
+    /// A checkpoint that stores a shortened topic id per partition instead of an offset. Kafka has no such file.
     TopicFingerprint,
 }
 
@@ -137,8 +137,8 @@ impl LogDir {
         (!topic.is_empty() && entry.path == self.path.join(name)).then_some(entry)
     }
 
-    /// Reserves disk space for checkpoint files, because deleting data from a full disk requires writing a checkpoint
-    /// first. Does nothing if the disk is already full.
+    /// Reserves disk space for checkpoint files. Freeing space on a full disk requires writing a checkpoint first,
+    /// which would fail without this reserve. Does nothing if the disk is already full.
     pub fn reserve_spare(&self) {
         let spare = self.disk.open(&self.path.join(SPARE_FILE), OpenMode::Create);
         drop(spare.and_then(|file| file.reserve(SPARE_BYTES)));
@@ -171,7 +171,7 @@ impl LogDir {
             find("node.id").and_then(|id| id.parse().ok()).ok_or_else(|| malformed("node.id is missing or invalid"))?;
         let directory = find("directory.id")
             .and_then(|id| id.parse().ok())
-            .ok_or_else(|| malformed("directory.id is missing or invalid"))?;
+            .ok_or_else(|| malformed("the directory.id property is missing or invalid"))?;
         let cluster = find("cluster.id").ok_or_else(|| malformed("cluster.id is missing"))?;
         let bootstrap = find("dohle.bootstrap.id").map(str::parse).transpose();
         let bootstrap = bootstrap.map_err(|_| malformed("dohle.bootstrap.id is invalid"))?.unwrap_or_default();

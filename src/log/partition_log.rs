@@ -30,7 +30,7 @@ pub struct AppendInfo {
     /// Whether the append started a new segment at `base`. If so, the caller should flush the earlier segments and
     /// write a producer snapshot at `base`.
     pub rolled: bool,
-    /// Whether the caller should write a producer snapshot at the log end, to bound the replay after a crash.
+    /// Whether the caller should snapshot the producer state now, to limit how much log is replayed after a crash.
     pub snapshot_due: bool,
 }
 
@@ -55,7 +55,7 @@ pub struct Log {
     pub(super) cleaning_to: Offset,
     /// The base offsets of compacted segments that are about to replace the originals.
     pub(super) staged: Vec<Offset>,
-    /// A truncation counter. A flush that started before a truncation must not advance the recovery point.
+    /// Counts truncations, so that a flush that overlapped a truncation does not advance the recovery point.
     pub(super) generation: u64,
     /// The number of file creations, renames and deletions in the partition directory.
     pub(super) dir_changes: u64,
@@ -66,9 +66,9 @@ pub struct Log {
 }
 
 impl Log {
-    /// Creates the empty log of a new partition. Nothing is synced until the first flush, because an empty log has no
-    /// data to lose and partitions are often created in bulk. The caller must first remove any older partition with
-    /// this name from the log directory's checkpoints.
+    /// Creates the empty log of a new partition. The caller must first remove any checkpoint entries left by an older
+    /// partition with the same name. Nothing is synced until the first flush: an empty log has no data to lose, and
+    /// partitions are often created in bulk.
     pub fn create(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -146,7 +146,7 @@ impl Log {
         self.segments.iter().map(Segment::size).sum()
     }
 
-    /// Returns the size of the tail cache, in bytes.
+    /// Returns the size in bytes of the in-memory cache of recently appended batches.
     pub fn tail_bytes(&self) -> usize {
         self.tail.bytes()
     }
@@ -165,7 +165,7 @@ impl Log {
         self.options = options;
     }
 
-    /// Limits the tail cache to `max_bytes` or the configured size, whichever is smaller.
+    /// Limits the cache of recently appended batches to `max_bytes` or the configured size, whichever is smaller.
     pub(crate) fn limit_tail_cache(&mut self, max_bytes: usize) {
         self.tail.set_budget(max_bytes.min(self.options.tail_bytes));
     }
@@ -262,8 +262,8 @@ impl Log {
         Ok(is_first && self.segments.len() > 1)
     }
 
-    /// Writes buffered index entries when they are due. An error does not fail the append, because the batches are
-    /// already written. After a retriable error, the next append retries; a crash before that only slows recovery.
+    /// Writes buffered index entries to disk when they are due. Errors are not returned, because the batches are
+    /// already written. A retriable error is retried by the next append; any other error marks the log as failed.
     fn store_indexes_if_due(&mut self) {
         let (active, dir) = self.active();
         if active.is_store_due()
@@ -304,8 +304,8 @@ impl Log {
         self.epochs.entries_from(offset).to_vec()
     }
 
-    /// Stores the epochs that the leader announced from this log's end offset onwards. Call this before replicating.
-    /// Drops empty epochs at the end of this log, because the next replicated record may belong to an earlier epoch.
+    /// Stores the leader's epochs for the records that this follower will replicate next. Call this before replicating.
+    /// Drops local epochs that start at the log end, because the next replicated record may have an earlier epoch.
     pub(crate) fn expect_epochs(&mut self, epochs: Vec<EpochStart>) {
         self.epochs.truncate_end(self.log_end);
         self.epochs.set_expected(epochs);
@@ -321,9 +321,9 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a new leader epoch to disk only if an election after a power loss may need it, so that idle partitions
-    /// write nothing in a failover. The write is needed if existing records above `high_watermark` may become committed
-    /// in the new epoch, or if a truncation may have removed the epoch in which the last record was committed.
+    /// Writes the leader epoch checkpoint only if a leader election after a power loss may need it. That is the case if
+    /// the log has records above `high_watermark`, which the new epoch may commit, or if the log has been truncated,
+    /// which may have removed an epoch. Other partitions skip the write, which keeps failovers cheap.
     pub(crate) fn store_epochs_if_needed(&mut self, high_watermark: Offset) {
         if high_watermark < self.log_end || self.generation > 0 {
             self.store_epochs();
@@ -358,8 +358,8 @@ impl Log {
         self.failed.as_ref()
     }
 
-    /// Marks the partition as deleted, before its directory is removed. From now on, neither the log nor its tasks can
-    /// access files by path, because a new partition may reuse the same paths.
+    /// Marks the partition as deleted. Call this before removing its directory. The log and its background tasks then
+    /// cannot access files by path, because a new partition may reuse the same paths.
     pub(crate) fn mark_removed(&self) {
         if !Mutant::RemovedLogGoesOn.is_enabled() {
             self.dir.disk.revoke();
@@ -434,7 +434,7 @@ impl Log {
         self.segments[index].view(&self.dir, request, next)
     }
 
-    /// Starts a read from the tail cache or from a segment. Does not read any file yet.
+    /// Starts a read from the cache of recent batches or from a segment. Does not read any file yet.
     pub fn read(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
         self.check_usable()?;
         self.check_range(request.from)?;
@@ -448,8 +448,8 @@ impl Log {
         Ok(LogRead::File(ColdRead { view: source, request: *request }))
     }
 
-    /// Starts a read for a caller that forwards the batches without inspecting them. Uses the in-memory cache of recent
-    /// batches only if the whole result is small enough to copy.
+    /// Starts a read whose batches may be sent straight from the segment file (zero-copy). Uses the in-memory cache of
+    /// recent batches only if the whole result is small enough to copy.
     pub(crate) fn locate(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
         let capped = ReadRequest { max_bytes: request.max_bytes.min(MAX_COPY_BYTES), ..*request };
         match self.read(&capped)? {
@@ -464,15 +464,15 @@ impl Log {
 /// The settings of a log. All except `tail_bytes` are Kafka topic configurations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogOptions {
-    /// `segment.bytes`
+    /// `segment.bytes`: the maximum size of a segment file.
     pub segment_bytes: u32,
-    /// `segment.ms`
+    /// `segment.ms`: the age at which a segment is closed and a new one is started.
     pub segment_ms: i64,
     /// `segment.jitter.ms`: the maximum jitter subtracted from `segment.ms` for each segment.
     pub segment_jitter_ms: i64,
-    /// `index.interval.bytes`
+    /// `index.interval.bytes`: the number of log bytes between two entries of the offset index.
     pub index_interval_bytes: u32,
-    /// `segment.index.bytes`
+    /// `segment.index.bytes`: the maximum size of a segment's index.
     pub max_index_bytes: u32,
     /// The maximum size of the in-memory cache of recently appended batches.
     pub tail_bytes: usize,

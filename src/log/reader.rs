@@ -1,4 +1,4 @@
-//! Reads record batches from a segment, either from the page cache or, on a worker, from the disk.
+//! Reads record batches from a segment. Reads that miss the page cache run on a worker thread.
 //!
 //! Callers that inspect or re-frame batches get the bytes. Callers that only forward batches get a file range for a
 //! zero-copy send, which only requires reading the index and a few batch headers.
@@ -83,7 +83,7 @@ pub enum ReadOutcome {
 pub enum ReadLocation {
     /// A small result that is already in memory.
     Memory(LogSlice),
-    /// A large file range, which may not be in the page cache. All its records are below the given offset.
+    /// A large file range, which may not be in the page cache, and an exclusive upper bound on its record offsets.
     File(FileRange, Offset),
     /// The index or batch headers are not in the page cache, so a worker must locate the batches.
     Cold(ColdRead),
@@ -216,8 +216,8 @@ impl SegmentView {
         Ok(self.read(&capped, wait)?.map(ReadLocation::Memory))
     }
 
-    /// Returns the file position at which a read ends, and an upper bound on its offsets. The read stops at position
-    /// `limit`, at offset `until`, or earlier if the scan limit is reached. The batch at `first` must fit.
+    /// Returns the file position at which a read ends, and an upper bound on the offsets read. The read ends no later
+    /// than file position `limit` and offset `until`. The batch at position `first` must be within both limits.
     fn find_end(
         &self,
         first: u64,
@@ -298,7 +298,7 @@ impl SegmentView {
     }
 }
 
-/// Returns whether a batch starts at or after `from` and has a valid offset range. `false` means corruption.
+/// Returns whether a batch starts at or after `from` and does not end before it starts. If not, it is corrupt.
 fn is_in_order(from: Option<Offset>, header: &BatchHeader) -> bool {
     from.is_none_or(|from| header.base_offset >= from) && header.last_offset() >= header.base_offset
 }

@@ -58,7 +58,7 @@ pub trait ProducerVisitor {
     /// Receives the producer state as of `offset` (empty if there is no snapshot). Called once, before any batch.
     fn visit_snapshot(&mut self, offset: Offset, producers: Vec<ProducerEntry>);
 
-    /// Receives a batch header and its transaction marker, if any. Returns the transaction that the batch aborts.
+    /// Receives a batch header and its transaction marker, if any. On an abort, returns the aborted transaction.
     fn visit_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction>;
 }
 
@@ -277,7 +277,7 @@ impl<'a> Recovery<'a> {
             return Err(BatchDefect::Corrupt("the batch has invalid offsets".into()));
         }
         if let Some(last) = self.epochs.last().filter(|last| header.leader_epoch < *last) {
-            let reason = format!("leader epoch {} follows the newer epoch {last}", header.leader_epoch);
+            let reason = format!("the leader epoch decreases from {last} to {}", header.leader_epoch);
             return Err(BatchDefect::Corrupt(reason));
         }
         // Gaps inside a segment are valid, because compaction on the leader creates them.
@@ -285,8 +285,8 @@ impl<'a> Recovery<'a> {
         if header.base_offset < end { Err(offset_mismatch(header.base_offset, end)) } else { Ok(()) }
     }
 
-    /// Checks that a segment starts where the previous segment ends. A gap is allowed only below the recovery point.
-    /// Above that point, a gap means that a machine crash lost a segment.
+    /// Checks that a segment starts where the previous segment ends. Below the recovery point, gaps are allowed. Above
+    /// it, a gap means that a segment was lost in a machine crash.
     fn check_base_offset(&mut self, base: Offset) -> Result<(), BatchDefect> {
         let end = *self.end.get_or_insert(base);
         if base < end || (base > end && base > self.params.recovery_point) {
@@ -405,7 +405,7 @@ fn remove_orphans(dir: &SegmentDir, files: &DirListing) -> Result<(), LogError> 
     Ok(())
 }
 
-/// Returns the batch header that the last offset index entry points to, if it is valid and both indexes exist.
+/// Returns the header of the last batch in the offset index. Returns `None` if an index is empty or the entry is bad.
 fn last_indexed_batch(segment: &Segment, file: &Arc<dyn File>) -> io::Result<Option<BatchHeader>> {
     let Some(entry) = segment.last_index_entry() else { return Ok(None) };
     // Position 0 is never indexed. A zero entry is Kafka's file padding or the result of a crash.

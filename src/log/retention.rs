@@ -51,7 +51,7 @@ impl Log {
         self.segments.get(1).is_some_and(|second| second.base() <= self.log_start)
     }
 
-    /// Returns whether the active segment holds only deleted records, so that it can be rolled and deleted.
+    /// Returns whether all of the active segment is below the log start offset, so it can be rolled and deleted.
     pub(crate) fn is_all_deleted(&self) -> bool {
         self.log_start == self.log_end && self.segments.last().is_some_and(|active| active.size() > 0)
     }

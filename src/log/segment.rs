@@ -20,7 +20,7 @@ use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::Offset;
 use crate::record::{AbortedTransaction, Batch, BatchHeader, HEADER_LEN, NO_TIMESTAMP};
 
-/// Index files are written each time this many bytes are appended. This limits the rescan after a crash.
+/// The number of appended bytes between writes of the index files. It limits how much is rescanned after a crash.
 const STORE_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// The parameters of the 64-bit FNV-1a hash.
@@ -44,7 +44,7 @@ pub(super) struct Segment {
     since_store: u64,
 }
 
-/// The total size, last offset and largest timestamp of an append. They determine whether the segment rolls.
+/// The total size, last offset and largest timestamp of an append, used to decide whether to roll the segment.
 pub(super) struct AppendSummary {
     pub bytes: u64,
     pub last_offset: Offset,
@@ -213,7 +213,7 @@ impl Segment {
         self.aborted.iter_mut().for_each(|index| index.release());
     }
 
-    /// Seals and syncs a segment. Use this for segments below the recovery point, whose indexes no flush will sync.
+    /// Finalizes the indexes and syncs the segment. Use this below the recovery point, where flushes sync nothing.
     pub(super) fn seal_durably(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         self.seal(dir)?;
         for file in self.files_to_sync(dir, true)? {
@@ -277,7 +277,7 @@ impl Segment {
         truncate().map_err(LogError::io(dir.file_path(self.base, FileKind::Log)))
     }
 
-    /// Rewinds to the last index entry and returns its position. Call `track_batch` for each batch from there.
+    /// Resets the segment's state to its last indexed batch, and returns the file position from which to rescan.
     pub(super) fn rewind_to_entry(&mut self) -> u64 {
         self.largest = None;
         self.first_timestamp = None;
@@ -287,7 +287,7 @@ impl Segment {
         self.size
     }
 
-    /// Clears the offset and time indexes and rewinds to the start. Call `track_batch` for every batch afterwards.
+    /// Clears the offset and time indexes. To rebuild them, call `track_batch` for every batch in the segment.
     pub(super) fn rewind_to_start(&mut self) {
         self.offsets = Index::empty(self.base);
         self.times = Index::empty(self.base);

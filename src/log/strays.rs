@@ -1,4 +1,4 @@
-//! Stores stray replicas, which were set aside because their topic is not in the cluster metadata.
+//! Keeps the logs of stray replicas: replicas on this broker whose topic is not in the cluster metadata.
 //!
 //! Strays are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are unchanged. Extra files store
 //! the checkpointed offsets, the cached log end, and the cluster bootstrap that the replica belongs to.
@@ -30,7 +30,7 @@ pub(crate) struct StrayOffsets {
     pub recovery_point: Offset,
 }
 
-/// The cluster that a stray replica belonged to before its log directory joined a different cluster.
+/// The cluster that a stray replica came from. Recorded when its log directory joins a different cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StrayOrigin {
     pub bootstrap: BootstrapId,
@@ -44,7 +44,7 @@ impl LogDir {
         self.path().join(STRAY_DIR).join(topic.to_string())
     }
 
-    /// Moves a replica into the stray directory, and returns its new path.
+    /// Sets aside a replica of an unknown topic by moving it under `stray/`. Returns the replica's new path.
     pub fn set_aside(
         &self,
         topic: TopicId,
@@ -78,7 +78,7 @@ impl LogDir {
         Ok(target)
     }
 
-    /// Moves a stray replica to a new directory under `truncated/`.
+    /// Archives a stray replica under `truncated/`, to make room for a newer stray replica of the same partition.
     fn archive(&self, stray: &Path, name: &str, partition: PartitionIndex) -> io::Result<()> {
         let roots = (1..u32::MAX).map(|number| self.path().join(TRUNCATED_DIR).join(format!("stray-{number}")));
         let mut targets = roots.map(|root| Self::new(self.disk.clone(), &root).partition_path(name, partition));
@@ -94,8 +94,8 @@ impl LogDir {
             .map_err(LogError::io(&stray.path))
     }
 
-    /// Durably copies a replica's batches, starting at offset `from`, to a new directory. Returns the directory's path,
-    /// which `tag` makes unique.
+    /// Durably copies a replica's batches from offset `from` onwards to a new directory, and returns its path. `tag`
+    /// makes the directory's name unique.
     pub fn save_records(
         &self,
         name: &str,
@@ -123,7 +123,7 @@ impl LogDir {
         self.partitions().ok()?.into_iter().flat_map(epochs).map(|(epoch, _)| epoch).max()
     }
 
-    /// Lists the topics that have a stray directory.
+    /// Lists the topics that have a directory under `stray/`, where replicas of unknown topics are kept.
     pub fn stray_topics(&self) -> Result<Vec<TopicId>, LogError> {
         let path = self.path().join(STRAY_DIR);
         match self.disk.list(&path) {
@@ -147,7 +147,7 @@ impl LogDir {
         self.disk.remove_dir(&path).map_err(LogError::io(path))
     }
 
-    /// Returns the offsets needed to recover a stray replica. Falls back to segment base offsets if none were saved.
+    /// Returns a stray replica's saved log start offset and recovery point, or derives them from its segment names.
     pub fn stray_offsets(&self, log: &Path) -> Result<StrayOffsets, LogError> {
         let read =
             || io::Result::Ok((read_numbers(&*self.disk, &log.join(OFFSETS_FILE))?, list_segments(&*self.disk, log)?));
@@ -158,7 +158,7 @@ impl LogDir {
         Ok(StrayOffsets { log_start: log_start.max(base(segments.first())), recovery_point })
     }
 
-    /// Returns a stray replica's original cluster, if its log directory has since joined another cluster.
+    /// Returns the cluster that a stray replica came from, or `None` if its log directory has not changed clusters.
     pub fn stray_origin(&self, log: &Path) -> Result<Option<StrayOrigin>, LogError> {
         let bytes = self.disk.read(&log.join(ORIGIN_FILE)).map_err(LogError::io(log))?.unwrap_or_default();
         let parse = |(bootstrap, offset): (&str, &str)| {

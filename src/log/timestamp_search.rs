@@ -25,8 +25,8 @@ pub struct TimestampSearch {
     target: WallMillis,
     /// The log start offset. Earlier records are deleted and never match.
     log_start: Offset,
-    /// The segments to search, oldest first. Usually this is just the first segment with a timestamp at or after the
-    /// target. If that segment holds deleted records, the next such segment is included as a fallback.
+    /// The segments to search, oldest first. Usually this is only the first segment that reaches the target timestamp.
+    /// If part of that segment is below the log start offset, the next segment that reaches the target is added.
     candidates: Vec<(IndexLookup<TimeEntry>, SegmentView)>,
 }
 

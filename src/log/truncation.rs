@@ -32,8 +32,8 @@ impl DeletedFiles {
         self.paths.is_empty()
     }
 
-    /// Deletes the files. Any that remain after an error are deleted when the log is next opened. Missing files are
-    /// ignored, because they were deleted with the partition.
+    /// Deletes the files. Files left behind by an error are deleted when the log is next opened. A missing file is not
+    /// an error, because the whole partition may have been deleted in the meantime.
     pub fn run(self) -> Result<(), LogError> {
         for path in &self.paths {
             match self.dir.disk.remove_file(path) {
@@ -46,8 +46,8 @@ impl DeletedFiles {
 }
 
 impl Log {
-    /// Lowers the recovery point before a truncation to `offset`. Otherwise, after a crash, the log could end below its
-    /// recovery point. Returns the lowered offset. Blocks on disk I/O.
+    /// Lowers the recovery point before a truncation to `offset`, so that a crash cannot leave the log ending below its
+    /// recovery point. Returns the new recovery point. Blocks on disk I/O.
     pub(crate) fn prepare_truncation(&mut self, offset: Offset) -> Result<Offset, LogError> {
         self.check_usable()?;
         if offset < self.log_start {
@@ -69,8 +69,8 @@ impl Log {
     }
 
     /// Returns the file position at which to truncate, if any, and the resulting log end offset. A batch that spans
-    /// `offset` is removed entirely. Inside a compaction gap the log ends exactly at `offset`, because the offsets of
-    /// compacted records must not be reused.
+    /// `offset` is removed entirely. If compaction removed the records around `offset`, the log still ends exactly at
+    /// `offset`, so that the offsets before it are not reused.
     fn truncation_point(&mut self, offset: Offset) -> Result<(Option<u64>, Offset), LogError> {
         if offset >= self.log_end {
             return Ok((None, self.log_end));
@@ -132,7 +132,7 @@ impl Log {
         Ok(())
     }
 
-    /// Durably writes an empty batch that marks the log end offset after a truncation inside a compaction gap.
+    /// Durably writes an empty batch to preserve the log end offset when compaction removed the records just before it.
     fn write_gap_batch(&mut self, previous: Option<BatchHeader>) -> Result<(), LogError> {
         let last = self.log_end.plus(-1);
         let epoch = match self.epochs.epoch_at(last) {
@@ -151,8 +151,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the leader epoch of `last`. If `last` is `None`, uses the last batch before the active segment, even if
-    /// that batch is below the log start offset.
+    /// Returns the leader epoch of the batch `last`. If `last` is `None`, returns the epoch of the last batch before
+    /// the active segment, even if that batch is below the log start offset.
     fn last_batch_epoch(&mut self, last: Option<BatchHeader>) -> Result<LeaderEpoch, LogError> {
         let last = match last {
             None if self.segments.len() > 1 => self.find_batch(self.active_base().plus(-1))?.map(|(_, header)| header),
@@ -161,7 +161,7 @@ impl Log {
         Ok(last.map_or(LeaderEpoch(0), |last| last.leader_epoch))
     }
 
-    /// Deletes all data and restarts the log at `offset`, for a follower behind the leader's log start. Blocks.
+    /// Deletes all data and restarts the log at `offset`. Used when a follower is behind the leader's log start offset.
     ///
     /// First call `lower_recovery_point` with the very start of the log. Then durably checkpoint `offset` as the log
     /// start offset, with no recovery point.

@@ -133,7 +133,7 @@ impl Segment {
         self.aborted.as_mut().map_or(Ok(()), |index| index.truncate(dir, end))
     }
 
-    /// Drops the entries at or after `from`, because a machine crash may have damaged them. Log replay restores them.
+    /// Drops the entries from offset `from` on, which a machine crash may have damaged. Recovery rebuilds them.
     pub(super) fn recover_aborted(&mut self, dir: &SegmentDir, from: Offset) -> Result<(), LogError> {
         let Some(index) = &mut self.aborted else { return Ok(()) };
         let mut previous = Offset(-1);

@@ -1,4 +1,4 @@
-//! Applies metadata records to an image. This is the only code that modifies an image.
+//! Applies metadata records to an image (the in-memory cluster metadata). No other code modifies an image.
 //!
 //! Each record is validated: its epochs must follow the previous ones, and whatever it refers to must exist. An invalid
 //! record comes from a bug or a damaged disk, so the node stops and reports its log index.
@@ -284,7 +284,7 @@ impl Image {
             ConfigScope::Node(node) => self.nodes.directory_of(*node).is_some(),
             ConfigScope::Topic(topic) => self.topics.get(*topic).is_some(),
         };
-        require(exists, "the configured resource does not exist")?;
+        require(exists, "the config change targets an unknown resource")?;
         let before = self.configs.replace(scope.clone(), key, value);
         for value in [before.as_deref(), value].into_iter().flatten() {
             self.hash.toggle(configs::digest(scope, key, value));
@@ -319,7 +319,7 @@ fn validate_partition(partition: &Partition) -> Result<(), Violation> {
     let moving = state.adding.is_subset_of(all) && state.removing.is_subset_of(all) && state.adding != all;
     require(moving, "invalid set of adding or removing replicas")?;
     require(state.adding.and(state.removing).is_empty(), "a replica is being both added and removed")?;
-    require(state.offline.is_subset_of(all), "a node marked offline is not a replica")?;
+    require(state.offline.is_subset_of(all), "the offline set contains a node that is not a replica")?;
     require(state.offline.and(state.isr.with(state.elr)).is_empty(), "an offline replica is in the ISR or in the ELR")?;
     let leader_in_isr = state.leader.is_none_or(|leader| !partition.only(leader).and(state.isr).is_empty());
     require(leader_in_isr, "the leader is not in the ISR")

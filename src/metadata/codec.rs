@@ -285,7 +285,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
     })
 }
 
-/// Encodes a registration, either for the metadata log or for a node's registration request.
+/// Encodes a node's registration, for use in the metadata log or in a registration request.
 pub(crate) fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registration) -> proto::NodeRegistered {
     let boot = match it.boot {
         BootKind::Clean => proto::LastShutdown::Clean,

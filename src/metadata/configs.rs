@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 /// The key that enables unclean elections, in which the new leader may lack committed records.
 pub(crate) const UNCLEAN_LEADER_ELECTION: &str = "unclean.leader.election.enable";
-/// The topic key for the durability of acknowledged records. `CLUSTER_DURABILITY` sets the default.
+/// The topic setting for whether records are flushed before commit. `CLUSTER_DURABILITY` is the cluster default.
 pub(crate) const DURABILITY: &str = "durability";
 pub(crate) const CLUSTER_DURABILITY: &str = "dohle.durability";
 /// The durability value that requires records to be flushed before they are committed.
@@ -23,7 +23,7 @@ pub(crate) const FSYNC: &str = "fsync";
 
 /// The key for the number of voters in the controller quorum.
 pub(crate) const QUORUM_VOTERS: &str = "dohle.quorum.voters";
-/// The key that controls whether a node is a quorum voter: always, never, or only if the quorum needs more voters.
+/// The key that controls whether a node votes in the controller quorum: always, never, or only when needed.
 pub const QUORUM_MEMBER: &str = "dohle.quorum.member";
 
 /// The keys that limit how fast a node sends and receives the data of reassigned partitions.
@@ -112,7 +112,7 @@ impl Configs {
     }
 }
 
-/// Returns the digest of one configuration entry.
+/// Hashes one configuration entry, for inclusion in the checksum of the metadata image.
 pub(super) fn digest(scope: &ConfigScope, key: &str, value: &str) -> Digest {
     let digest = Digest::new(DigestKind::Config);
     let digest = match scope {

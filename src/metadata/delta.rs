@@ -1,4 +1,4 @@
-//! The differences between two images, which let a broker process only what has changed.
+//! The differences between two metadata images, which let a broker process only what has changed.
 //!
 //! A delta lists what changed, but not the old or new values, because its readers have both images.
 
@@ -21,7 +21,7 @@ pub struct Delta {
 /// The changes to one topic.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TopicDelta {
-    /// Whether the topic was deleted. Its last state is in the older image.
+    /// Whether the topic was deleted. If so, look it up in the older of the two metadata images.
     pub deleted: bool,
     /// The partitions that were created or changed.
     pub partitions: BTreeSet<PartitionIndex>,

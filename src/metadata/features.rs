@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::hash::Digest;
 
-/// The feature name that Kafka's tools show for the feature level of the metadata log.
+/// The name under which Kafka's tools list the metadata log's format version.
 pub(crate) const DOHLE_VERSION: &str = "dohle.version";
 
 /// A Kafka feature and its range of supported levels.
@@ -21,8 +21,8 @@ pub(crate) struct Feature {
     pub highest: i16,
 }
 
-/// The supported features. `metadata.version` uses the numbering of Kafka 4.3. `share.version` and `streams.version`
-/// are omitted, so that clients do not use APIs that need them.
+/// The supported features. `metadata.version` uses the level numbers of Kafka 4.3. `share.version` and
+/// `streams.version` are omitted, so that clients do not try to use share groups or streams groups.
 pub(crate) const FEATURES: [Feature; 4] = [
     Feature { name: "metadata.version", lowest: 7, highest: 30 },
     Feature { name: "eligible.leader.replicas.version", lowest: 0, highest: 1 },

@@ -1,4 +1,4 @@
-//! The state hash: a 64-bit checksum of an image that detects diverged metadata.
+//! The state hash: a 64-bit checksum of the cluster metadata, used to detect nodes whose metadata has diverged.
 //!
 //! The hash is the XOR of one digest per key-value pair, so it does not depend on the order of changes. An update costs
 //! two digests: one removes the old value and one adds the new value. Every batch carries the hash of the image that it
@@ -14,7 +14,7 @@ use std::fmt;
 pub struct StateHash(pub u64);
 
 impl StateHash {
-    /// XORs `digest` into the hash. Toggling the same digest a second time removes it.
+    /// Adds an entry's `digest` to the hash, or removes it if it was added before. Both are the same XOR.
     pub(super) fn toggle(&mut self, digest: Digest) {
         self.0 ^= digest.0;
     }
@@ -32,7 +32,7 @@ impl fmt::Debug for StateHash {
     }
 }
 
-/// An entry's type, so that equal bytes of different types hash differently. The numbers are part of the log format.
+/// The type of a hashed metadata entry, mixed into its digest. The numbers are part of the log format.
 #[derive(Clone, Copy)]
 pub(super) enum DigestKind {
     Cluster = 1,
@@ -44,7 +44,7 @@ pub(super) enum DigestKind {
     Tombstone = 7,
 }
 
-/// The running digest of one key-value pair.
+/// The hash of one metadata entry, built up field by field.
 #[derive(Clone, Copy)]
 pub(super) struct Digest(u64);
 

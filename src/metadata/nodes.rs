@@ -29,21 +29,21 @@ pub struct Node {
     pub id: NodeId,
     /// The broker epoch of this registration.
     pub epoch: BrokerEpoch,
-    /// The controller's wall-clock time at registration, or 0 if unknown. It is excluded from the state hash because it
-    /// only breaks ties in leader elections and delays leader rebalancing.
+    /// The controller's wall-clock time at registration, or 0 if unknown. It is used only to break ties in leader
+    /// elections and to delay leader rebalancing, so it is left out of the metadata checksum.
     pub registered_at: WallMillis,
     pub registration: Registration,
     pub state: NodeState,
     /// Whether the node is being drained. A draining node gets no new partitions, and leads only if no other replica
     /// can. The flag survives re-registration.
     pub draining: bool,
-    /// The log directories reported full since registration. A node with a full directory leads only as a last resort.
+    /// The log directories reported full since registration. If any is full, other nodes are preferred as leaders.
     pub full_log_dirs: Vec<String>,
     /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,
-    /// The replicas that the node stores for topics unknown to the metadata. The list survives re-registration.
+    /// The node's stray replicas, whose topics are not in the cluster metadata. The list survives re-registration.
     pub strays: Arc<Strays>,
-    /// Where the node's logs of leaderless partitions end, as reported since the node last registered.
+    /// The log end positions that the node has reported for leaderless partitions since it last registered.
     pub log_ends: Arc<LogEnds>,
 }
 
@@ -108,7 +108,7 @@ impl Node {
         !self.full_log_dirs.is_empty()
     }
 
-    /// Returns whether the node is active and neither draining nor full. Such nodes are favored for new load.
+    /// Returns whether the node is active, is not draining and has no full log directory, so it can take on more load.
     pub(crate) fn accepts_load(&self) -> bool {
         self.is_active() && !self.draining && !self.is_full()
     }
@@ -177,7 +177,7 @@ pub struct Nodes {
     /// Every node id that was ever allocated, with the data directory that owns it.
     ids: OrdMap<NodeId, DirectoryId>,
     registered: OrdMap<NodeId, Arc<Node>>,
-    /// The last registration of each removed node. This map is history, so it is not part of the state hash.
+    /// The last registration of each removed node. It is kept only as history, and the metadata checksum omits it.
     removed: OrdMap<NodeId, Arc<Node>>,
 }
 
@@ -245,18 +245,18 @@ impl Nodes {
     }
 }
 
-/// Returns the digest of a node id allocation.
+/// Hashes a node id and the directory that owns it, for inclusion in the metadata checksum.
 pub(super) fn node_id_digest(node: NodeId, directory: DirectoryId) -> Digest {
     Digest::new(DigestKind::NodeId).word(node.0 as u64).bytes(&directory.0.0)
 }
 
-/// The stray replicas on one broker, by topic.
+/// One broker's stray replicas (replicas of topics that are not in the cluster metadata), by topic.
 ///
 /// A *stray* is a replica of a topic that the metadata does not know. The broker sets it aside until an operator adopts
 /// or purges it.
 pub type Strays = BTreeMap<TopicId, StrayTopic>;
 
-/// The stray replicas of one topic.
+/// A broker's replicas of one topic that is not in the cluster metadata.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StrayTopic {
     pub name: String,
@@ -269,7 +269,7 @@ pub struct StrayTopic {
 /// Each comes with the partition's leader epoch at the time of the report, and is valid only during that epoch.
 pub type LogEnds = BTreeMap<(TopicId, PartitionIndex), (LeaderEpoch, LogEnd)>;
 
-/// Adds a node's `strays` and `log_ends` to its digest. If both are empty, the digest is as in older releases.
+/// Hashes a node's `strays` and `log_ends` into `digest`. Empty ones add nothing, so older releases get the same hash.
 fn digest_reports(mut digest: Digest, strays: &Strays, log_ends: &LogEnds) -> Digest {
     let with_end = |digest: Digest, index: &PartitionIndex, end: &LogEnd| {
         digest.pair(index.0 as u32, end.epoch.0 as u32).word(end.offset.0 as u64)

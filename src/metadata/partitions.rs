@@ -37,11 +37,11 @@ pub struct PartitionState {
     /// The latest leader epoch that began with an unclean election. It is never cleared: a replica that missed the
     /// election can return at any time, and must then truncate the records that the elected leader lacked.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// The ISR and ELR members that the leader reports as having flushed all committed records. A machine crash cannot
-    /// make them lose those records. Setting `durability=fsync` does not guarantee this, because records committed
-    /// before the setting changed may still be only in memory.
+    /// The replicas in the ISR or ELR that have flushed all committed records, as reported by the leader. They keep
+    /// those records even if their machine crashes. `durability=fsync` alone does not guarantee this, because records
+    /// committed before it was set may still be only in memory.
     pub flushed: ReplicaSet,
-    /// The replicas that a reassignment is adding. They replicate and may join the ISR, but are not required yet.
+    /// The replicas that a reassignment is adding. They may join the ISR, but do not count as missing from it.
     pub adding: ReplicaSet,
     /// The replicas that will be removed when the reassignment completes.
     pub removing: ReplicaSet,
@@ -125,7 +125,7 @@ impl Partition {
         self.members(self.all().without(self.state.adding))
     }
 
-    /// Returns a copy with a new replica list. The ISR and the other sets keep the members that remain.
+    /// Returns a copy with a new replica list. Removed replicas are dropped from the ISR and all other sets.
     pub(crate) fn with_replicas(&self, replicas: &[NodeId]) -> Self {
         let position = |node| replicas.iter().position(|replica| *replica == node).map(ReplicaSet::at);
         let moved = |set| self.members(set).filter_map(position).fold(ReplicaSet::EMPTY, ReplicaSet::with);

@@ -99,7 +99,7 @@ pub struct MetadataBatch {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MetadataHeader {
     pub controller_epoch: ControllerEpoch,
-    /// The position of this batch in the active controller's term, starting at 0.
+    /// The number of batches that the active controller wrote before this one in its current Raft term.
     pub sequence: u64,
     pub wall: WallMillis,
     /// The hash of the image before this batch is applied.
@@ -118,8 +118,8 @@ pub struct RecordOrigin {
     pub record_count: u32,
 }
 
-/// The version that defines which records and fields a node must understand. The operator raises it once all nodes
-/// support the new level.
+/// The version of the metadata log format, which defines the records and fields that a node must understand. The
+/// operator raises the level once all nodes support the new one.
 ///
 /// A format change that older releases cannot read needs a new level here, a check in
 /// `MetadataRecord::required_level` or in the code that writes it, and a sample data directory in `tests/releases`.
@@ -131,7 +131,7 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// The feature level at which brokers report their disk sizes, and larger brokers get proportionally more replicas.
     pub(crate) const DISK_SIZES: Self = Self(2);
-    /// Adds bootstrap ids, topic tombstones, reports of stray replicas, and elections that compare replicas' logs.
+    /// The level that adds protections against data loss, such as leader elections that compare the replicas' logs.
     pub(crate) const DATA_PROTECTION: Self = Self(3);
 
     /// The highest level that this release supports.
@@ -149,7 +149,7 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-/// The number of controller activations so far, which serves as Kafka's 32-bit controller epoch.
+/// The number of times that a controller has become active. It serves as Kafka's 32-bit controller epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Activation(pub i32);
 

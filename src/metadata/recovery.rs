@@ -1,4 +1,4 @@
-//! Turns an image that may be out of date into the first image of a recovered cluster.
+//! Disaster recovery: builds a cluster's new metadata from a surviving copy that may be out of date.
 //!
 //! The brokers' disks may reflect metadata changes that the image lacks. So every counter jumps past the values that
 //! such changes could have used, and every partition loses its leader until the logs have been compared
@@ -10,8 +10,8 @@ use super::topics::Topic;
 use super::{Image, snapshot};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, ProducerId, RecoveryId};
 
-/// The amount that a disaster recovery adds to the log index and the next producer id, per recovery epoch. Broker and
-/// controller epochs follow the index. It is small enough that all these stay exact as JSON numbers.
+/// How far the metadata log index and the next producer id jump per recovery epoch, to skip values that lost metadata
+/// may have used. The jump is small enough that these counters stay exact as JSON numbers.
 const COUNTER_STRIDE: u64 = 1 << 20;
 
 /// Returns the highest leader epoch of any partition.
@@ -20,8 +20,8 @@ pub(crate) fn highest_leader_epoch(image: &Image) -> LeaderEpoch {
     partitions.map(|(_, partition)| partition.state.leader_epoch).max().unwrap_or_default()
 }
 
-/// Builds the first image after a disaster recovery. `next` identifies the new recovery, and `previous` the last
-/// recovery included in `image`. All brokers are fenced, and the brokers in `lost` are removed.
+/// Builds the cluster's new metadata from `image`, a copy that survived a disaster. Fences all brokers and removes
+/// those in `lost`. `next` identifies this recovery, and `previous` the last one that `image` reflects.
 ///
 /// # Panics
 /// If `next` is not later than `previous`.
@@ -52,8 +52,8 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     recovered
 }
 
-/// Puts a partition into the leaderless state that [`Partition::awaits_recovery`] recognises. The ISR members move to
-/// the ELR, which records that they had all committed records when the image was written.
+/// Makes a partition leaderless after a disaster recovery (see [`Partition::awaits_recovery`]). Its ISR members become
+/// eligible leader replicas (ELR), because they had all committed records when the metadata was saved.
 fn await_recovery(partition: &mut Partition, epoch: LeaderEpoch) {
     let old = partition.state;
     partition.state = PartitionState {

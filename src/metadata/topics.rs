@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The internal topics, which clients may read but not write to, expand, auto-create or delete.
 pub(crate) const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
 
-/// Kafka's maximum topic name length, so that the name and a partition index fit in a directory name.
+/// Kafka's maximum topic name length. It leaves room for the partition index in a partition's directory name.
 pub(crate) const MAX_NAME_LEN: usize = 249;
 
 /// The number of partitions per copy-on-write chunk. Changing one partition copies its whole chunk.
@@ -39,7 +39,6 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
     Err(format!("Topic name is invalid: {reason}"))
 }
 
-/// A topic and its partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topic {
     pub id: TopicId,
@@ -73,7 +72,7 @@ impl Topic {
         INTERNAL_TOPICS.contains(&self.name.as_ref())
     }
 
-    /// Returns a mutable reference to a partition, first copying its chunk if that is shared.
+    /// Returns a mutable reference to a partition. Partitions are stored in chunks, and a shared chunk is copied first.
     pub(super) fn partition_mut(&mut self, index: PartitionIndex) -> Option<&mut Partition> {
         let position = usize::try_from(index.0).ok()?;
         let chunk = self.chunks.get_mut(position / CHUNK_PARTITIONS)?;
@@ -162,7 +161,7 @@ impl Topics {
         )
     }
 
-    /// Returns whether the metadata holds evidence that this topic was deleted.
+    /// Returns whether this topic is on the list of deleted topics.
     pub(crate) fn was_deleted(&self, id: TopicId) -> bool {
         self.tombstones.contains_key(&id)
     }
@@ -171,7 +170,7 @@ impl Topics {
         self.tombstones.keys().copied()
     }
 
-    /// Records that topic `id` was deleted. At the tombstone limit, evicts an arbitrary tombstone and returns its id.
+    /// Adds `id` to the list of deleted topics. If the list is full, evicts another topic's id and returns that id.
     pub(super) fn add_tombstone(&mut self, id: TopicId) -> Option<TopicId> {
         let is_full = self.tombstones.len() >= MAX_TOPIC_TOMBSTONES;
         let next = self.tombstones.get_next(&id).map(|(next, ())| *next).or_else(|| self.tombstones().next());

@@ -1,10 +1,10 @@
-//! A lane is a kind of connection to the peer port. The first byte of a connection selects its lane.
+//! Traffic classes (lanes) between nodes: control, replication and reassignment. A connection's first byte selects one.
 //!
 //! One further byte value marks a liveness probe, to which the node replies with the same byte (`probe.rs`).
 //!
-//! Each lane has its own HTTP/2 settings. Replication does its own credit-based flow control, so it uses large frames
+//! Each class has its own HTTP/2 settings. Replication does its own credit-based flow control, so it uses large frames
 //! and windows that can hold all the credited bytes. The adaptive window is disabled because it overrides both window
-//! sizes. The control lane uses the defaults.
+//! sizes. Control traffic uses the defaults.
 
 use std::time::Duration;
 use std::{fmt, io};
@@ -40,7 +40,8 @@ impl fmt::Display for Lane {
     }
 }
 
-/// The byte that selects each lane. No plausible Kafka, HTTP, TLS or SSH connection starts with one of these.
+/// The first byte that a node sends on a connection to another node, to say what the connection is for. These four
+/// values are unlikely to be the first byte from a Kafka, HTTP, TLS or SSH client that connects by mistake.
 const CONTROL: u8 = 0xd0;
 const LIVE: u8 = 0xd1;
 const CATCH_UP: u8 = 0xd2;
@@ -59,12 +60,12 @@ impl Lane {
         }
     }
 
-    /// Sends the byte that selects this lane on a new connection.
+    /// Sends the first byte of a new connection, which tells the other node its traffic class (control or replication).
     pub(crate) async fn send_handshake(self, connection: &mut Connection) -> io::Result<()> {
         connection.write_u8(self.byte()).await
     }
 
-    /// Reads the lane from a connection's first byte, failing if unknown. Answers a liveness probe and returns `None`.
+    /// Reads the traffic class from a connection's first byte. Returns `None` after answering a liveness probe.
     pub(crate) async fn read_handshake(connection: &mut Connection) -> io::Result<Option<Self>> {
         let time_limit = LANE_HANDSHAKE_TIMEOUT;
         match timeout(time_limit, connection.read_u8()).await?? {
@@ -81,7 +82,7 @@ impl Lane {
         }
     }
 
-    /// Returns the client settings for this lane.
+    /// Returns the HTTP/2 client settings for this class of traffic between nodes.
     pub(super) fn endpoint(self) -> Endpoint {
         // The URI is a placeholder: the connection already exists, but HTTP/2 requires an authority.
         let endpoint = Endpoint::from_static("http://peer");
@@ -98,7 +99,7 @@ impl Lane {
         }
     }
 
-    /// Returns the server settings for this lane.
+    /// Returns the HTTP/2 server settings for this class of traffic between nodes.
     pub(crate) fn server(self) -> Server {
         match self {
             Self::Control => Server::builder(),

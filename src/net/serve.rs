@@ -16,7 +16,7 @@ use crate::base::network::Connection;
 pub(crate) struct Incoming(mpsc::Receiver<Connection>);
 
 impl Incoming {
-    /// Creates a queue of accepted connections, and returns the acceptor's end and the server's end.
+    /// Creates a queue of accepted connections. Returns the sender, and the stream that the gRPC server reads.
     pub fn queue() -> (mpsc::Sender<Connection>, Self) {
         let (accepted, incoming) = mpsc::channel(MAX_QUEUED_CONNECTIONS);
         (accepted, Self(incoming))

@@ -81,7 +81,7 @@ pub(super) fn advertised_admin(config: &NodeConfig, peer_address: &str, port: u1
 
 const LOCALHOST: &str = "127.0.0.1";
 
-/// The results of connecting to the seeds to detect this node's own address.
+/// What this node learned about its own address by connecting to the seed nodes.
 struct SeedProbe<'a> {
     /// The seed that refers to this node: it has this node's peer port and resolves to the local machine.
     own_seed: Option<&'a Address>,
@@ -107,7 +107,7 @@ impl<'a> SeedProbe<'a> {
     }
 }
 
-/// Returns a copy of `world` whose network redirects connections for `advertised` to the local address `bound`.
+/// Returns a copy of `world` in which connecting to the `advertised` address reaches the local address `bound`.
 ///
 /// A broker connects to its co-located controller through the advertised address, like any other controller. That
 /// address may be unreachable from the node itself, for example if it is a container's published port, a name that only

@@ -28,7 +28,7 @@ use crate::quorum::{
 };
 use crate::telemetry::{Condition, Health};
 
-/// The services that handle control-plane requests on the peer port. The `SetOnce` fields start out empty.
+/// The services that handle control-plane requests from other nodes. `quorum` and `controller` are set later.
 #[derive(Clone)]
 pub(super) struct ControlServices {
     pub bootstrap: Bootstrap,
@@ -45,7 +45,7 @@ pub(super) struct ControlPlane {
     _tasks: ControllerTasks,
 }
 
-/// Waits for a vacancy in the quorum, then starts a controller on a node that is running as a broker.
+/// Starts a controller on this running broker once the controller quorum has room for another voter.
 pub(super) async fn promote_to_controller(
     (world, config, health): (World, NodeConfig, Health),
     peer_address: String,
@@ -110,8 +110,8 @@ impl Startup<'_> {
         Ok(ControlServices { bootstrap, quorum: SetOnce::default(), controller: SetOnce::default() })
     }
 
-    /// Returns the id of a data directory that has not joined a cluster yet. Without seeds, no other node can learn the
-    /// id before the cluster exists, so the id is not written to disk yet.
+    /// Returns the id of a data directory that has not joined a cluster yet. The id is written to disk only if seed
+    /// nodes are configured, because otherwise no other node can learn it before the cluster exists.
     fn new_directory_id(&self, seeds: &[String]) -> Result<DirectoryId, StartError> {
         let generate_id = || DirectoryId(self.world.entropy.uuid());
         if seeds.is_empty() {
@@ -153,8 +153,8 @@ impl Startup<'_> {
         Ok((identity, None))
     }
 
-    /// Returns whether a controller has used this data directory, in which case the node starts Raft again. If the node
-    /// was removed from the quorum while it was down, it learns of its removal from the voters.
+    /// Returns whether to start Raft, which is the case if a controller has used this data directory. This includes a
+    /// node that was removed from the quorum while it was down, so that the voters can tell it of its removal.
     fn runs_raft(&self, identity: &NodeIdentity) -> Result<bool, StartError> {
         let has_metadata = || identity.has_store(&*self.world.disk, &self.config.data_dir);
         let has_role = self.config.roles.controller;
@@ -181,7 +181,7 @@ impl Startup<'_> {
         Member { node: identity.node, directory: identity.directory, address: self.peer_address.to_owned() }
     }
 
-    /// Checks that the seeds belong to this node's cluster. A broker also gets the current controllers from them.
+    /// Checks that the seed nodes belong to this node's cluster. On a broker, also updates the list of controllers.
     async fn confirm(&self, identity: NodeIdentity, bootstrap: &Bootstrap) -> Result<NodeIdentity, StartError> {
         let ours = identity.roster.cluster;
         let before = identity.roster.by_directory(identity.directory).map(|member| member.address.as_str());
@@ -299,8 +299,8 @@ impl Startup<'_> {
         Ok(plane)
     }
 
-    /// Runs until Raft stops, and returns the reason. An initial voter first initialises the Raft group, unless a voter
-    /// listed earlier in the bootstrap plan has already done so.
+    /// Runs Raft until it stops, and returns the reason. An initial voter of a new cluster first initialises the Raft
+    /// group, unless a voter listed earlier in the bootstrap plan has already done so.
     async fn run_raft(
         &self,
         identity: &NodeIdentity,
@@ -355,9 +355,8 @@ impl Startup<'_> {
         let settings = &self.config.settings;
         let roster = &identity.roster;
         let initial_voters = roster.controllers.iter().map(|member| (member.node, member.directory)).collect();
-        let count = |key| {
-            usize::try_from(settings.number(key)).expect("the setting should have been validated to be at least 1")
-        };
+        let count =
+            |key| usize::try_from(settings.number(key)).expect("a validated count setting should be at least 1");
         let configs = cluster_settings(settings);
         let create_cluster = CreateCluster { cluster: roster.cluster, initial_voters, configs };
         ControllerConfig {

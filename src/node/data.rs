@@ -30,7 +30,7 @@ use crate::telemetry::{Condition, Health};
 /// The node's health state, which the data plane updates.
 pub(super) struct NodeHealth<'a> {
     pub health: &'a Health,
-    /// Whether the node runs a controller. If so, the controller rather than the broker reports the quorum's health.
+    /// Whether the node runs a controller. If not, the broker has to report the health of the controller quorum.
     pub is_controller: bool,
 }
 
@@ -116,7 +116,7 @@ impl DataPlane {
     }
 }
 
-/// Keeps the node's health in line with the broker's fencing state. Also records the completion of log recovery.
+/// Updates the node's health when the broker is fenced or unfenced. Also records when log recovery has finished.
 async fn watch_broker_state(
     broker: Broker,
     incarnation: IncarnationId,
@@ -145,12 +145,12 @@ async fn watch_broker_state(
     }
 }
 
-/// Creates the reactors that run Kafka connections and replication.
+/// Creates the reactors, which are the event loop threads that run Kafka connections and replication.
 pub(super) fn create_reactors(world: &World) -> Vec<Arc<dyn Reactor>> {
     REACTORS.iter().take(world.executor.cores()).map(|name| world.executor.reactor(name)).collect()
 }
 
-/// The reactor thread names. A node runs one reactor per core, up to the length of this list.
+/// The names of the event loop threads. A node runs one thread per core, up to the length of this list.
 const REACTORS: [&str; 16] = [
     "reactor-0",
     "reactor-1",

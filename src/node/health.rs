@@ -42,7 +42,7 @@ pub(super) async fn watch_controllers(broker: Broker, health: Health) {
     }
 }
 
-/// Returns the polling interval. It is short while no controller is active, to notice the end of an outage quickly.
+/// Returns how often to check for an active controller. Checks are more frequent during an outage.
 fn poll_interval(is_active: bool) -> Duration {
     if is_active { HEALTH_POLL } else { NO_CONTROLLER_POLL }
 }
@@ -60,7 +60,7 @@ impl OutageTracker {
         Self { health, down_since: None, has_warned: false }
     }
 
-    /// Records whether a controller is active. After a long outage, logs a warning with the `unreachable` addresses.
+    /// Records whether a controller is active. If none has been for a long time, logs the `unreachable` addresses.
     fn update(&mut self, is_active: bool, unreachable: impl Fn() -> Vec<String>) {
         self.health.set(Condition::QuorumLeader, is_active);
         if is_active {

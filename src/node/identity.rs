@@ -26,7 +26,7 @@ use crate::quorum::{HARD_STATE_FILE, Member, Roster};
 const FILE: &str = "node.toml";
 /// The subdirectory of the data directory that holds the metadata store.
 const METADATA_DIR: &str = "metadata";
-/// The name prefix of the directory that a disaster recovery creates for the metadata store and Raft's hard state.
+/// The name prefix of the directories that disaster recovery creates to hold the rebuilt metadata and Raft state.
 const RECOVERY_PREFIX: &str = "recovery.";
 const FORMAT_VERSION: u32 = 1;
 
@@ -55,12 +55,12 @@ struct EmptyNodeFile {
     format_version: u32,
     state: EmptyState,
     directory_id: String,
-    /// The seeds that were configured when `directory_id` was generated, and so may have learned it. If the seeds
-    /// change, a new id is generated, so that two clusters never list the same voter.
+    /// The seed nodes that were configured when `directory_id` was generated. They may have registered that id as a
+    /// voter. If the seeds change, a new id is generated, so that two clusters never list the same voter.
     seeds: Vec<String>,
 }
 
-/// The only valid `state` in the `node.toml` of an unformatted directory.
+/// The value of the `state` field in `node.toml` until the node joins a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum EmptyState {
@@ -150,7 +150,7 @@ impl NodeIdentity {
         Ok(disk.read(&data_dir.join(FILE))?.is_some())
     }
 
-    /// Reads `node.toml`. Returns `None` if the node has not joined a cluster. Fails if its id is not `requested`.
+    /// Reads `node.toml`, or returns `None` if the node has not joined a cluster. The node id must match `requested`.
     pub fn read(disk: &dyn Disk, data_dir: &Path, requested: Option<NodeId>) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(FILE);
         let failed = |cause| IdentityError::Disk { path: path.clone(), cause };
@@ -241,7 +241,7 @@ impl NodeIdentity {
         let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
         let file: NodeFile = toml::from_str(text).map_err(|error| error.to_string())?;
         if file.format_version != FORMAT_VERSION {
-            return Err(format!("unsupported file format {}, expected {FORMAT_VERSION}", file.format_version));
+            return Err(format!("format version {} is unsupported, expected {FORMAT_VERSION}", file.format_version));
         }
         let directory = |text: &str| text.parse::<DirectoryId>().map_err(|error| error.to_string());
         let member = |entry: ControllerEntry| {
@@ -260,7 +260,7 @@ impl NodeIdentity {
     }
 }
 
-/// Returns the configuration with the effective data directory and node id.
+/// Returns a copy of `config` with the data directory and node id that the node will actually use.
 ///
 /// The data directory defaults to the first log directory, so that preserving `log.dirs` preserves the whole node. A
 /// node created by an older release, whose default was a separate directory, keeps using that directory.
@@ -295,8 +295,8 @@ pub(super) fn resolve_data_dir(world: &World, config: &NodeConfig) -> Result<Nod
     Ok(NodeConfig { node_id: config.node_id.or_else(|| config.log_dirs.iter().find_map(former_id)), ..config.clone() })
 }
 
-/// Fails if the node has no seeds but one of its log directories already belongs to a cluster. This must be checked
-/// early, because a node without seeds bootstraps a new cluster before it opens its logs.
+/// Fails if no seed nodes are configured but a log directory already belongs to a cluster. Call this early: without
+/// seeds, the node would create a new cluster before it opened its logs and noticed the conflict.
 fn reject_foreign_log_dirs(world: &World, config: &NodeConfig) -> Result<(), StartError> {
     if config.seeds != SeedConfig::Alone {
         return Ok(());

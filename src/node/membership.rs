@@ -1,4 +1,4 @@
-//! The node's cluster membership. Tracks the controllers, and detects a cluster bootstrapped by accident.
+//! Tracks the cluster's controllers, and detects if this node created a new cluster after losing its data directory.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ pub struct Membership {
     pub directory: DirectoryId,
     /// The unique id of this process run.
     pub incarnation: IncarnationId,
-    /// The broker epoch and shutdown type of the previous process run.
+    /// The broker epoch that this node had before it restarted, and how it shut down.
     pub previous_run: PreviousRun,
     /// The peer address that this node advertises.
     pub peer_address: String,
@@ -50,8 +50,8 @@ pub(super) fn load_membership(
     })
 }
 
-/// Keeps the broker connected to the controllers. If no known controller responds, gets new addresses from this node's
-/// own controller. A node that runs no controller queries its seeds instead.
+/// Keeps the broker connected to the controllers. If no known controller responds, looks up new addresses. The
+/// addresses come from the local controller if this node runs one, and from the seed nodes otherwise.
 pub(super) async fn follow_controllers(world: World, bootstrap: Bootstrap, broker: Broker, quorum: SetOnce<Quorum>) {
     loop {
         if !broker.has_controller_contact() {
@@ -95,7 +95,7 @@ pub(super) fn check_second_cluster_marker(world: &World, data_dir: &Path) -> Res
     }
 }
 
-/// Waits for a request from this node's former cluster, then writes a marker file and stops the node.
+/// Writes a marker file and stops this node if a request from its former cluster shows it created a new one by mistake.
 ///
 /// A controller bootstraps a second cluster if it loses its data directory and has no other seed. Clients cannot
 /// distinguish the two clusters, so the node must not accept writes. The marker keeps it stopped across restarts.

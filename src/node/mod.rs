@@ -159,9 +159,8 @@ impl RunningNode {
         self.health.ready().await;
     }
 
-    /// Waits for a fatal error and returns its description. It is fatal if the metadata is unreadable, the metadata
-    /// store fails, or no working log directory remains, because the node would diverge from the cluster. It is also
-    /// fatal if any of the node's tasks fails.
+    /// Waits for a fatal error and returns its description. The fatal errors are unreadable metadata, a failure of the
+    /// metadata store, the loss of the last working log directory, and the failure of any of the node's tasks.
     pub async fn failed(&self) -> String {
         tokio::select! {
             biased;

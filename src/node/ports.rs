@@ -67,7 +67,7 @@ impl Port {
     }
 }
 
-/// Lets clients wait briefly for the node to start, then closes their connections so that they try other nodes.
+/// Leaves clients waiting briefly during startup. If startup takes longer, disconnects them so they try other nodes.
 pub(super) async fn hold_clients(ports: &mut [Port]) -> Infallible {
     sleep(MAX_STARTUP_HOLD).await;
     join_all(ports.iter_mut().map(Port::reject_connections)).await;

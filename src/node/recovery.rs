@@ -1,4 +1,4 @@
-//! Disaster recovery: makes one stopped node the only voter, with its own metadata or with that of a backup.
+//! Recovers from a lost quorum by making one stopped node the only voter, using its own metadata or a backup.
 //!
 //! A recovery gives the cluster a new [`RecoveryId`]. The id is part of the identity that every peer call carries, so
 //! Raft groups from before and after a recovery never exchange votes or entries. Each of the other nodes finds the new
@@ -33,10 +33,10 @@ pub use crate::quorum::Backup;
 use crate::quorum::{Bootstrap, Controller, Member, Roster, StoredMetadata, create_store, find_recovery};
 use crate::telemetry::{Condition, Health};
 
-/// The number of polling rounds between a healthy quorum leader's checks for a disaster recovery that it missed.
+/// How often a healthy Raft leader checks whether the cluster was recovered without it, in `REDISCOVERY_INTERVAL`s.
 const HEALTHY_PROBE_ROUNDS: u64 = 10;
 
-/// An error that aborted a recovery. The data directory is still usable as before.
+/// An error that aborted a disaster recovery. The data directory is still usable as before.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error("directory {} is in use by a running node\nhint: stop the node first", .0.display())]
@@ -68,7 +68,7 @@ pub enum RecoveryError {
     ClockTooLate,
 }
 
-/// A recovery that is ready to be committed. It holds the lock on the data directory.
+/// A disaster recovery that is prepared but not applied yet. It holds the lock on the data directory.
 pub struct PreparedRecovery {
     data_dir: PathBuf,
     identity: NodeIdentity,
@@ -77,7 +77,7 @@ pub struct PreparedRecovery {
     _lock: Box<dyn FileLock>,
 }
 
-/// A description of the state that a recovery keeps and the state that it may lose.
+/// A summary of which metadata and replicas a disaster recovery keeps, and which it may lose.
 #[derive(Serialize, Debug)]
 pub struct RecoverySummary {
     pub cluster_id: String,
@@ -88,13 +88,13 @@ pub struct RecoverySummary {
     /// The time after which metadata changes are lost, in milliseconds since 1970.
     pub metadata_time_ms: Option<i64>,
     pub topics: usize,
-    /// Whether the recovery supersedes an existing metadata store in the data directory.
+    /// Whether the data directory already has a metadata store, which the recovered metadata will replace.
     pub replaces_metadata: bool,
     /// The former voters that are considered lost, so partitions do not wait for their replicas.
     pub lost_nodes: Vec<i32>,
     /// The brokers that must start, or be removed, before any partition gets a leader.
     pub awaited_brokers: Vec<i32>,
-    /// The partitions that resume without some of their replicas.
+    /// The partitions that will come back online without the replicas that were on lost nodes.
     pub partitions_losing_replicas: Vec<String>,
     /// The partitions whose in-sync replicas were all on lost nodes. They stay offline.
     pub partitions_offline: Vec<String>,
@@ -221,7 +221,7 @@ impl RecoverySummary {
     }
 }
 
-/// Returns the default locations of the first log directory, since offline commands do not read the configuration.
+/// Returns the default paths of the first log directory. Recovery does not read the configured `log.dirs`.
 fn log_dirs(world: &World, data_dir: &Path) -> [LogDir; 2] {
     [data_dir, &data_dir.join(LOG_SUBDIR)].map(|path| LogDir::new(world.disk.clone(), path))
 }
@@ -249,7 +249,7 @@ fn new_identity(
     Ok(NodeIdentity { stage: DirectoryStage::Formatted, node, directory: DirectoryId(world.entropy.uuid()), roster })
 }
 
-/// Fails if an active controller is reachable through `addresses`. Returns the latest recovery known to those nodes.
+/// Fails if the nodes at `addresses` report an active controller. Otherwise returns the latest recovery id.
 async fn check_quorum_is_lost(
     world: &World,
     mut cluster: ClusterIdentity,
@@ -281,8 +281,8 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
     |cause| RecoveryError::Io { path: path.to_owned(), cause }
 }
 
-/// Joins the recovered cluster if a disaster recovery took place without this node. This runs before Raft starts, so
-/// that the former voters do not elect a leader among themselves.
+/// Joins the new controller quorum if an operator ran a disaster recovery while this node was away. Call this before
+/// starting Raft, so that the voters of the old quorum do not elect a second leader.
 pub(super) async fn rejoin(
     world: &World,
     data_dir: &Path,
@@ -302,7 +302,7 @@ pub(super) async fn rejoin(
     Ok(identity)
 }
 
-/// Stops a running node when it discovers that a disaster recovery took place without it.
+/// Stops this node if it finds that a disaster recovery has replaced the controller quorum that it knows.
 pub(super) async fn watch(world: World, health: Health, services: ControlServices) {
     for round in 1_u64.. {
         sleep(REDISCOVERY_INTERVAL).await;

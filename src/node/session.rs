@@ -15,12 +15,12 @@ use crate::metadata::nodes::BootKind;
 
 const FILE: &str = "session.toml";
 
-/// The format of `session.toml`, which describes the last registered process run.
+/// The format of `session.toml`, which describes the last process that registered as this broker.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct SessionFile {
     broker_epoch: i64,
     incarnation_id: String,
-    /// The machine's boot id, used to detect a reboot. Empty if writes may have been lost even without a reboot.
+    /// The OS boot id, used to detect a reboot. Empty if writes may have been lost even without a reboot.
     boot_id: String,
     /// Whether all data was flushed and nothing was written afterwards.
     clean: bool,
@@ -39,7 +39,7 @@ pub struct PreviousRun {
 }
 
 impl PreviousRun {
-    /// Reads `session.toml`. A missing file counts as a clean shutdown, because an unregistered node has no data.
+    /// Reads `session.toml`. If it is missing, the broker never registered or wrote data, so reports a clean shutdown.
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Self> {
         let unknown = |boot| Ok(Self { boot, epoch: None, is_in_log_dirs: false });
         let Some(bytes) = disk.read(&data_dir.join(FILE))? else { return unknown(BootKind::Clean) };
@@ -56,8 +56,8 @@ impl PreviousRun {
     }
 }
 
-/// Records a registration. The run counts as crashed until `mark_clean` is called. Call this before writing any data
-/// under the new broker epoch.
+/// Records that the broker registered with `epoch`. Call this before writing any data in that epoch. Until `mark_clean`
+/// is called, a restart will assume that this process crashed.
 pub(crate) fn mark_registered(
     disk: &dyn Disk,
     data_dir: &Path,

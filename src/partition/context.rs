@@ -1,4 +1,4 @@
-//! Defines [`BrokerContext`], which gives partitions access to the broker's clocks, reactors and shared state.
+//! Defines [`BrokerContext`], which gives partitions access to the broker's clocks, event loops and shared state.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -33,9 +33,9 @@ pub struct BrokerContext {
     pub full_log_dirs: FullLogDirs,
     pub tail_memory: TailMemory,
     pub copy_throttle: ReassignmentThrottle,
-    /// The reactors. The references are weak to avoid a cycle, because tasks on the reactors own this context.
+    /// The event loops that run replication. Their tasks own this context, so strong references would form a cycle.
     reactors: Vec<Weak<dyn Reactor>>,
-    /// Round-robin cursor over the reactors.
+    /// The counter that selects the next entry of `reactors`, in round-robin order.
     cursor: AtomicUsize,
     started: Instant,
     stream_counter: AtomicU64,
@@ -59,12 +59,12 @@ impl BrokerContext {
         }
     }
 
-    /// Sets the reactors that run replication connections, so that other work in the process cannot delay them.
+    /// Sets the event loops that run replication connections, so that other work in the process cannot delay them.
     pub fn with_reactors(self, reactors: &[Arc<dyn Reactor>]) -> Self {
         Self { reactors: reactors.iter().map(Arc::downgrade).collect(), ..self }
     }
 
-    /// Returns the next reactor in round-robin order, or `None` if there are no reactors.
+    /// Returns the next event loop in round-robin order, or `None` if there are none.
     pub(crate) fn next_reactor(&self) -> Option<Arc<dyn Reactor>> {
         let cursor = self.cursor.fetch_add(1, Ordering::Relaxed);
         self.reactors.get(cursor % self.reactors.len().max(1))?.upgrade()
@@ -85,7 +85,7 @@ impl BrokerContext {
         self.started + at.since(START_TIME)
     }
 
-    /// Rounds `time` up to the next multiple of `interval`, counted from broker start. The result is after `time`.
+    /// Returns the first tick after `time`, where ticks occur every `interval` since the broker started.
     pub(super) fn next_tick(time: Millis, interval: Duration) -> Millis {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
         time.plus(interval_ms - time.ms_since(START_TIME) % interval_ms)
@@ -109,8 +109,8 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Converts the timestamp of a batch appended by another broker or an earlier process to monotonic time. Timestamps
-    /// can be arbitrary, so the age is capped at `PRODUCER_RETRY_WINDOW_MS`. Producers do not retry older batches.
+    /// Converts the timestamp of a batch appended by another broker or an earlier process to monotonic time. Clients
+    /// can set any timestamp, so the age is capped at `PRODUCER_RETRY_WINDOW_MS`. Producers do not retry older batches.
     pub(super) fn to_monotonic(self, timestamp: WallMillis) -> Millis {
         let age = u64::try_from(self.wall.0.saturating_sub(timestamp.0)).unwrap_or(0);
         Millis(self.now.0.saturating_sub(age.min(PRODUCER_RETRY_WINDOW_MS)))

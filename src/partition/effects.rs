@@ -36,10 +36,10 @@ pub enum PartitionEffect {
     DiskFull(Arc<Partition>),
     /// Schedules log maintenance, such as segment deletion, to run soon (`broker/storage/maintenance.rs`).
     Maintenance(Arc<Partition>),
-    /// Truncates a follower's log to the offset if the leader epoch is still current. Runs on a worker.
+    /// Truncates a follower's log to the given offset on a worker thread, unless the leader epoch has changed.
     Truncate(Arc<Partition>, Offset, LeaderEpoch),
     /// Empties a follower's log and restarts it at the given offset, unless the leader epoch has changed. Used when the
-    /// log ends before the leader's starts, or must be copied again in full. Runs on a worker.
+    /// follower is behind the leader's log start offset, or needs a full new copy. Runs on a worker thread.
     ResetLog(Arc<Partition>, Offset, LeaderEpoch),
     /// Opens a replication stream to the leader after the given delay in milliseconds.
     Open(Arc<Partition>, u64),

@@ -26,7 +26,7 @@ pub enum PartitionError {
     UnknownTopicId,
     #[error("the client is not authorized for this operation on the topic")]
     TopicUnauthorized,
-    /// A client tried to write to an internal topic. Client records could make the topic unreadable to a coordinator.
+    /// A client tried to write to an internal topic. This is forbidden, as it could corrupt a coordinator's state.
     #[error("clients may not write to an internal topic")]
     InternalTopic,
     #[error("the requested offset is out of range")]
@@ -86,7 +86,7 @@ pub enum NotLeaderReason {
     EpochMismatch,
     #[error("this leader cannot reach a controller or an in-sync replica, and may have been replaced")]
     Isolated,
-    #[error("no controller has confirmed this leader, so it may have been replaced")]
+    #[error("no controller has confirmed that this broker still leads the partition")]
     Unconfirmed,
     #[error("this replica lost leadership before the in-sync replicas acknowledged the request")]
     Resigned,
@@ -126,7 +126,7 @@ impl PartitionError {
     /// The error for a request that only the leader may answer, when this broker cannot confirm its leadership.
     pub(crate) const UNCONFIRMED_LEADER: Self = Self::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed };
 
-    /// Logs this error at debug level and returns its Kafka code, which alone does not identify the cause.
+    /// Returns the Kafka error code. Also logs the error at debug level, because several errors share a code.
     pub(crate) fn logged_code(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
         let (code, error) = (self.code(), self);
         let hint = if let Self::NotLeader { leader, .. } = self { *leader } else { None };

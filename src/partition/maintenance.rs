@@ -53,7 +53,7 @@ impl Partition {
         Ok(state.role.as_leader(state.leader_hint)?.low_watermark())
     }
 
-    /// Starts a maintenance run by enforcing retention if a check is due. Returns whether there are segments to delete.
+    /// Starts a maintenance run. Enforces retention if it is due, and returns whether there are segments to delete.
     pub fn enforce_retention(self: &Arc<Self>) -> Result<bool, PartitionError> {
         let Moment { now, wall } = self.context.moment();
         self.with_state(|state, after| {
@@ -96,7 +96,7 @@ impl Partition {
         Duration::from_millis(self.lock().settings.cleanup.delete_delay_ms)
     }
 
-    /// Returns whether the log is idle but has unflushed data, which prevents it from closing its files.
+    /// Returns whether the log is idle but has unflushed data. An idle log must be flushed before its files are closed.
     pub fn is_idle_and_unflushed(&self) -> bool {
         let state = self.lock();
         !state.maintenance.used && !state.log.is_flushed()
@@ -191,7 +191,7 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns the dirty range of the log, if the topic is compacted and the range is worth compacting.
+    /// Returns the offset range that has not been compacted yet, if the topic is compacted and a pass is worthwhile.
     pub fn dirty_range(&self) -> Result<Option<DirtyRange>, PartitionError> {
         let wall = self.context.wall();
         let mut state = self.lock();
@@ -204,8 +204,8 @@ impl Partition {
         Ok(dirty.should_compact(&rules).then_some(dirty))
     }
 
-    /// Starts a compaction pass over the dirty range, or returns `None` if the topic is no longer compacted. The
-    /// recovery point checkpoint must be made durable between `dirty_range` and this call.
+    /// Starts compacting the offsets in `dirty`, or returns `None` if the topic is no longer compacted. The caller must
+    /// first call `dirty_range`, and then sync the recovery point checkpoint to disk.
     pub fn begin_compaction(
         &self,
         dirty: &DirtyRange,
@@ -242,8 +242,8 @@ impl Partition {
         self.with_state(|state, _| state.maintenance.compaction_stalled_at = Some(state.log.active_base()));
     }
 
-    /// Ends a compaction pass and requests another maintenance run, since more may be left to compact. If the pass made
-    /// no progress because a transaction ends in the active segment, suspends compaction until that segment is rolled.
+    /// Ends a compaction pass and requests another maintenance run. If the pass got stuck at a transaction whose marker
+    /// is in the active segment, suspends compaction until that segment is rolled instead.
     pub fn finish_compaction(self: &Arc<Self>, pass: &Compaction, cleaned_to: Offset) {
         self.with_state(|state, after| {
             if state.log.finish_compaction(pass, cleaned_to) {
@@ -256,7 +256,7 @@ impl Partition {
 }
 
 impl PartitionInner {
-    /// Schedules a retention check for when records may first become deletable, and returns the time of the check.
+    /// Schedules a retention check for the first tick after records may become deletable. Returns the check's time.
     fn schedule_retention_check(&mut self, Moment { now, wall }: Moment, interval: Duration) -> Option<Millis> {
         let deletable_at = self.settings.cleanup.delete.and_then(|retention| {
             // An active log may receive old records or exceed its size limit before the next maintenance run.

@@ -1,4 +1,4 @@
-//! A partition replica on this broker: a `replica` state machine and a log behind one briefly held mutex.
+//! A partition replica on this broker: a log and a replication state machine, guarded by one briefly held mutex.
 //!
 //! Invariants:
 //! - The state machine and the log agree on the log end offset whenever the lock is free.

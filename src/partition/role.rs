@@ -22,7 +22,7 @@ pub enum TargetRole {
 }
 
 impl Partition {
-    /// Runs `act` under the partition lock, then runs the deferred actions after releasing the lock.
+    /// Runs `act` under the partition lock, then unlocks and runs the replies and other actions that `act` queued.
     pub(super) fn with_state<T>(self: &Arc<Self>, act: impl FnOnce(&mut PartitionInner, &mut PostUnlock) -> T) -> T {
         let mut after = PostUnlock::default();
         let result = {
@@ -57,8 +57,8 @@ impl Partition {
         })
     }
 
-    /// Stops all disk writes when the replica is being deleted or its log has failed. Even tasks that still hold this
-    /// partition can no longer write, which matters because a new partition may soon reuse the directory name.
+    /// Stops all disk writes by this replica, because it is being deleted or its log has failed. This also stops tasks
+    /// that still reference the replica, which could otherwise write into a new replica's directory of the same name.
     pub(crate) fn mark_removed(&self) {
         self.lock().log.mark_removed();
     }
@@ -238,7 +238,7 @@ impl PartitionInner {
         self.report_failed_log(partition, after);
     }
 
-    /// If the log has failed, reports the failure to the broker once, so that another replica becomes the leader.
+    /// If the log has failed and this is not reported yet, tells the broker so that another replica can take over.
     fn report_failed_log(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         if let Some(cause) = self.log.failure_reason().filter(|_| !self.failure_reported) {
             after.effect(PartitionEffect::LogFailed(Arc::clone(partition), Arc::clone(cause)));

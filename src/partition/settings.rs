@@ -97,7 +97,7 @@ impl TopicSettings {
 }
 
 fn topic_key<T>(name: TopicKeyName<T>) -> &'static Key {
-    table::topic_key(name.name()).expect("the topic config name should exist, because it was checked at compile time")
+    table::topic_key(name.name()).expect("a topic config name that was checked at compile time should exist")
 }
 
 struct TopicConfigLookup<'a> {
@@ -114,7 +114,7 @@ impl TopicConfigLookup<'_> {
         configured.unwrap_or_else(|| self.node.inherited(key).0)
     }
 
-    /// Looks up `key` in the metadata, first among the topic's overrides and then in each of `scopes` in order.
+    /// Looks up the config `key` in the topic's overrides, then falls back to each of `scopes` in order.
     fn dynamic_value(&self, key: &Key, scopes: &[ConfigScope]) -> Option<Value> {
         let configs = self.image.configs();
         let own = configs.value(&ConfigScope::Topic(self.topic), key.name);
@@ -162,7 +162,7 @@ impl TopicConfigLookup<'_> {
         self.list(key!("cleanup.policy")).iter().any(|wanted| wanted == policy)
     }
 
-    /// Returns `segment.ms`. For a compacted topic, returns at most `max.compaction.lag.ms`, so segments roll in time.
+    /// Returns `segment.ms`. For a compacted topic, the value is capped at `max.compaction.lag.ms`.
     fn segment_ms(&self) -> i64 {
         let own = self.number(key!("segment.ms"));
         if self.has_policy("compact") { own.min(self.number(key!("max.compaction.lag.ms"))) } else { own }
@@ -196,9 +196,9 @@ impl TopicConfigLookup<'_> {
         FlushPolicy { ms: configured.or(default), records: self.number(key!("flush.messages")) }
     }
 
-    /// Returns the durability mode. `flush.messages=1` counts as `fsync`, because in Kafka it flushes every record
-    /// before acknowledging it. Per-broker settings are ignored: if brokers disagreed, a leader could wait for flushes
-    /// that its followers never make.
+    /// Returns the topic's durability mode. `flush.messages=1` selects `fsync`, which matches its effect in Kafka.
+    /// Per-broker overrides are ignored, because all replicas must use the same mode. Otherwise a leader could wait for
+    /// flushes that its followers never perform.
     fn durability(&self) -> Durability {
         let cluster_value = |key| self.dynamic_value(key, &[ConfigScope::Cluster]);
         match cluster_value(topic_key::<String>(key!("durability"))) {

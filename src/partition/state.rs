@@ -35,8 +35,8 @@ pub struct Partition {
     pub traffic: Arc<Traffic>,
     pub(super) context: Arc<BrokerContext>,
     pub(super) state: Mutex<PartitionInner>,
-    /// A lock that prevents a role change during a log reset. While a reset runs, the checkpoints are only valid for a
-    /// follower. This lock must be acquired before `state`.
+    /// Prevents a role change while a follower empties and restarts its log, because the checkpoints are only valid for
+    /// a follower during that time. This lock must be acquired before `state`.
     role_lock: Mutex<()>,
 }
 
@@ -52,9 +52,9 @@ pub(super) struct PartitionInner {
     pub(super) commit_waiters: ProduceWaiters<oneshot::Sender<Result<(), PartitionError>>>,
     /// The appends that are waiting for this replica to become the leader.
     pub(super) parked: ParkedAppends,
-    /// The watches of readers that are waiting for the high watermark to advance.
+    /// The subscriptions of readers that are waiting for the high watermark to advance.
     pub(super) watches: Watches,
-    /// The watches of `read_committed` consumers that are blocked by an open transaction.
+    /// The subscriptions of `read_committed` consumers that are blocked by an open transaction.
     pub(super) txn_watches: Watches,
     pub(super) maintenance: MaintenanceState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
@@ -88,14 +88,14 @@ pub(super) struct MaintenanceState {
 pub(super) enum Role {
     Leading(LeaderState),
     Following(FollowerState),
-    /// A placeholder used during a role change, which completes within one call.
+    /// A placeholder that is stored only while the replica is switching between leader and follower.
     Changing,
 }
 
 /// The state that exists only while this replica is the leader.
 pub(super) struct LeaderState {
     pub(super) core: Leader,
-    /// The state machine's pending effects. Empty whenever the partition lock is free.
+    /// The actions that the state machine has requested. They all run before the partition lock is released.
     pub(super) effects: LeaderEffects,
     pub(super) streams: Vec<LeaderStream>,
     /// The DeleteRecords requests that are waiting for the followers to advance their log start offsets.
@@ -206,7 +206,7 @@ impl Partition {
         })
     }
 
-    /// Blocks role changes until the guard is dropped. Waits for a log reset in progress to finish.
+    /// Prevents leader/follower switches until the guard is dropped. Blocks while the log is being emptied.
     pub(super) fn lock_role(&self) -> MutexGuard<'_, ()> {
         self.role_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -14,7 +14,7 @@ pub enum TrafficKind {
     MessagesIn,
     BytesIn,
     BytesOut,
-    /// Produce requests. The API handler counts them, because it rejects some before they reach the partition.
+    /// The number of produce requests. Counted in the API handler, to include requests that it rejects early.
     ProduceRequests,
     /// Produce requests that failed. As in Kafka, redirecting a client to another leader is not a failure.
     FailedProduceRequests,

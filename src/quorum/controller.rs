@@ -125,7 +125,7 @@ impl Controller {
         self.image.clone()
     }
 
-    /// Returns whether the active controller recorded in the local image is the current Raft leader.
+    /// Returns whether the local metadata is recent enough to name the current Raft leader as the active controller.
     pub fn is_current(&self) -> bool {
         let active = self.image.borrow().cluster().controller.map(|controller| controller.node);
         active.is_some() && active == self.leader_term().leader.map(RaftId::node)
@@ -146,19 +146,19 @@ impl Controller {
         self.quorum.unreachable_voters()
     }
 
-    /// Returns whether this controller leads and has lost contact with another voter.
+    /// Returns whether this controller is the Raft leader and has lost contact with at least one voter.
     pub(crate) fn has_silent_voter(&self) -> bool {
         let limit = MAX_VOTER_SILENCE;
         let is_silent = |it: &MemberProgress| it.is_voter && it.last_contact.is_none_or(|silence| silence > limit);
         self.leader_term().is_leader && self.quorum.progress().iter().any(is_silent)
     }
 
-    /// Returns the durations of the failovers that this controller has performed.
+    /// Returns statistics on how long this controller took to move partition leadership off failed brokers.
     pub(crate) fn failovers(&self) -> &FailoverStats {
         &self.failovers
     }
 
-    /// Waits until the image or the leader term differs from `since`. Returns `false` on shutdown.
+    /// Waits until the metadata, the Raft term or the leader differs from `since`. Returns `false` on shutdown.
     pub async fn changed(&self, since: (MetadataIndex, LeaderTerm)) -> bool {
         let mut image = self.image.clone();
         tokio::select! {
@@ -211,7 +211,7 @@ impl Controller {
         self.quorum.voters()
     }
 
-    /// Returns the voter sets in this controller's current Raft membership.
+    /// Returns the current set of Raft voters, or both the old and the new set during a membership change.
     pub fn voter_sets(&self) -> Option<VoterSets> {
         self.quorum.voter_sets()
     }
@@ -258,7 +258,7 @@ impl Controller {
         FeedSubscriber::new(self.quorum.clone(), self.log.clone(), self.image.clone(), next).frames()
     }
 
-    /// Serves a node's session stream, recording each message and responding to it.
+    /// Serves a node's heartbeat stream: records each message and responds to it.
     pub fn session<S>(&self, requests: S) -> impl Stream<Item = Result<proto::SessionReply, Status>> + use<S>
     where
         S: Stream<Item = Result<proto::SessionRequest, Status>> + Unpin,

@@ -43,7 +43,7 @@ impl FeedSubscriber {
         Self { quorum, log, image, next, ready: VecDeque::new(), progress_sent: false, controllers: Vec::new() }
     }
 
-    /// Returns the stream of frames, which are produced on demand. The stream ends when the controller stops.
+    /// Returns the stream of messages for the subscriber. They are built on demand, until the controller stops.
     pub fn frames(self) -> impl Stream<Item = io::Result<proto::FeedFrame>> {
         stream::try_unfold(self, |mut subscriber| async move {
             let frame = subscriber.next_frame().await?;
@@ -124,7 +124,7 @@ impl FeedSubscriber {
     }
 }
 
-/// Splits a snapshot of the image into feed frames.
+/// Splits a snapshot of the metadata into messages for the subscriber.
 fn snapshot_frames(image: &Image) -> VecDeque<Frame> {
     let mut frames = VecDeque::new();
     let mut records = snapshot::records(image).peekable();

@@ -1,4 +1,4 @@
-//! A write-once cell for a service that is created after the node joins its cluster, but may get requests before then.
+//! A write-once cell for a service that may receive requests before it has been created.
 
 use std::sync::Arc;
 

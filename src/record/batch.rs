@@ -14,14 +14,14 @@ use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 /// The size of a batch header in bytes.
 pub const HEADER_LEN: usize = 61;
 
-/// The timestamp of a record that has none.
+/// The placeholder value for a record without a timestamp.
 pub const NO_TIMESTAMP: WallMillis = WallMillis(-1);
 
 /// The base sequence of batches without sequence numbers: batches from non-idempotent producers, transaction markers,
 /// and transactional offset commits.
 pub(crate) const NO_SEQUENCE: i32 = -1;
 
-/// The size of the base offset and length fields, which the length field does not include.
+/// The combined size of a batch's first two fields, base offset and length. The batch length excludes these bytes.
 const PREFIX_LEN: usize = 12;
 const MAGIC_POSITION: usize = 16;
 const CRC_DATA_START: usize = 21;
@@ -47,7 +47,7 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Parses the header at the start of `bytes`. Validates only the magic byte and that the length covers a header.
+    /// Parses the header at the start of `bytes`. Checks only the magic byte and the minimum batch length.
     pub fn parse(bytes: &[u8]) -> Result<Self, RecordError> {
         match bytes.get(MAGIC_POSITION).copied() {
             Some(MAGIC) | None => {}
@@ -114,7 +114,7 @@ impl BatchHeader {
         Offset(self.last_offset().0.saturating_add(1))
     }
 
-    /// Returns the time after which tombstones may be removed. Compaction stores it in the base timestamp field.
+    /// Returns the time after which tombstones may be removed. Compaction stores this time as the base timestamp.
     pub(crate) fn delete_horizon(&self) -> Option<WallMillis> {
         self.attributes.has_delete_horizon().then_some(self.base_timestamp)
     }
@@ -290,7 +290,6 @@ impl Batch {
         Self::from_parts(BatchHeader { attributes, ..header }, body)
     }
 
-    /// Verifies the CRC.
     pub fn verify(&self) -> Result<(), RecordError> {
         let computed = self.checksum();
         if computed != self.header.crc {
@@ -320,7 +319,7 @@ impl Batch {
         self.update_crc();
     }
 
-    /// Corrects the maximum timestamp, which the time index and retention rely on.
+    /// Overwrites the maximum timestamp in the header. The time index and retention rely on this value being correct.
     pub(super) fn set_max_timestamp(&mut self, max_timestamp: WallMillis) {
         self.header.max_timestamp = max_timestamp;
         self.update_crc();

@@ -61,7 +61,6 @@ impl BatchBuilder {
         self.body.reserve(bytes);
     }
 
-    /// Appends a record and returns the builder, for chaining.
     #[must_use]
     pub fn record(
         mut self,

@@ -18,12 +18,12 @@ use crate::base::ids::Offset;
 /// The maximum decompressed size of a batch. Far larger than any client's batches, but small enough to hold in memory.
 pub const MAX_EXPANDED_BYTES: usize = 128 << 20;
 
-/// The maximum decompressed size of a stored batch. It exceeds the limit for produced batches because compaction can
-/// lengthen timestamp deltas, which grows the smallest record from 7 to as many as 16 bytes.
+/// The maximum decompressed size of a stored batch. It is higher than for produced batches, because compaction can grow
+/// a batch: rewriting the timestamp delta can turn a 7-byte record into a 16-byte record.
 pub const MAX_STORED_EXPANDED_BYTES: usize = MAX_EXPANDED_BYTES / 7 * 16 + 16;
 
-/// The size limits, before and after decompression, for validating a batch on the calling thread. Validating a batch of
-/// this size takes up to about 100 µs, a few times the cost of handing it to a worker thread.
+/// The size limits, before and after decompression, for validating a batch on the calling thread (up to about 100 µs).
+/// Larger batches go to a worker thread if they need to be decompressed or compressed.
 const MAX_INLINE_BYTES: usize = 32 << 10;
 const MAX_INLINE_EXPANDED_BYTES: usize = 128 << 10;
 
@@ -33,7 +33,7 @@ const MAX_REJECTED_RECORDS: usize = 10_000;
 /// The topic settings that produced batches are validated against.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchRules {
-    /// `max.message.bytes`
+    /// The maximum size of a batch (`max.message.bytes`).
     pub max_bytes: usize,
     /// Whether every record needs a key, as in a compacted topic.
     pub keys_required: bool,
@@ -53,7 +53,7 @@ impl BatchRules {
         codec == Codec::None || self.check_compressed || self.recompress(codec).is_some() || self.keys_required || age
     }
 
-    /// Returns the topic's compression if it requires a codec other than `codec`.
+    /// Returns the compression to convert a batch to, or `None` if the topic accepts the batch's `codec`.
     fn recompress(&self, codec: Codec) -> Option<Compression> {
         self.compression.filter(|wanted| wanted.codec != codec)
     }
@@ -78,7 +78,7 @@ impl BatchRules {
 /// The `message.timestamp.type` setting and its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimestampType {
-    /// The producer's timestamps, limited by `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms`.
+    /// Records keep the producer's timestamps, within the `message.timestamp.{before,after}.max.ms` limits.
     Create { before_max_ms: i64, after_max_ms: i64 },
     /// Records get the broker's time at the moment they are appended.
     Append,

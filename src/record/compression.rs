@@ -48,12 +48,12 @@ const GZIP_LEVEL: i32 = 6;
 const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const SNAPPY_VERSIONS: [u8; 8] = [0, 0, 0, 1, 0, 0, 0, 1];
 const SNAPPY_BLOCK_BYTES: usize = 32 << 10;
-/// The maximum expansion ratio of a snappy block. At best, a 3-byte copy instruction produces 64 bytes.
+/// The maximum expansion ratio of a snappy block. The densest instruction turns 3 input bytes into 64 output bytes.
 const MAX_SNAPPY_EXPANSION: usize = 22;
 
 /// The size of each decompressed chunk. For snappy, a chunk is one block, whose size the producer chose.
 const CHUNK_BYTES: usize = 64 << 10;
-/// The size limit for caching a zstd context. A context can be large, as it grows with the producer's window size.
+/// The largest zstd decompression context to keep for reuse. Its size depends on the producer's zstd settings.
 const MAX_ZSTD_CONTEXT_BYTES: usize = 4 << 20;
 
 thread_local! {
@@ -93,7 +93,7 @@ pub(super) fn compress(compression: Compression, bytes: &[u8]) -> Vec<u8> {
         Codec::Lz4 => lz4(bytes),
         Codec::Zstd => zstd::bulk::compress(bytes, compression.level),
     };
-    result.expect("writing to memory cannot fail, and the compression level was validated")
+    result.expect("in-memory compression with a validated level should not fail")
 }
 
 fn decode_error(error: &io::Error) -> RecordError {

@@ -28,8 +28,8 @@ pub struct AbortedTransaction {
     pub first: Offset,
     /// The offset of the abort marker.
     pub last: Offset,
-    /// The first offset of the oldest transaction that was still open when this transaction aborted. If none was open,
-    /// this is the offset after the abort marker. Transactions that abort later start at or after this offset.
+    /// The last stable offset just after the abort: the start of the oldest open transaction, or else the offset after
+    /// the abort marker. Any transaction that aborts later starts at or after this offset.
     pub last_stable: Offset,
 }
 

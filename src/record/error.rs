@@ -78,7 +78,7 @@ fn kafka_message(reason: &RejectReason, record: &i32) -> String {
 }
 
 impl RejectedRecord {
-    /// Returns the message for clients, which includes the partition name wherever Kafka's does.
+    /// Returns the error message for clients. It includes the partition name in the same cases as Apache Kafka does.
     fn client_message(&self, partition: &str) -> String {
         match self.reason {
             RejectReason::NoKey => format!("{self} in topic partition {partition}"),

@@ -38,7 +38,7 @@ impl DecodedBatch {
         self.for_each_raw(|record| visit(self.view(record)))
     }
 
-    /// Builds a batch of the records that `keep` accepts, with the same codec and an optional new delete horizon.
+    /// Builds a batch of the records that `keep` accepts, with the same codec. `horizon` sets when tombstones expire.
     pub fn retain(
         &self,
         horizon: Option<WallMillis>,

@@ -117,7 +117,7 @@ pub(super) struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
-    /// Returns whether the first record in `input` is complete, or is malformed no matter which bytes follow.
+    /// Returns whether `input` has enough bytes to parse its first record or to tell that the record is malformed.
     pub(super) fn is_complete(mut input: &[u8]) -> bool {
         let available = input.len();
         match varint::take_i32(&mut input) {

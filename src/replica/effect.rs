@@ -16,7 +16,7 @@ pub enum LeaderEffect {
     ProposeIsr(IsrProposal),
     /// Call `tick` at this time. This does not cancel the timers requested by previous `WakeAt` effects.
     WakeAt(Millis),
-    /// Tell the follower that the given stream is invalid and that it must open a new stream.
+    /// Tell the follower that this replication stream is invalid and that it must open a new one.
     RejectStream(StreamId),
 }
 
@@ -29,8 +29,8 @@ pub(crate) enum FollowerEffect {
     Truncate { to: Offset },
     /// Delete the whole log and start an empty one at this offset, then call `on_restarted`.
     RestartAt { log_start: Offset },
-    /// Log a warning that the next `Truncate` or `RestartAt` removes committed records, starting at `from`. Records
-    /// before `diverged_at` will be copied again. Later records were lost in an unclean election.
+    /// Warn that the next `Truncate` or `RestartAt` removes committed records, starting at `from`. The records before
+    /// `diverged_at` will be copied from the leader again. The rest were lost in an unclean leader election.
     WarnCommittedTruncated { from: Offset, diverged_at: Offset, high_watermark: Offset },
     /// Send the follower's log offsets to the leader. If several `Ack`s are pending, sending the last is enough.
     Ack(Ack),
@@ -61,7 +61,7 @@ pub struct OpenRequest {
     pub log_end: Offset,
     /// The epoch of the follower's last record.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Whether the follower flushes its log while being added by a reassignment. False only for old broker versions.
+    /// Whether the follower flushes its log before joining the ISR as a new replica. Only old brokers send `false`.
     pub flushes_while_adding: bool,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct FollowerId {
 pub enum OpenResponse {
     /// The follower's log is a prefix of the leader's, so the leader starts sending data.
     Ok { high_watermark: Offset, log_start: Offset },
-    /// The follower's log diverges from the leader's at or before the end of the given epoch.
+    /// The logs have diverged. They can match only up to the offset at which this epoch ends in the leader's log.
     Diverged(EpochEnd),
     /// The follower's log ends before the leader's log starts.
     OutOfRange { log_start: Offset },

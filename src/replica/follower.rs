@@ -22,8 +22,8 @@ use crate::base::time::Millis;
 /// The output buffer for a follower's effects. The caller owns and reuses it.
 pub(crate) type FollowerEffects = Vec<FollowerEffect>;
 
-/// The initial backoff after the leader rejects an `OpenRequest`. It is short because followers often learn of an
-/// election just before the new leader does, and `acks=all` writes stall until the followers connect.
+/// The initial delay before retrying after the leader rejects a replication request. A rejection often just means that
+/// the leader has not learned of its election yet. The delay is short, as `acks=all` writes wait for followers.
 const MIN_OPEN_BACKOFF_MS: u64 = 2;
 const MAX_OPEN_BACKOFF_MS: u64 = 50;
 
@@ -68,29 +68,30 @@ pub(crate) enum DataAction {
 #[derive(Debug)]
 pub(crate) struct Follower {
     log: LogOffsets,
-    /// Records below this offset are known to be committed. Replication rule R3 forbids truncating them.
+    /// Records below this offset are known to be committed. Only an unclean leader election may truncate them. See
+    /// replication rule R3.
     high_watermark: Offset,
     leadership: Option<Leadership>,
     /// The last leader epoch in which this log was known to match the leader's.
     matched_epoch: Option<LeaderEpoch>,
     phase: Phase,
-    /// The number of consecutive open requests that the current leader has rejected.
+    /// How many times in a row the current leader has refused to open a replication stream.
     rejections: u32,
-    /// Whether the log must be copied again from the start before this replica joins the ISR.
+    /// Whether this follower must discard its log and copy it from the leader before it joins the ISR.
     needs_fresh_copy: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// No stream is open, because there is no leader, no connection yet, or a backoff is running.
+    /// Not replicating, because there is no leader, no connection to it yet, or a retry is pending.
     Detached,
     Opening(StreamId),
     Streaming(StreamId),
-    /// The log is about to be truncated to this offset. No stream may open until then, or new records could be lost.
+    /// The log is about to be truncated to this offset. Replication pauses, so that new records are not cut off too.
     Truncating(Offset),
     /// The log is about to be emptied and restarted at this offset.
     Restarting(Offset),
-    /// Replication stopped, because truncating the log would have lost committed records (replication rule R3).
+    /// Replication stopped, because truncating the log would have lost committed records. See replication rule R3.
     Faulted,
 }
 
@@ -107,12 +108,13 @@ impl Follower {
         Self { matched_epoch: Some(leader_epoch), ..Self::new(log, high_watermark) }
     }
 
-    /// Marks the log to be copied again. Its records are kept until a leader has them, as no other copy may exist.
+    /// Makes this follower discard its log and copy it from the leader. The discard waits until a leader confirms that
+    /// it has the same records, because this may be their only copy.
     pub fn require_fresh_copy(&mut self) {
         self.needs_fresh_copy = true;
     }
 
-    /// Follows the leader named in metadata. A newer leader epoch closes the current stream.
+    /// Follows the leader named in metadata. If the leader epoch is newer, schedules a new replication stream.
     pub fn follow(&mut self, leadership: Leadership, effects: &mut FollowerEffects) {
         let previous = self.leadership.replace(leadership);
         self.needs_fresh_copy &= leadership.is_being_added;
@@ -144,7 +146,7 @@ impl Follower {
         Leader::new(self, me, assignment, policy, now, effects)
     }
 
-    /// Returns the request to send on a connection to the leader, or `None` if no stream should be opened now.
+    /// Returns the request that asks the leader to start sending records, or `None` if this follower is not ready.
     pub fn open(&mut self, stream: StreamId, epochs: &dyn EpochLookup) -> Option<OpenRequest> {
         let leadership = self.leadership?;
         if matches!(self.phase, Phase::Faulted | Phase::Truncating(_) | Phase::Restarting(_)) {
@@ -202,7 +204,9 @@ impl Follower {
         }
     }
 
-    /// Accepts only data that has the current stream and epoch and starts at the log end (replication rule R4).
+    /// Decides whether to append records sent by the leader. They must arrive on this partition's open replication
+    /// stream, carry the current leader epoch and start at the follower's log end offset.
+    /// See replication rule R4.
     pub fn on_data(&mut self, data: &DataHeader, effects: &mut FollowerEffects) -> DataAction {
         if self.phase != Phase::Streaming(data.stream) {
             return DataAction::Drop;
@@ -225,7 +229,7 @@ impl Follower {
 
     /// Records that the log was flushed up to `flushed_end`.
     pub fn on_flushed(&mut self, flushed_end: Offset, effects: &mut FollowerEffects) {
-        assert!(flushed_end <= self.log.end, "flushed offset {flushed_end} is past the log end {}", self.log.end);
+        assert!(flushed_end <= self.log.end, "follower flushed to {flushed_end}, past its log end {}", self.log.end);
         if flushed_end > self.log.flushed_end {
             self.log.flushed_end = flushed_end;
             self.acknowledge(effects);
@@ -241,14 +245,14 @@ impl Follower {
 
     /// Records that the local log start advanced to follow the leader's.
     pub fn on_log_start(&mut self, log_start: Offset, effects: &mut FollowerEffects) {
-        assert!(log_start <= self.log.end, "log start {log_start} is past the log end {}", self.log.end);
+        assert!(log_start <= self.log.end, "follower's log start {log_start} is past its log end {}", self.log.end);
         if log_start > self.log.log_start {
             self.log.log_start = log_start;
             self.acknowledge(effects);
         }
     }
 
-    /// Schedules a new stream after the connection closed or the leader rejected the current stream.
+    /// Schedules a new replication stream after the leader rejected the current one or the connection closed.
     pub fn on_stream_closed(&mut self, stream: StreamId, effects: &mut FollowerEffects) {
         if matches!(self.phase, Phase::Opening(current) | Phase::Streaming(current) if current == stream) {
             self.reopen(MAX_OPEN_BACKOFF_MS, effects);
@@ -300,7 +304,7 @@ impl Follower {
         self.phase == Phase::Streaming(stream)
     }
 
-    /// Returns whether this replica must flush its log before it may join the ISR (replication rule R8).
+    /// Returns whether this replica must flush its log before it may join the ISR. See replication rule R8.
     pub fn must_flush(&self) -> bool {
         self.leadership.is_some_and(|leadership| leadership.is_being_added)
     }
@@ -310,9 +314,10 @@ impl Follower {
         self.leadership.is_some_and(|leadership| leadership.is_fully_replicated)
     }
 
-    /// Decides where to truncate a diverged log, and whether truncating is allowed (replication rules R2 and R3).
+    /// Decides where to truncate a log that has diverged from the leader's, and whether that truncation is safe. See
+    /// replication rules R2 and R3.
     fn on_diverged(&mut self, theirs: EpochEnd, epochs: &dyn EpochLookup, effects: &mut FollowerEffects) {
-        let leadership = self.leadership.expect("a stream is only opened when the partition has a leader");
+        let leadership = self.leadership.expect("a partition with a replication stream should have a leader");
         let to = truncation_point(theirs, self.log, epochs);
         if to >= self.log.end {
             // There is nothing to truncate, so an immediate retry would get the same response. Back off.
@@ -349,13 +354,15 @@ impl Follower {
         effects.push(effect);
     }
 
-    /// Returns whether an unclean election happened since this log last matched a leader's (replication rule R3). A log
-    /// that matched in or after `unclean_epoch` has already been truncated for that election.
+    /// Returns whether an unclean leader election happened after this log last matched a leader's log. If the logs
+    /// matched in `unclean_epoch` or later, any records lost in that election have already been truncated. See
+    /// replication rule R3.
     fn missed_unclean_election(&self, unclean_epoch: Option<LeaderEpoch>, epochs: &dyn EpochLookup) -> bool {
         unclean_epoch > self.matched_epoch.max(epochs.last_epoch()) && !Mutant::UncleanElectionForgotten.is_enabled()
     }
 
-    /// Raises the local watermarks to the leader's, up to the log end. Never lowers them (replication rule R5).
+    /// Raises the high watermark and log start offset to the leader's, up to the local log end. Never lowers them. See
+    /// replication rule R5.
     fn apply_watermarks(&mut self, watermarks: Watermarks, effects: &mut FollowerEffects) {
         let reached = self.log.end.min(watermarks.high_watermark);
         if reached > self.high_watermark {
@@ -380,11 +387,11 @@ impl Follower {
     }
 }
 
-/// Returns the first offset at which this log may differ from the leader's. This is the lower of the two logs' end
-/// offsets for `theirs.epoch` (replication rule R2).
+/// Returns the first offset at which this log may differ from the leader's log. Each log has an offset at which
+/// `theirs.epoch` ends, and the result is the lower of the two.
 ///
 /// Truncating to the high watermark would be unsafe. A follower's value lags, so two failovers in a row could lose
-/// committed records (KIP-101, KIP-279).
+/// committed records (KIP-101, KIP-279). See replication rule R2.
 fn truncation_point(theirs: EpochEnd, log: LogOffsets, epochs: &dyn EpochLookup) -> Offset {
     let ours = epochs.end_offset_for(theirs.epoch).map_or(log.log_start, |ours| ours.end);
     theirs.end.min(ours).min(log.end)

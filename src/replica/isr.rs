@@ -1,14 +1,14 @@
 //! ISR membership: the leader's state for each follower, and the rules for joining and leaving the ISR.
 //!
-//! Acknowledgements from an earlier leader epoch, stream or broker registration are discarded. The offsets recorded for
-//! a follower never exceed the leader's log end.
+//! Acknowledgements from an earlier leader epoch, replication stream or broker registration are discarded. The offsets
+//! recorded for a follower never exceed the leader's log end.
 
 use super::{Durability, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 use crate::base::time::Millis;
 
-/// How long a follower with a full disk may lag before it is removed from the ISR. Such a follower rarely catches up,
-/// and blocks commits while in the ISR. The `replica.lag.time.max.ms` docs mention this value.
+/// How long a follower with a full disk may lag before it is removed from the ISR. Such a follower blocks commits and
+/// rarely catches up. If you change this value, update the documentation of `replica.lag.time.max.ms`.
 const MAX_DISK_FULL_LAG_MS: u64 = 200;
 
 /// The metadata for one replica of a partition.
@@ -16,7 +16,7 @@ const MAX_DISK_FULL_LAG_MS: u64 = 200;
 pub struct ReplicaInfo {
     pub id: NodeId,
     pub in_isr: bool,
-    /// Whether a reassignment is still adding this replica. Such replicas do not raise the effective min ISR.
+    /// Whether a reassignment is still adding this replica. If so, it does not raise the effective minimum ISR size.
     pub adding: bool,
     pub status: BrokerStatus,
 }
@@ -39,7 +39,7 @@ pub struct IsrPolicy {
     pub replica_lag_time_max_ms: u64,
 }
 
-/// Kafka's AlterPartition: an ISR change, conditional on the leader and partition epochs (replication rule R10).
+/// A request to change the ISR, like Kafka's AlterPartition. Its leader and partition epochs must be current.
 ///
 /// Send it only to a controller whose epoch is at least the one in metadata, because a stale controller's rejection
 /// would stop a valid leader (KAFKA-14154). Proposing the current ISR only bumps the partition epoch, which ensures
@@ -62,7 +62,7 @@ pub struct IsrProposal {
 pub enum ProposalOutcome {
     /// The controller applied the proposal.
     Accepted { partition_epoch: PartitionEpoch, isr: Vec<NodeId> },
-    /// The attempt was not applied and never will be (for example, INELIGIBLE_REPLICA).
+    /// The controller rejected this request (for example, with INELIGIBLE_REPLICA), so it can never take effect.
     Rejected,
     /// The leader's metadata is stale (FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, UNKNOWN_TOPIC_ID and similar).
     Outdated,
@@ -78,17 +78,17 @@ pub(super) struct RemoteReplica {
     /// Whether the follower is in the ISR according to the latest metadata.
     pub(super) in_isr: bool,
     pub(super) adding: bool,
-    /// Whether a proposal with an unknown outcome would add the follower to the ISR.
+    /// Whether the leader has asked the controller to add this follower to the ISR, and does not know the outcome yet.
     pub(super) proposed: bool,
-    /// The follower's newest known broker epoch, from an open request or from metadata.
+    /// The follower's newest known broker epoch, taken from its replication request or from the metadata.
     latest_epoch: BrokerEpoch,
     stream: Option<StreamId>,
-    /// The follower's log offsets, or `None` until it opens a stream in this leader epoch.
+    /// The follower's log offsets, or `None` until it opens a replication stream in this leader epoch.
     offsets: Option<LogOffsets>,
     lag: LagClock,
     /// Whether the follower flushes its log while a reassignment is adding it, as stated in its `OpenRequest`.
     pub(super) flushes_while_adding: bool,
-    /// The offset up to which a new replica must flush to join the ISR. Set only while the replica is caught up.
+    /// The offset up to which a newly assigned replica must flush to join the ISR. `None` while it is lagging.
     flush_target: Option<Offset>,
 }
 
@@ -118,8 +118,8 @@ impl RemoteReplica {
         self.offsets
     }
 
-    /// Updates the broker's status. If the broker registered again, it may have lost the tail of its log. In that case,
-    /// discards the follower's acknowledgements and returns its stream for the caller to close.
+    /// Updates the status of the follower's broker. A higher broker epoch means that it may have restarted and lost
+    /// records, so this discards its acknowledged offsets and returns its replication stream for the caller to close.
     pub(super) fn update_status(&mut self, status: BrokerStatus) -> Option<StreamId> {
         self.status = status;
         if self.latest_epoch >= status.broker_epoch {
@@ -130,7 +130,7 @@ impl RemoteReplica {
         self.stream.take()
     }
 
-    /// Resets the follower for a new stream and returns the previous stream. Fails if `broker_epoch` is stale.
+    /// Resets a reconnecting follower and returns its previous replication stream. Fails if `broker_epoch` is stale.
     pub(super) fn reopen_as(&mut self, broker_epoch: BrokerEpoch) -> Result<Option<StreamId>, StaleBrokerEpoch> {
         if broker_epoch < self.status.broker_epoch.max(self.latest_epoch) {
             return Err(StaleBrokerEpoch);
@@ -141,7 +141,7 @@ impl RemoteReplica {
         Ok(displaced)
     }
 
-    /// Records a new stream from a follower whose log is a prefix of the leader's.
+    /// Records a new replication stream from a follower whose log is a prefix of the leader's.
     pub(super) fn open(&mut self, stream: StreamId, offsets: LogOffsets, log_end: Offset, now: Millis) {
         self.stream = Some(stream);
         self.offsets = Some(offsets);
@@ -149,39 +149,41 @@ impl RemoteReplica {
         self.flush_target = None;
     }
 
-    /// Closes the stream. The follower's acknowledgements stay valid until its broker registers again.
+    /// Forgets the follower's replication stream. Its acknowledgements stay valid until its broker registers again.
     pub(super) fn close(&mut self) {
         self.stream = None;
     }
 
-    /// Discards the follower's stream and acknowledged offsets.
+    /// Discards the follower's replication stream and acknowledged offsets.
     pub(super) fn reset(&mut self) {
         self.stream = None;
         self.offsets = None;
     }
 
-    /// Returns whether `stream` is the follower's current stream. Acks on others are ignored (replication rule R6).
+    /// Returns whether `stream` is the follower's current replication stream. Acknowledgements on older streams must
+    /// be ignored. See replication rule R6.
     pub(super) fn owns_stream(&self, stream: StreamId) -> bool {
         self.stream == Some(stream)
     }
 
-    /// Records an acknowledgement. Under `fsync`, lag is measured by the flushed offset, so that a follower whose flush
-    /// hangs leaves the ISR instead of blocking commits forever.
+    /// Records an acknowledgement. With `durability=fsync`, only flushed records count as progress. A follower whose
+    /// flush hangs therefore drops out of the ISR instead of blocking commits forever.
     pub(super) fn advance(&mut self, offsets: LogOffsets, log_end: Offset, now: Millis, policy: &IsrPolicy) {
         let offsets = self.offsets.map_or(offsets, |before| before.merge(offsets));
         self.offsets = Some(offsets);
         self.lag.advance(policy.durability.durable_end(offsets.end, offsets.flushed_end), log_end, now);
     }
 
-    /// Marks the follower as caught up if it has the whole log. Call this before an append or a policy change.
+    /// Marks the follower as caught up at `now` if it has the whole log. Call this before the log or `policy` changes.
     pub(super) fn refresh_caught_up(&mut self, log_end: Offset, now: Millis, policy: &IsrPolicy) {
         if self.has_reached(log_end, policy) {
             self.lag.caught_up_at = Some(now);
         }
     }
 
-    /// Returns whether commits wait for this follower: it is in the ISR, proposed for it, or live and in sync
-    /// (replication rule R7). Without the last case, no follower could reach a busy lone leader's high watermark.
+    /// Returns whether the high watermark waits for this follower. It waits for current and proposed ISR members. It
+    /// also waits for other live, in-sync followers, so that they can reach it and join the ISR under load. See
+    /// replication rule R7.
     pub(super) fn holds_high_watermark(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.in_isr || self.proposed || (self.is_live() && self.in_sync(log_end, now, policy))
     }
@@ -192,16 +194,17 @@ impl RemoteReplica {
         self.offsets.map(|offsets| policy.durability.durable_end(offsets.end, offsets.flushed_end))
     }
 
-    /// Returns whether the follower is live, in sync and has reached `min_end` (replication rule R8). `min_end` must be
-    /// at least the epoch's start offset, because a new leader's high watermark may trail the previous leader's.
+    /// Returns whether the follower may join the ISR: it is live, in sync and has reached `min_end`. `min_end` must be
+    /// at least the start offset of this leader epoch, because the previous leader may have committed up to there. See
+    /// replication rule R8.
     pub(super) fn may_join(&self, min_end: Offset, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.is_live() && self.acked_end(policy).is_some_and(|end| end >= min_end) && self.in_sync(log_end, now, policy)
     }
 
-    /// Once a new replica catches up, sets the offset up to which it must flush to join the ISR (replication rule R8).
+    /// Once a newly assigned replica catches up, sets the offset up to which it must flush to join the ISR.
     ///
     /// Joining the ISR completes the reassignment and deletes the old replica, so the copy must be durable first. The
-    /// target does not follow the high watermark, or a flush could never reach it under load.
+    /// target does not follow the high watermark, or a flush could never reach it under load. See replication rule R8.
     pub(super) fn update_flush_target(&mut self, committed: Offset, log_end: Offset, now: Millis, policy: &IsrPolicy) {
         let must_flush = self.adding && !self.in_isr && self.flushes_while_adding;
         let is_due = must_flush && self.may_join(committed, log_end, now, policy);
@@ -212,13 +215,14 @@ impl RemoteReplica {
         self.flush_target.is_none_or(|target| self.has_flushed(target))
     }
 
-    /// Returns whether the follower has the whole log, or had it within the allowed lag time (replication rule R9).
+    /// Returns whether the follower has the leader's whole log, or last had it within the allowed lag time. See
+    /// replication rule R9.
     pub(super) fn in_sync(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         let is_expired = |at: Millis| now.ms_since(at) > self.max_lag_ms(policy);
         self.has_reached(log_end, policy) || self.lag.caught_up_at.is_some_and(|at| !is_expired(at))
     }
 
-    /// Returns when the follower will have lagged for too long, or `None` if it has the whole log or never caught up.
+    /// Returns when the follower will exceed the allowed lag time. `None` if it is caught up now or has never been.
     pub(super) fn lag_deadline(&self, log_end: Offset, policy: &IsrPolicy) -> Option<Millis> {
         if self.has_reached(log_end, policy) {
             return None;
@@ -231,7 +235,7 @@ impl RemoteReplica {
         policy.replica_lag_time_max_ms.min(limit)
     }
 
-    /// Returns whether the broker is active and opened its stream under its current registration (KIP-903).
+    /// Returns whether the broker is active and opened its replication stream in its current broker epoch (KIP-903).
     pub(super) fn is_live(&self) -> bool {
         self.status.active && self.stream.is_some() && self.latest_epoch == self.status.broker_epoch
     }
@@ -246,14 +250,15 @@ impl RemoteReplica {
     }
 }
 
-/// The error for an open request from a broker that has since registered again.
+/// The error for a replication request with a stale broker epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct StaleBrokerEpoch;
 
-/// The last time at which a follower is known to have had the leader's whole log. See replication rule R9.
+/// The last time at which a follower is known to have had the leader's whole log.
 ///
 /// Under load, acknowledgements always trail the log end. The leader therefore samples its log end from time to time.
-/// Once the follower acknowledges a sampled offset, it counts as caught up at the time of that sample.
+/// Once the follower acknowledges a sampled offset, it counts as caught up at the time of that sample. See replication
+/// rule R9.
 #[derive(Clone, Copy, Debug)]
 struct LagClock {
     caught_up_at: Option<Millis>,

@@ -1,4 +1,4 @@
-//! The leader state machine. It decides when records are committed, manages the ISR and validates follower streams.
+//! The leader state machine. It decides when records are committed, manages the ISR and checks followers' logs.
 //!
 //! ```text
 //!   proposing an ISR:
@@ -28,15 +28,15 @@ pub type LeaderEffects = Vec<LeaderEffect>;
 /// The delay before the next ISR proposal, after one was rejected or its outcome is unknown.
 const PROPOSAL_BACKOFF_MS: u64 = 100;
 
-/// The partition metadata that a leader needs: the epochs and the replicas.
+/// The partition metadata that a leader needs, such as the leader epoch and the replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderAssignment {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     /// All replicas, including the leader.
     pub replicas: Vec<ReplicaInfo>,
-    /// Whether the controller is waiting for confirmation that the ISR has flushed every committed record. Set if the
-    /// topic's durability is `fsync` and some records may have been committed before that setting took effect.
+    /// Whether the leader must confirm to the controller that the ISR has flushed every committed record. This is
+    /// needed after a topic switches to `durability=fsync`, because records committed earlier may be unflushed.
     pub awaits_flush: bool,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Leader {
     followers: Vec<RemoteReplica>,
     proposal_state: ProposalState,
     attempt: u32,
-    /// Whether the controller may still apply an unanswered ISR proposal from this partition epoch.
+    /// Whether an ISR change proposed in this partition epoch got no response, so the controller may still apply it.
     in_doubt: bool,
     wake_at: Option<Millis>,
 }
@@ -94,13 +94,14 @@ enum ProposalState {
     Backoff {
         until: Millis,
     },
-    /// The controller has newer metadata than this leader, so it would reject a retry (replication rule R10).
+    /// The leader stops proposing ISR changes, because the controller has newer metadata and would reject them. See
+    /// replication rule R10.
     Stopped,
 }
 
 impl Leader {
-    /// Creates a leader that starts at the replica's last known high watermark (replication rule R14). The caller must
-    /// first add `(leader epoch, log end)` to the epoch cache and rebuild the producer state.
+    /// Creates a leader that starts at the replica's last known high watermark. The caller must first add `(leader
+    /// epoch, log end)` to the epoch cache and rebuild the producer state. See replication rule R14.
     pub(super) fn new(
         replica: Follower,
         me: NodeId,
@@ -160,18 +161,19 @@ impl Leader {
 
     /// Records that the log was flushed up to `flushed_end`.
     pub fn on_flushed(&mut self, flushed_end: Offset, now: Millis, effects: &mut LeaderEffects) {
-        assert!(flushed_end <= self.log.end, "flushed offset {flushed_end} is past the log end {}", self.log.end);
+        assert!(flushed_end <= self.log.end, "leader flushed to {flushed_end}, past its log end {}", self.log.end);
         self.log.flushed_end = self.log.flushed_end.max(flushed_end);
         self.reevaluate(now, effects);
     }
 
     /// Records that retention or DeleteRecords advanced the log start.
     pub fn on_log_start(&mut self, log_start: Offset) {
-        assert!(log_start <= self.high_watermark, "log start {log_start} is past the high watermark");
+        assert!(log_start <= self.high_watermark, "the leader's log start {log_start} is past its high watermark");
         self.log.log_start = self.log.log_start.max(log_start);
     }
 
-    /// Handles a follower's open request. A request with valid epochs closes the follower's previous stream.
+    /// Handles a follower's request to start replicating this partition. If the request has the current leader epoch
+    /// and the follower's broker epoch is not stale, the follower's previous replication stream is closed.
     pub fn on_open(
         &mut self,
         from: FollowerId,
@@ -225,7 +227,7 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
-    /// Handles a stream that was closed by its follower or lost its connection.
+    /// Handles a replication stream that was closed by its follower or lost its connection.
     pub fn on_stream_closed(&mut self, stream: StreamId, now: Millis, effects: &mut LeaderEffects) {
         if let Some(follower) = self.followers.iter_mut().find(|follower| follower.owns_stream(stream)) {
             follower.close();
@@ -233,7 +235,7 @@ impl Leader {
         }
     }
 
-    /// Applies a partition or topic config change within one leader epoch. Streams stay open (replication rule R11).
+    /// Applies a partition or topic config change that keeps the leader epoch. Replication streams stay open.
     ///
     /// `assignment` and `policy` must come from the same metadata version. A leader that saw a smaller ISR before a
     /// larger min ISR would commit alone, while the controller still treats the removed replicas as electable (R7).
@@ -246,9 +248,9 @@ impl Leader {
     ) {
         assert!(
             assignment.leader_epoch == self.leader_epoch,
-            "the leader must resign before it accepts leader epoch {}, because it still leads in epoch {}",
-            assignment.leader_epoch,
-            self.leader_epoch
+            "the leader of epoch {current} must resign before it accepts leader epoch {new}",
+            new = assignment.leader_epoch,
+            current = self.leader_epoch
         );
         self.followers.iter_mut().for_each(|follower| follower.refresh_caught_up(self.log.end, now, &self.policy));
         self.policy = policy;
@@ -286,9 +288,9 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
-    /// Handles the outcome of an ISR proposal. Before calling this, call `on_partition_changed` with the metadata that
-    /// contains the controller's decision. Outcomes from earlier leader epochs are ignored. A late response to an
-    /// earlier attempt counts only if it carries a newer partition epoch than the leader has.
+    /// Handles the outcome of a proposed ISR change. The caller must first pass the metadata with the controller's
+    /// decision to `on_partition_changed`. Outcomes from earlier leader epochs are ignored. A late response to an
+    /// earlier attempt is also ignored, unless its partition epoch is newer than the leader's.
     pub fn on_proposal_outcome(
         &mut self,
         proposal: &IsrProposal,
@@ -324,7 +326,7 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
-    /// Handles the timer requested by `WakeAt`.
+    /// Handles the expiry of the timer that this leader requested with a `WakeAt` effect.
     pub fn tick(&mut self, now: Millis, effects: &mut LeaderEffects) {
         if self.wake_at.is_some_and(|at| at <= now) {
             self.wake_at = None;
@@ -332,9 +334,9 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
-    /// Returns whether this leader has possible successors but has lost contact with all of them. Successors are the
-    /// other ISR members or, failing that, the eligible leader replicas (ELR). The leader does not know the ELR, so it
-    /// counts every follower as eligible while the ISR is below min ISR.
+    /// Returns whether other replicas could take over as leader, but this leader has lost contact with all of them. The
+    /// candidates are the other ISR members. If there are none and min ISR is above 1, every follower is a candidate,
+    /// because any of them may be an eligible leader replica (KIP-966).
     pub fn is_isolated(&self) -> bool {
         let is_alone = self.isr_len() == 1;
         let may_be_in_elr = is_alone && self.effective_min_isr() > 1;
@@ -342,7 +344,8 @@ impl Leader {
         candidates.peek().is_some() && !candidates.any(RemoteReplica::is_live)
     }
 
-    /// Returns whether the follower on `stream` is being added by a reassignment and does not yet delay commits.
+    /// Returns whether the follower on this replication stream is being added by a reassignment and does not hold back
+    /// the high watermark yet.
     pub fn is_being_added(&self, stream: StreamId, now: Millis) -> bool {
         let is_awaited = |f: &RemoteReplica| f.holds_high_watermark(self.log.end, now, &self.policy);
         self.followers.iter().any(|f| f.owns_stream(stream) && f.adding && !is_awaited(f))
@@ -361,7 +364,7 @@ impl Leader {
         self.high_watermark
     }
 
-    /// Returns the committed ISR, in ascending order.
+    /// Returns the ISR that the controller has confirmed, sorted by broker id.
     #[cfg(test)]
     pub fn isr(&self) -> Vec<NodeId> {
         let mut isr: Vec<_> = self.followers.iter().filter(|f| f.in_isr).map(|f| f.id).chain([self.me]).collect();
@@ -380,8 +383,8 @@ impl Leader {
         !self.has_enough_replicas()
     }
 
-    /// Returns the offset for ListOffsets(LATEST). Fails until the high watermark reaches the start of this epoch,
-    /// because an earlier leader may have returned a higher offset (KIP-207, replication rule R14).
+    /// Returns the offset for ListOffsets(LATEST). Fails until the high watermark reaches the start of this leader
+    /// epoch, because an earlier leader may have returned a higher offset (KIP-207). See replication rule R14.
     pub fn latest_offset(&self) -> Result<Offset, OffsetNotAvailable> {
         if self.high_watermark < self.epoch_start {
             return Err(OffsetNotAvailable { high_watermark: self.high_watermark, epoch_start: self.epoch_start });
@@ -395,14 +398,15 @@ impl Leader {
         live.map(|offsets| offsets.log_start).fold(self.log.log_start, Offset::min)
     }
 
-    /// Runs after each event. Updates the ISR before the high watermark, so that commits wait for new ISR members.
+    /// Updates the ISR and then the high watermark after each event. This order makes commits wait for new ISR members.
     fn reevaluate(&mut self, now: Millis, effects: &mut LeaderEffects) {
         self.maybe_change_isr(now, effects);
         self.advance_high_watermark(now, effects);
         self.schedule_wake(now, effects);
     }
 
-    /// If min ISR is met, raises the high watermark to the lowest log end in the maximal ISR (replication rule R7).
+    /// Raises the high watermark to the lowest log end among current and joining ISR members, if min ISR is met. See
+    /// replication rule R7.
     fn advance_high_watermark(&mut self, now: Millis, effects: &mut LeaderEffects) {
         if !self.has_enough_replicas() {
             return;
@@ -420,9 +424,9 @@ impl Leader {
         }
     }
 
-    /// Returns whether the ISR has at least min ISR members. A smaller ISR commits nothing, so the last replica to
-    /// leave the ISR has every committed record (KIP-966). Min ISR is capped at the replica count, excluding replicas
-    /// being added; otherwise adding a replica to a single-replica topic would block writes.
+    /// Returns whether the ISR has at least min ISR members. A smaller ISR commits nothing, so replicas that leave it
+    /// still have every committed record (KIP-966). Min ISR is capped at the replica count. That count excludes
+    /// replicas being added, so that adding a replica to a single-replica topic does not block writes.
     fn has_enough_replicas(&self) -> bool {
         self.isr_len() >= self.effective_min_isr() || Mutant::MinIsrSkipped.is_enabled()
     }
@@ -437,8 +441,9 @@ impl Leader {
         1 + self.followers.iter().filter(|follower| follower.in_isr).count()
     }
 
-    /// Proposes an ISR change if one is needed and no earlier proposal is in the way. This corresponds to Kafka's
-    /// `maybeShrinkIsr` and `maybeExpandIsr`. See replication rules R8, R9 and R10.
+    /// Proposes an ISR change to the controller if needed, like Kafka's `maybeShrinkIsr` and `maybeExpandIsr`. Proposes
+    /// nothing while an earlier proposal is in flight, during a backoff, or while the leader's metadata is stale. See
+    /// replication rules R8 and R9 and R10.
     fn maybe_change_isr(&mut self, now: Millis, effects: &mut LeaderEffects) {
         let committed = self.max_committed();
         for follower in &mut self.followers {
@@ -522,7 +527,7 @@ impl Leader {
         self.proposal_state = ProposalState::Backoff { until: now.plus(PROPOSAL_BACKOFF_MS) };
     }
 
-    /// Schedules a timer for the next lag deadline or the end of the proposal backoff. Idle partitions need none.
+    /// Sets a timer for when a follower would lag too long or an ISR change may be retried. Idle partitions need none.
     fn schedule_wake(&mut self, now: Millis, effects: &mut LeaderEffects) {
         let lag_deadline = |follower: &RemoteReplica| match follower.in_isr || follower.is_live() {
             true => follower.lag_deadline(self.log.end, &self.policy).filter(|at| *at > now),
@@ -552,7 +557,7 @@ impl LeaderAssignment {
     }
 }
 
-/// Returns where the follower's log diverges from the leader's, or `None` if it does not (replication rule R2).
+/// Returns where the follower's log diverges from the leader's, or `None` if it does not. See replication rule R2.
 fn find_divergence(request: &OpenRequest, log: LogOffsets, epochs: &dyn EpochLookup) -> Option<EpochEnd> {
     let Some(last_epoch) = request.last_epoch else {
         // An empty log has no records to compare, and only diverges if it starts past the leader's log end.

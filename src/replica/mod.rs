@@ -96,7 +96,7 @@ pub struct LogOffsets {
 }
 
 impl LogOffsets {
-    /// Merges two reports about one log, which may arrive out of order. Offsets only grow unless the log is truncated.
+    /// Keeps the higher of each offset from two reports about one log, because reports may arrive out of order.
     pub(crate) fn merge(self, other: Self) -> Self {
         Self {
             log_start: self.log_start.max(other.log_start),

@@ -26,7 +26,7 @@ use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::time::Millis;
 use crate::record::{AbortedTransaction, EndTxnMarker, TransactionMarker, TxnOutcome};
 
-/// The producer limit may be exceeded by `limit / EVICTION_SLACK_DIVISOR`, so that evictions happen in bulk.
+/// Lets a partition exceed its producer limit by `limit / EVICTION_SLACK_DIVISOR`, so that it can evict in bulk.
 const EVICTION_SLACK_DIVISOR: usize = 16;
 
 /// The producer id, epoch and first sequence number of a batch.
@@ -41,7 +41,7 @@ pub struct ProducerStamp {
 /// The batch header fields that producer state tracking needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchInfo {
-    /// Ignored by `check`, which runs before offsets are assigned.
+    /// Ignored when checking for duplicates, which happens before the batch is assigned offsets.
     pub base_offset: Offset,
     pub last_offset_delta: i32,
     /// `None` for producers without idempotence.
@@ -92,13 +92,13 @@ pub(crate) enum FencedError {
 pub struct ProducerRow {
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
-    /// The last sequence number in this epoch, or -1. If it is -1, `last_offset` is a marker's offset or also -1.
+    /// The producer's last sequence number in its epoch. If -1, `last_offset` is a transaction marker's offset or -1.
     pub last_sequence: i32,
     pub last_offset: Offset,
     pub offset_delta: i32,
     pub timestamp: i64,
     pub coordinator_epoch: i32,
-    /// -1 if no transaction is open.
+    /// The first offset of the producer's open transaction, or -1 if there is none.
     pub current_txn_first_offset: Offset,
 }
 
@@ -283,7 +283,7 @@ impl Producers {
         self.imported_to = offset;
     }
 
-    /// Imports a snapshot row whose batch was appended at time `at`.
+    /// Restores one producer from a snapshot row. `at` is the time of the producer's last append.
     pub(crate) fn import(&mut self, row: &ProducerRow, at: Millis) {
         // The producer's first offset is unknown. Use -1 so that a truncation never drops the producer as newly added.
         let new_state = || ProducerState::new(row.producer_epoch, Offset(-1), at);
@@ -335,9 +335,9 @@ impl Producers {
         }
     }
 
-    /// Checks that a new producer fits within the producer limit, assuming that each of the `earlier` batches also adds
-    /// a producer. As in Kafka, the first sequence number may have any value, because an existing producer looks new
-    /// once its state has expired or been deleted.
+    /// Checks that the partition has room for a new producer. `earlier` is the number of preceding batches in the same
+    /// append; each is assumed to add a producer too. As in Kafka, a new producer may start at any sequence number,
+    /// because it may be an old producer whose state has expired or been deleted.
     fn check_capacity(&self, earlier: usize, high_watermark: Offset) -> BatchCheck {
         let surplus = (self.by_id.len() + earlier + 1).saturating_sub(self.limit);
         let evictable = self.by_id.values().filter(|producer| !producer.is_pinned(high_watermark));
@@ -509,7 +509,7 @@ impl OngoingTransactions {
     }
 }
 
-/// The number of batches kept per producer, equal to the maximum that a Kafka client has in flight to one broker.
+/// The number of batches remembered per producer. A Kafka client has at most this many in flight to one broker.
 const WINDOW_SIZE: usize = 5;
 
 /// A record's sequence number within its producer epoch. It wraps to 0 after `i32::MAX`.

@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use super::producers::Sequence;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 
-/// The maximum number of transactions per partition that are tracked between verification and first write.
+/// The most transactions that a partition tracks as being verified, or as verified but not yet written to it.
 const MAX_VERIFICATIONS: usize = 1_000;
 
 /// A token that identifies one verification request to a transaction coordinator.
@@ -69,7 +69,7 @@ impl Verifications {
         Some(guard)
     }
 
-    /// Records the coordinator's confirmation. Does nothing if the guard is stale.
+    /// Records that the coordinator has verified a transaction. Does nothing if `guard` matches no tracked request.
     pub fn confirm(&mut self, guard: VerificationGuard) {
         if let Some(entry) = self.entries.iter_mut().find(|entry| entry.guard == guard) {
             entry.is_confirmed = true;
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn stale_confirmation_is_ignored() {
         let mut verifications = Verifications::default();
-        let guard = verifications.start(ONE, ProducerEpoch(0), None).expect("a new transaction should need verifying");
+        let guard = verifications.start(ONE, ProducerEpoch(0), None).expect("a new transaction should be unverified");
         assert_eq!(verifications.start(ONE, ProducerEpoch(0), None), Some(guard), "batches share one verification");
         verifications.remove(ONE); // the transaction's marker was appended
         let second = verifications.start(ONE, ProducerEpoch(0), None).expect("a marker should reset verification");

@@ -31,7 +31,8 @@ impl<T> Default for ProduceWaiters<T> {
 }
 
 impl<T> ProduceWaiters<T> {
-    /// Queues `token` until `last_offset` is committed. Only retries arrive out of order (replication rule R14).
+    /// Queues a produce request (`token`) until `last_offset` is committed. A retry may have an older offset. See
+    /// replication rule R14.
     pub fn wait(&mut self, last_offset: Offset, token: T) {
         let waiter = ProduceWaiter { last_offset, token };
         match self.waiting.back() {
@@ -43,7 +44,7 @@ impl<T> ProduceWaiters<T> {
         }
     }
 
-    /// Removes abandoned requests if the queue is full, so that retries do not grow the queue while commits stall.
+    /// If the queue is full, removes abandoned requests. Otherwise client retries would pile up while commits stall.
     pub fn purge_if_full(&mut self, is_abandoned: impl Fn(&T) -> bool) {
         if self.waiting.len() == self.waiting.capacity() {
             self.waiting.retain(|waiter| !is_abandoned(&waiter.token));

@@ -46,18 +46,18 @@ struct FollowerShared {
     /// A signal sent whenever the metadata image changes.
     metadata: watch::Sender<()>,
     lanes: Mutex<BTreeMap<LaneKey, LaneHandle>>,
-    /// The reactor reserved for replicas that are catching up, if this node uses reactors.
+    /// The reactor (event loop thread) reserved for new replicas that are copying the leader's log, if there is one.
     catch_up: Option<Arc<dyn Reactor>>,
 }
 
-/// The key of a replication lane: the leader, and whether the lane is for live or catch-up traffic.
+/// Identifies a replication task by its leader, and by whether it serves new replicas or established ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct LaneKey {
     leader: NodeId,
     kind: net::Lane,
 }
 
-/// A handle to the replication lane for one leader. Dropping the handle stops the lane.
+/// A handle to the task that replicates from one leader. Dropping the handle stops the task.
 struct LaneHandle {
     pending_opens: PendingOpens,
     wakeup: Arc<Notify>,
@@ -109,9 +109,9 @@ impl FollowerShared {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Chooses the connection to the partition's leader, or returns `None` if there is no leader. A replica uses the
-    /// catch-up connection while a reassignment is adding it, or while the published metadata image does not list it
-    /// yet. All other replicas use the connection for live traffic.
+    /// Chooses the connection to the partition's leader, or returns `None` if there is no leader. A replica that a
+    /// reassignment is adding uses a separate catch-up connection. So does a replica that this broker's metadata does
+    /// not list yet. All other replicas use the regular connection.
     fn route(&self, partition: &Partition) -> Option<LaneKey> {
         let (leader, _) = partition.leader()?;
         let image = self.broker_view.image();
@@ -155,12 +155,12 @@ impl FollowerShared {
         LaneHandle { pending_opens: PendingOpens::default(), wakeup, outbox: None, _stop: stop, _task: task }
     }
 
-    /// Runs `act` on the handle of the lane for `route`, if the lane exists.
+    /// Runs `act` on the handle of the replication task that `route` identifies, if that task exists.
     fn with_lane<T>(&self, route: LaneKey, act: impl FnOnce(&mut LaneHandle) -> T) -> Option<T> {
         self.lock().get_mut(&route).map(act)
     }
 
-    /// Stops the task for `route` unless a partition is waiting to open a stream. Returns whether the task is gone.
+    /// Stops the connection task for `route` unless a partition is waiting to replicate. Returns whether it is gone.
     fn remove_if_idle(&self, route: LaneKey) -> bool {
         let mut lanes = self.lock();
         let idle = lanes.get(&route).is_none_or(|entry| entry.pending_opens.is_empty());

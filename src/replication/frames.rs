@@ -15,7 +15,7 @@ use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
 /// The replication protocol version that this broker implements.
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 
-/// A stream identifier chosen by the follower, unique within one connection.
+/// The number that a follower assigns to one partition's replication stream, unique within one connection.
 pub(super) type StreamHandle = u32;
 
 /// The error for a replication frame that violates the protocol.
@@ -81,7 +81,8 @@ pub(super) fn decode_open(
     Ok((TopicId(decode_uuid(&open.topic_id)?), PartitionIndex(open.partition), request))
 }
 
-/// Encodes the response to an Open. If the Open was accepted, `epochs` lists the leader epochs of the records to send.
+/// Encodes the leader's response to a follower's request to replicate a partition. On success, the response includes
+/// `epochs`, the start offsets of the leader epochs in the leader's log.
 pub(super) fn encode_open_result(
     handle: StreamHandle,
     opened: OpenResponse,
@@ -132,7 +133,7 @@ pub(super) fn decode_open_result(result: &proto::OpenResult) -> Result<OpenRespo
     })
 }
 
-/// Decodes the leader epochs from the response to an Open. Returns an empty list if the Open was rejected.
+/// Decodes the leader epochs from the response to a follower's request to replicate. A refusal has none.
 pub(super) fn decode_epochs(result: &proto::OpenResult) -> Result<Vec<EpochStart>, MalformedFrame> {
     let Some(proto::open_result::Result::Accepted(accepted)) = &result.result else { return Ok(Vec::new()) };
     if accepted.epoch.len() != accepted.epoch_start.len() {
@@ -148,7 +149,7 @@ pub(super) fn decode_epochs(result: &proto::OpenResult) -> Result<Vec<EpochStart
     }
 }
 
-/// Decodes the parallel arrays of an Acks frame into one entry per stream.
+/// Decodes a follower's Acks frame into the follower's log offsets for each partition in the frame.
 pub(super) fn decode_acks(
     acks: &proto::Acks,
 ) -> Result<impl Iterator<Item = (StreamHandle, LogOffsets)> + '_, MalformedFrame> {
@@ -173,7 +174,7 @@ pub(super) fn encode_acks(rows: impl Iterator<Item = (StreamHandle, LogOffsets)>
     FollowerMessage::Acks(acks)
 }
 
-/// Decodes the parallel arrays of a Watermarks frame into one entry per stream.
+/// Decodes a Watermarks frame into the leader's high watermark and log start offset for each partition in the frame.
 pub(super) fn decode_watermarks(
     marks: &proto::Watermarks,
 ) -> Result<impl Iterator<Item = (StreamHandle, Watermarks)> + '_, MalformedFrame> {

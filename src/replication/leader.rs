@@ -1,4 +1,4 @@
-//! The leader side of replication. Serves each follower connection and all partition streams opened on it.
+//! The leader side of replication. Serves each follower connection and all partitions replicated over it.
 //!
 //! ```text
 //!   FollowerFrames ─► receive ──acks, credit──► partitions                      (separate task)
@@ -53,7 +53,7 @@ struct FollowerConnection {
     /// How many bytes of records the leader may still send. Goes negative if a batch exceeds the remaining credit.
     credit: AtomicI64,
     streams: Mutex<StreamTable>,
-    /// Notified when the follower grants flow control credit or the leader rejects a stream.
+    /// Notified when the follower grants flow control credit or the leader rejects a replication stream.
     changed: Notify,
 }
 
@@ -61,11 +61,12 @@ struct FollowerConnection {
 struct StreamTable {
     by_handle: BTreeMap<StreamHandle, (StreamId, Arc<Partition>)>,
     handles: BTreeMap<StreamId, StreamHandle>,
-    /// The streams that the leader has rejected and has yet to report to the follower.
+    /// The replication streams that the leader has rejected and has yet to report to the follower.
     rejected: VecDeque<StreamId>,
 }
 
-/// A follower's request to open or close a stream. The sending task handles it in order with the outgoing frames.
+/// A follower's request to start or stop replicating a partition. The task that sends frames to the follower handles
+/// it, which keeps it in order with those frames.
 enum StreamRequest {
     Open(proto::Open),
     Close(StreamHandle),
@@ -105,7 +106,8 @@ impl ReplicationLeader {
         }))
     }
 
-    /// Executes a [`crate::partition::PartitionEffect::RejectStream`], after which the follower reopens the stream.
+    /// Rejects a follower's replication stream, so that the follower opens a new one. See
+    /// [`crate::partition::PartitionEffect::RejectStream`].
     pub fn reject_stream(&self, stream: StreamId) {
         let connections: Vec<_> = lock(&self.connections).iter().filter_map(Weak::upgrade).collect();
         for connection in connections {
@@ -115,7 +117,7 @@ impl ReplicationLeader {
         }
     }
 
-    /// Validates a follower's Hello against its registration in the metadata. Returns its identity and the HelloAck.
+    /// Checks a follower's handshake against its broker registration. Returns the follower's identity and the reply.
     fn validate_hello(&self, hello: &proto::Hello) -> Result<(FollowerId, proto::HelloAck), Status> {
         let image = self.broker_view.image();
         let retriable = |message| Err(Status::unavailable(message));
@@ -148,7 +150,7 @@ impl ReplicationLeader {
     }
 }
 
-/// Processes a follower's frames until the stream ends or a frame is malformed. Either case closes the connection.
+/// Processes a follower's frames until it stops sending or a frame is malformed. Either case closes the connection.
 async fn receive<S>(connection: Arc<FollowerConnection>, mut frames: S, requests: mpsc::Sender<StreamRequest>)
 where
     S: Stream<Item = Result<proto::FollowerFrame, Status>> + Unpin,
@@ -201,7 +203,7 @@ impl FollowerConnection {
         self.changed.notify_one();
     }
 
-    /// Queues `stream` for rejection if it belongs to this connection, and returns whether it does.
+    /// If `stream` belongs to this connection, queues a rejection for the follower and returns `true`.
     fn reject_stream(&self, stream: StreamId) -> bool {
         let mut streams = lock(&self.streams);
         let is_ours = streams.handles.contains_key(&stream);
@@ -225,7 +227,7 @@ impl StreamTable {
         Some(removed)
     }
 
-    /// Removes the next rejected stream that is still open, and returns its handle.
+    /// Removes the next replication stream that the leader rejected but is still open, and returns its handle.
     fn pop_rejected(&mut self) -> Option<StreamHandle> {
         while let Some(stream) = self.rejected.pop_front() {
             if let Some(handle) = self.handles.remove(&stream) {

@@ -1,4 +1,4 @@
-//! Replication between brokers. A follower opens a long-lived stream for each partition, and the leader pushes records.
+//! Replication between brokers. A follower subscribes to each partition once, and the leader then pushes records.
 //!
 //! ```text
 //!   Partition (leader) ─► leader ──frames──► follower ─► Partition (follower)

@@ -25,7 +25,7 @@ use crate::replication::ReplicationLeader;
 
 /// The services that a node offers to other nodes.
 pub struct PeerServices {
-    /// The gRPC services of the control lane.
+    /// The gRPC services for control traffic, such as Raft messages and requests to the controller.
     pub control: Router,
     /// The leader side of replication. Until the broker has started, followers get an error and retry later.
     pub leader: SetOnce<Arc<ReplicationLeader>>,
@@ -48,7 +48,7 @@ struct LaneRouter {
     broker: SetOnce<PeerRequestHandler>,
     reactors: Vec<Arc<dyn Reactor>>,
     next_reactor: usize,
-    /// A dedicated reactor for followers that are catching up, so that their bulk reads do not delay clients.
+    /// An event loop thread for followers that are catching up, so that their bulk reads do not delay clients.
     catch_up: Option<Arc<dyn Reactor>>,
 }
 
@@ -74,7 +74,7 @@ impl LaneRouter {
         }
     }
 
-    /// Moves an inter-broker connection to the catch-up reactor, or to the next reactor in round-robin order.
+    /// Hands a broker's connection to an event loop thread, round-robin. Catch-up traffic has its own thread.
     async fn route_replication(&mut self, lane: Lane, connection: Connection) {
         self.next_reactor = self.next_reactor.wrapping_add(1);
         let Some(reactor) = self.reactors.get(self.next_reactor % self.reactors.len().max(1)) else {

@@ -68,7 +68,7 @@ mod tests {
             let end = upper_bound(bucket(value));
             assert!(
                 end >= value && end - value <= value / SUB_BUCKETS,
-                "the upper bound {end} of the bucket for {value} should exceed that value by at most 1/64"
+                "the bucket for {value} ends at {end}, but should end at most 1/64 above the value"
             );
         }
     }

@@ -67,7 +67,7 @@ pub(crate) fn start_logging(format: LogFormat, level: LogLevel) {
     drop(tracing::subscriber::set_global_default(registry().with(layer).with(Threshold(RwLock::new(level)))));
 }
 
-/// A log level filter that can change at runtime. After a change, the call site cache of `tracing` must be rebuilt.
+/// A log level filter that can change at runtime. `tracing` caches filter results, so a change must reset that cache.
 struct Threshold(RwLock<LogLevel>);
 
 impl Threshold {

@@ -1,4 +1,4 @@
-//! The table of Kafka APIs: their keys, names and versions, and the role that handles each.
+//! The table of Kafka APIs: their keys, names and versions, and which kind of node handles each.
 //!
 //! The entries are generated from the `api` lines of `proto/kafka/*.wire`.
 
@@ -15,7 +15,7 @@ pub struct Api {
     pub advertised: Versions,
     /// The first version with compact lengths and tagged fields.
     pub flexible_from: Option<i16>,
-    /// The role that handles the request. This is documentation only, and is not used for routing.
+    /// Which node in the cluster handles the request. This is documentation only, and is not used for routing.
     pub served_by: ServedBy,
 }
 

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-/// Whether Kafka's clients retry a request after an error. This only describes their behaviour; the client decides.
+/// Whether Kafka's clients retry a request after an error. The broker cannot influence this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Again {
     Retriable,

@@ -120,7 +120,7 @@ impl ResponseHeader {
 impl Frame {
     /// Encodes the response to the request with the header `request`.
     pub fn response<M: Message>(w: &mut Writer, request: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
-        assert!(M::API == request.api, "message {} is not a response to a {:?} request", M::NAME, request.api);
+        assert_eq!(M::API, request.api, "a response must belong to the same API as its request");
         w.begin();
         ResponseHeader::for_request(request).write(M::API, request.version, w);
         message.encode(request.version, w);
@@ -137,7 +137,7 @@ impl Frame {
 
     /// Encodes a request in the version that `header` specifies.
     pub fn request<M: Request>(w: &mut Writer, header: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
-        assert!(M::API == header.api, "message {} cannot be sent with a {:?} request header", M::NAME, header.api);
+        assert_eq!(M::API, header.api, "a request must belong to the API that its header names");
         w.begin();
         header.write(w);
         message.encode(header.version, w);

@@ -40,10 +40,10 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
         }
     }
 
-    /// Encodes the body, omitting fields that `version` lacks. Fails if such a field is set and must not be dropped.
+    /// Encodes the body, omitting fields that `version` lacks. Fails if an omitted field is set and is not ignorable.
     fn encode(&self, version: i16, w: &mut Writer) {
         let supported = Self::API.entry().versions;
-        assert!(supported.contains(version), "{} supports versions {supported}, not {version}", Self::NAME);
+        assert!(supported.contains(version), "message {} has no version {version}, only {supported}", Self::NAME);
         w.set_message(Self::NAME, version, Self::API.is_flexible(version));
         self.write(version, w);
     }

@@ -33,8 +33,8 @@ pub struct Reader {
     max_string_bytes: usize,
     /// How many more bytes of memory may be spent on decoded array elements and tagged fields.
     budget_bytes: usize,
-    /// Bytes of strings read in the enclosing array elements, added to each nested element's cost. `None` outside
-    /// arrays.
+    /// The total size of the strings in the enclosing array elements, or `None` outside arrays. Each nested element,
+    /// such as a partition within a topic, deducts this size from `budget_bytes` in addition to its own cost.
     enclosing_bytes: Option<usize>,
 }
 

@@ -40,10 +40,10 @@ pub struct Writer {
     /// Records to send without copying, each with its insertion position in `buffer`, in ascending order.
     splices: Vec<(usize, Records)>,
     spliced_bytes: usize,
-    /// The total size of the record batches in the frame, including those in `splices`.
+    /// The total size of the record batches in the frame, including those that are not copied into `buffer`.
     record_bytes: usize,
     flexible: bool,
-    /// The current nesting depth of tagged fields. A tagged field is always copied into `buffer` to measure its size.
+    /// The nesting depth of tagged fields. Inside them, all data is copied into `buffer` so its size can be measured.
     tag_depth: u32,
     message: (&'static str, i16),
     failure: Option<EncodeFailure>,
@@ -301,7 +301,7 @@ impl Writer {
         self.buffer[size_pos..size_pos + width].copy_from_slice(&prefix[..width]);
     }
 
-    /// Records an encoding error: `field` is set and must not be dropped, but does not exist in this version.
+    /// Records an encoding error: `field` does not exist in this version, but it is set and is not ignorable.
     #[cold]
     pub fn refuse(&mut self, field: &'static str) {
         self.failure.get_or_insert(EncodeFailure::NoSuchField { field });
@@ -345,7 +345,7 @@ impl Writer {
     }
 }
 
-/// Clamps a length to 31 bits. A frame with a longer value is rejected anyway, because of its total size.
+/// Clamps a length to 31 bits. This is safe because a longer value makes the frame too large, which is an error.
 fn length_u32(length: usize) -> u32 {
     u32::try_from(length).map_or(i32::MAX as u32, |length| length.min(i32::MAX as u32))
 }

@@ -24,10 +24,10 @@ use allocations::allocated_by;
 const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 const NOW: WallMillis = WallMillis(1_700_000_000_000);
 
-/// The largest decompressed size that is validated in full. Larger batches would make fuzz runs too slow.
+/// The largest decompressed batch size for which the fuzzer runs all of its checks. Larger batches would be too slow.
 const MAX_EXPANDED_BYTES: usize = 256 << 10;
 
-/// The most that `check::from_client` may allocate. An LZ4 frame can make its decoder reserve two blocks of 8 MiB.
+/// The most memory that validating a client's batch may allocate. The LZ4 decoder alone can reserve 16 MiB.
 const MAX_ALLOCATED_BYTES: usize = 20 << 20;
 
 fuzz_target!(init: common::write_seeds(seeds), |input: &[u8]| run(input));
@@ -79,7 +79,8 @@ fn run(input: &[u8]) {
     }
 }
 
-/// Completes the validation that the broker leaves to a worker thread.
+/// Returns the validated batch. If the broker would defer part of the validation to a worker thread, runs that part
+/// now.
 fn finish(checked: Result<Validation, RecordError>) -> Result<Batch, RecordError> {
     match checked? {
         Validation::Done(batch) => Ok(batch),
@@ -116,7 +117,8 @@ fn serialize(batch: &Batch) -> Vec<u8> {
     batch.parts().map(|part| &part[..]).concat()
 }
 
-/// Returns the batches recorded from real clients, a transaction marker, and generated batches in every codec.
+/// Returns the initial fuzz inputs: batches recorded from real clients, a transaction marker, and generated batches in
+/// every compression codec.
 fn seeds() -> Vec<Vec<u8>> {
     let mut batches = common::read_fixtures("frames/batches", "batch");
     let marker = EndTxnMarker { outcome: TxnOutcome::Commit, coordinator_epoch: 1 };

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::{env, fs, iter};
 
-/// Writes the seeds to the directory in `DOHLE_FUZZ_CORPUS`, if it is set. libFuzzer loads the corpus afterwards.
+/// Writes the initial fuzz inputs to the corpus directory named by `DOHLE_FUZZ_CORPUS`, if that variable is set.
 pub fn write_seeds(seeds: fn() -> Vec<Vec<u8>>) {
     let Some(corpus) = env::var_os("DOHLE_FUZZ_CORPUS") else { return };
     for (index, seed) in seeds().iter().enumerate() {
@@ -23,7 +23,7 @@ pub fn read_fixtures(directory: &str, extension: &str) -> Vec<Vec<u8>> {
     paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }
 
-/// Splits an input at each separator. Unlike length prefixes, separators survive insertions and deletions.
+/// Splits a fuzz input at each separator. Length prefixes would break when the fuzzer inserts or deletes bytes.
 pub fn split(input: &[u8], separator: [u8; 4]) -> impl Iterator<Item = &[u8]> {
     let mut rest = Some(input);
     iter::from_fn(move || {

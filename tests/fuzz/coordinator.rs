@@ -1,4 +1,4 @@
-//! Fuzzes the group and transaction coordinators. The input is a partition of their internal topic.
+//! Fuzzes the group and transaction coordinators. The input is a log of records from their internal topics.
 //!
 //! Every record that decodes must survive a round trip. A coordinator that loads the partition must serve its members,
 //! expire idle members and finish transactions with the logged outcome. After all of its writes, the next
@@ -37,18 +37,21 @@ use libfuzzer_sys::fuzz_target;
 
 use fixtures::{LogEntry, Origin, TestLog};
 
-/// The marker before each record in the input. It is followed by a byte that selects the `Origin`, and by the key.
+/// Marks the start of a record in the fuzz input. The next byte says whether it is a plain record, a transactional
+/// record or a transaction marker. The record's key follows.
 const RECORD_SEPARATOR: [u8; 4] = *b"#KEY";
-/// Separates the key from the value. A record without it is a tombstone.
+/// Separates a record's key from its value in the fuzz input. A record without this separator is a tombstone.
 const VALUE_SEPARATOR: [u8; 4] = *b"=VAL";
 
 const START: WallMillis = WallMillis(1_800_000_000_000);
-/// How far the clock advances per tick. One tick is longer than any timeout that a record can contain.
+/// How far the fuzzer advances the coordinator's clock in one step. It exceeds `i32::MAX` ms, and therefore every
+/// session, rebalance or transaction timeout.
 const TICK_MS: u64 = 1 << 31;
-/// The time of the first cleanup of expired offsets and transactional ids. All timeouts fire before it.
+/// The simulated time at which the coordinators first delete expired offsets and transactional ids. It is late enough
+/// that all session and transaction timeouts have fired by then.
 const CLEANUP_MS: u64 = 4 * TICK_MS;
 
-/// Cluster metadata with a single topic. The consumer groups in the seed inputs read this topic, among others.
+/// Cluster metadata with one topic, which the consumer groups in the initial fuzz inputs subscribe to.
 static IMAGE: LazyLock<Image> = LazyLock::new(|| {
     let topic = TopicId(Uuid(0x4a77_3816_d4de_414d_b722_61af_f2a8_66c8_u128.to_be_bytes()));
     let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: Default::default() }; 3];
@@ -91,8 +94,8 @@ fn parse_log(input: &[u8]) -> TestLog {
 
 type EncodeResult = Result<(Bytes, Option<Bytes>), EncodeError>;
 
-/// Checks that records survive encoding and decoding. The first round trip may drop fields, because a record is always
-/// written in one fixed version.
+/// Checks that records are unchanged by encoding and decoding. Only the first round trip may drop fields: records are
+/// always written in one fixed version, which may lack fields of the input's version.
 fn check_round_trips<R: PartialEq + Debug>(
     log: &TestLog,
     decode: fn(Bytes, Option<Bytes>) -> Result<Option<R>, DecodeError>,
@@ -135,8 +138,8 @@ fn check_groups(mut log: TestLog) {
     assert_eq!(successor.committed_offsets(), groups.committed_offsets(), "the next coordinator has other offsets");
 }
 
-/// Sends a heartbeat for each member. Groups whose id starts with `c` also get a new member, which upgrades a classic
-/// group to the consumer protocol.
+/// Sends a `ConsumerGroupHeartbeat` for each member of a group. If the group id starts with `c`, a new member also
+/// joins, so that the fuzzer can trigger the upgrade of a classic group to the consumer protocol.
 fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>, group_id: &dohle::wire::Text) {
     let mut members: Vec<_> = groups.describe_consumer_group(env, group_id).response.members;
     if group_id.starts_with('c') {
@@ -156,7 +159,8 @@ fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>,
     }
 }
 
-/// Replays the log and becomes the coordinator. Like the broker, it skips records that cannot be decoded.
+/// Builds an active group coordinator by replaying `__consumer_offsets` records. Skips records that cannot be decoded,
+/// as the broker does.
 fn load_groups(log: &mut TestLog, now: u64) -> GroupCoordinatorShard {
     let mut groups = GroupCoordinatorShard::default();
     for LogEntry { offset, origin, record } in &log.records {
@@ -264,7 +268,7 @@ fn step_transactions(
     }
 }
 
-/// Returns each prefix of a log recorded from Apache Kafka, and a transaction in each state.
+/// Returns the initial fuzz inputs: every prefix of a log recorded from Kafka, and a transaction in each state.
 fn seeds() -> Vec<Vec<u8>> {
     let entry = |selector: u8, key: &[u8], value: Option<&[u8]>| {
         let value = value.map(|value| [&VALUE_SEPARATOR, value].concat()).unwrap_or_default();

@@ -31,13 +31,14 @@ const DIRECTORY: &str = "/log/topic-0";
 const NOW: WallMillis = WallMillis(1_700_000_000_000);
 const SHUTDOWNS: [LastShutdown; 3] = [LastShutdown::MachineCrash, LastShutdown::ProcessCrash, LastShutdown::CleanStop];
 
-/// Marks the start of a file in the input. Next come an index into `FILE_TYPES`, the base offset and the contents.
+/// Marks the start of a log file in the fuzz input. It is followed by one byte for the file type, one byte for the
+/// segment's base offset, and the file's contents.
 const FILE_SEPARATOR: [u8; 4] = *b"FILE";
 const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const FILE_TYPES: [&str; 8] =
     ["log", "index", "timeindex", "txnindex", "snapshot", "log.swap", "txnindex.swap", EPOCHS_FILE];
 
-/// Log options with tiny segments and indexes, so that a few batches fill several. Every read goes to the files.
+/// Log options with tiny segments, so that a few batches span several segments. No batches are cached in memory.
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 400,
     segment_ms: i64::MAX,
@@ -150,7 +151,8 @@ fn file_path(file_type: &str, base: Offset) -> PathBuf {
     })
 }
 
-/// Creates the files that the input describes. Repairs a file's checksums unless the top bit of its type byte is set.
+/// Creates an in-memory disk with the partition files that the fuzz input describes. Corrects each file's checksums,
+/// unless the input disables that by setting the top bit of the byte that selects the file type.
 fn create_disk(files: &[u8]) -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
     Log::create(Arc::clone(&disk), Path::new(DIRECTORY), TopicId(Uuid([1; 16])), OPTIONS, NOW).unwrap();
@@ -178,7 +180,7 @@ fn repair_batches(mut bytes: &mut [u8]) {
     }
 }
 
-/// Writes a log with several epochs, segments and transactions, and returns copies of it as it grows.
+/// Returns the initial fuzz inputs: snapshots of a growing log with several epochs, segments and transactions.
 fn seeds() -> Vec<Vec<u8>> {
     let disk = create_disk(&[]);
     let params =
@@ -213,7 +215,7 @@ fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Converts the files on a disk to the format that `create_disk` reads.
+/// Encodes the files of a partition directory as a fuzz input. This is the inverse of `create_disk`.
 fn serialize_files(disk: &dyn Disk) -> Vec<u8> {
     let mut files = Vec::new();
     for entry in disk.list(Path::new(DIRECTORY)).unwrap() {

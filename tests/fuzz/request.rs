@@ -59,7 +59,7 @@ fn with_memory_limit<T>(input_bytes: usize, decode: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Returns the requests recorded from real clients, and random requests for every version of every API.
+/// Returns the initial fuzz inputs: requests recorded from real clients, and random requests for every API version.
 fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = common::read_fixtures("frames", "request");
     let mut random = Rng::new(1);

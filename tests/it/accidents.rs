@@ -204,7 +204,7 @@ fn a_torn_log_is_repaired_although_the_session_file_is_stale() {
     assert_eq!(end_offset(&cluster, "orders"), 1);
 }
 
-/// Runs an offline command on the data directory of a node.
+/// Runs a `dohle` command that works directly on a node's data directory. Returns its exit code and output.
 fn run_offline(cluster: &Cluster, node: usize, command: &str) -> (Option<i32>, String) {
     dohle(cluster, node, &format!("{command} --data-dir {}", cluster.data_directory(node).display()))
 }

@@ -1,4 +1,4 @@
-//! Tests of the admin port, which serves gRPC and HTTP on one listener from startup, and of the commands that use it.
+//! Tests of the admin port and the commands that use it. The port serves both gRPC and HTTP, even during startup.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -100,7 +100,7 @@ fn small_cluster() -> Arc<Image> {
     )
 }
 
-/// Returns a quorum with a single, reachable voter.
+/// Returns the status of a controller quorum that has a single, reachable voter.
 fn quorum() -> QuorumState {
     let directory_id = DIRECTORY.0.0.to_vec().into();
     let member = Some(Member { node_id: NODE.0, directory_id, address: "node-1:9093".into() });

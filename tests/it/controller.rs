@@ -1,4 +1,4 @@
-//! Tests of a single controller on a real store: commands, the metadata feed, fencing and divergence detection.
+//! Tests of a single controller: commands, streaming metadata to brokers, fencing, and detecting diverged metadata.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -153,7 +153,8 @@ pub fn create_topics(names: &[&str]) -> Command {
     Command::CreateTopics(CreateTopics { topics: names.iter().map(topic).collect(), validate_only: false })
 }
 
-/// Applies metadata frames to `image` until the first progress frame, and returns the kind of each frame.
+/// Applies the controller's metadata stream to `image` until the controller reports its commit index in a `Progress`
+/// frame. Returns "batches" or "snapshot" for each update that was applied.
 async fn follow(feed: impl Stream<Item = std::io::Result<proto::FeedFrame>>, image: &mut Image) -> Vec<&'static str> {
     let mut kinds = Vec::new();
     let mut parts = Vec::new();
@@ -184,7 +185,7 @@ async fn follow(feed: impl Stream<Item = std::io::Result<proto::FeedFrame>>, ima
     }
 }
 
-/// Returns a registration whose peer address refuses connections.
+/// Returns a node registration for the controller. The node's peer address refuses connections.
 pub fn registration(incarnation: u8, directory: DirectoryId, roles: Roles) -> Registration {
     Registration {
         incarnation: IncarnationId(Uuid([incarnation; 16])),
@@ -312,7 +313,7 @@ async fn an_entry_with_the_wrong_state_hash_stops_the_node_with_an_error() {
 
 type SessionMessage = Result<proto::SessionRequest, Status>;
 
-/// Returns the first session message of `NODE`, with `address` as its peer address.
+/// Returns the `Hello` message with which broker `NODE` opens its heartbeat session with the controller.
 fn hello(epoch: BrokerEpoch, address: &str) -> SessionMessage {
     let hello = proto::Hello {
         cluster_id: Bytes::copy_from_slice(&CLUSTER.0.0),
@@ -340,7 +341,8 @@ async fn a_node_is_fenced_when_its_stream_ends_and_its_port_is_closed() {
     fixture.wait_for(|image| !image.nodes().is_active(NODE)).await;
 }
 
-/// When a broker dies, the kernel may close its session stream first, while its port still accepts connections.
+/// When a broker dies, its heartbeat stream may close while its peer port still accepts connections. The controller
+/// must keep probing that port to detect that the broker is gone.
 #[tokio::test]
 async fn a_node_whose_port_outlives_its_stream_is_fenced_once_the_port_closes() {
     let fixture = TestController::new().await;
@@ -357,7 +359,7 @@ async fn a_node_whose_port_outlives_its_stream_is_fenced_once_the_port_closes() 
     fixture.wait_for(|image| !image.nodes().is_active(NODE)).await;
 }
 
-/// A broker may abandon a request to open a session and retry. The abandoned request can arrive after the retry.
+/// A broker may time out opening its heartbeat stream and retry. The first request can arrive after the retry.
 #[tokio::test]
 async fn a_late_abandoned_stream_does_not_replace_the_live_session() {
     let session_timeout = Duration::from_secs(1);
@@ -379,8 +381,8 @@ async fn a_late_abandoned_stream_does_not_replace_the_live_session() {
     }
 }
 
-/// If all nodes miss their heartbeats, the controller's own network may be at fault. The controller therefore fences
-/// the nodes only if it can reach a quorum. A single controller is a quorum by itself.
+/// If all nodes miss their heartbeats, the controller itself may be cut off, so it fences them only if it can reach a
+/// majority of the voters. A single controller is its own majority, so it must fence them.
 #[tokio::test]
 async fn a_single_controller_fences_nodes_that_all_time_out_together() {
     let fixture = TestController::with_session_timeout(Duration::from_millis(700)).await;

@@ -26,7 +26,8 @@ Set a server key in the configuration file, as an environment variable, or with 
 default is empty.
 ";
 
-/// The scope, heading and introduction of each section of the configuration reference.
+/// The sections of the configuration reference page. Each has the scope of its keys (such as `per-broker`), a heading
+/// and an introduction.
 const SCOPES: [(&str, &str, &str); 5] = [
     ("read-only", "Read-only server keys", "A node reads these keys once, at startup."),
     ("per-broker", "Per-broker server keys", "These keys are dynamic, and are set for one broker."),
@@ -147,7 +148,7 @@ fn no_effect_reason(name: &str, scope: &str) -> Option<String> {
     key["ignored"].as_str().or(key["not_served"].as_str()).map(str::to_owned)
 }
 
-/// Returns the docs section that lists the ignored keys by reason. These are the keys that `dohle config list` omits.
+/// Returns the docs section on config keys that have no effect, grouped by the reason why they are ignored.
 fn ignored_keys_section(listed: &[Value]) -> String {
     let mut by_reason: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for key in table::all() {

@@ -1,4 +1,4 @@
-//! Tests of a broker against scripted controllers: how it handles the metadata feed and lost command responses.
+//! Tests a broker against mock controllers: how it applies streamed metadata and handles lost command responses.
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
@@ -49,14 +49,15 @@ struct Script {
     disconnects: bool,
 }
 
-/// The scripts shared by all mock controllers. Each new metadata stream plays the next script.
+/// A queue that the mock controllers share. Each element lists the frames to send on one metadata stream. A controller
+/// takes the next element when the broker opens a stream.
 type Scripts = Arc<Mutex<VecDeque<Script>>>;
 
 /// A function that produces a mock controller's reply to a command.
 type CommandHandler = Arc<dyn Fn(Command) -> BoxFuture<'static, Result<proto::SubmitReply, Status>> + Send + Sync>;
 
-/// A mock controller that sends a scripted list of frames on each metadata stream. If a script keeps its stream open,
-/// all later streams replay that script.
+/// A mock controller that sends predefined frames on each metadata stream that a broker opens. Once a list of frames
+/// leaves its stream open, all later streams get that same list.
 struct MockController {
     scripts: Scripts,
     current: Mutex<Option<Script>>,
@@ -207,7 +208,8 @@ fn records() -> Vec<MetadataRecord> {
     (1..=4).map(topic).collect()
 }
 
-/// Returns the image that results from `records()`, and a frame that holds those records in a single log entry.
+/// Builds a metadata log entry that creates four topics. Returns the resulting cluster metadata, and the stream frame
+/// that delivers the entry to a broker.
 fn entry(feature_level: FeatureLevel) -> (Image, Frame) {
     let mut image = Image::default();
     let entry = next_entry(&mut image, MetadataIndex(7), feature_level, records());
@@ -234,7 +236,7 @@ fn next_entry(
     proto::Entry { index: index.0, batch: codec::encode(&batch) }
 }
 
-/// Returns a snapshot of the test records, split into two frames.
+/// Returns a metadata snapshot that contains four topics, split into two stream frames.
 fn snapshot_frames(image: &Image) -> [Frame; 2] {
     let records = records();
     let part = |records: &[MetadataRecord], is_last| {
@@ -296,7 +298,7 @@ async fn client_request_forwarded_by_an_older_release_is_rejected() {
     assert_eq!(handler.handle(forwarded).await.unwrap_err().code(), tonic::Code::Unimplemented);
 }
 
-/// A removed broker must stop retrying its report of an offline replica, because the controller always rejects it.
+/// A broker that was removed from the cluster must shut down, not keep trying to report an offline replica.
 #[tokio::test]
 async fn a_removed_broker_stops_even_if_a_replica_is_offline() {
     let (topic, node, epoch) = (TopicId(Uuid([1; 16])), NodeId(1), BrokerEpoch(7));
@@ -357,7 +359,8 @@ async fn a_shutdown_before_the_logs_were_opened_is_not_clean() {
     assert_eq!(fixture.running.stop().await, None);
 }
 
-/// A deletion is resent if its response is lost. The retry must not delete a new topic that has the same name.
+/// A broker resends a topic deletion to the controller if the response is lost. The retry must not delete a new topic
+/// that has the same name.
 #[tokio::test]
 async fn a_retried_deletion_does_not_delete_a_recreated_topic() {
     let fixture = Arc::new(TestController::new().await);

@@ -1,4 +1,5 @@
-//! State that belongs to the running test: its process logs, its concurrency permits, and whether it is still in setup.
+//! State kept for each test: the logs of its child processes, its permits for running in parallel with other tests, and
+//! whether it has killed or stopped a process.
 //!
 //! The test framework runs each test on a thread of its own, so this state is thread-local and is released when the
 //! test ends. `tests/runner.sh` parses the log lines and the setup marker that this module prints.
@@ -29,7 +30,8 @@ struct TestState {
     logs: BTreeMap<String, Vec<Arc<dyn ProcessLog>>>,
     process_permit: Option<Permit>,
     jvm_permit: Option<Permit>,
-    /// Whether the test has killed or stopped a process. After that, starting a process no longer counts as setup.
+    /// Whether the test has killed or stopped a process. The runner reruns a test that fails while starting a node or
+    /// client (see [`setup`]), but only if this is false.
     has_injected_fault: bool,
 }
 
@@ -105,7 +107,8 @@ pub fn record_fault() {
     TEST.with_borrow_mut(|test| test.has_injected_fault = true);
 }
 
-/// Waits until this test may run several processes. The permit lasts until the test ends.
+/// Waits for one of the permits that limit how many multi-process tests run at once. The test keeps the permit until it
+/// ends.
 pub fn acquire_process_permit() {
     TEST.with_borrow_mut(|test| {
         test.process_permit.get_or_insert_with(|| PROCESS_TESTS.acquire());

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::harness;
 
-/// An environment variable set in child processes that can mount. With a `DOHLE_` prefix, nodes would parse it.
+/// The environment variable that tells a child test process that it may mount file systems.
 const MAY_MOUNT: &str = "TEST_MAY_MOUNT";
 
 /// The `unshare` flags to try, in order. The first set requires root, and the second creates a user namespace.
@@ -54,7 +54,7 @@ fn can_mount(flags: &[&str]) -> bool {
     probe.is_ok_and(|status| status.success())
 }
 
-/// Returns whether this process can mount file systems. If not, first reruns `test` in a child process that can.
+/// Returns true if this process may mount file systems. Otherwise runs `test` in a child that may, and returns false.
 pub fn enter_namespace(test: &str) -> bool {
     let may_mount = std::env::var_os(MAY_MOUNT).is_some();
     if !may_mount {

@@ -96,7 +96,7 @@ pub struct Server {
     name: String,
     process: Child,
     log: Arc<Log>,
-    /// How many lines of the log [`Server::event`] has read.
+    /// How many lines of the log the test has already read while waiting for log events.
     lines_read: usize,
     /// Whether the test has checked the exit code. If so, a non-zero exit code is not reported as a crash.
     is_exit_checked: bool,

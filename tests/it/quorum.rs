@@ -98,8 +98,8 @@ impl Process {
         self.quorum.leader_term().is_leader
     }
 
-    /// Waits until both peers have connected and an entry has been applied. A voter must have received an entry from
-    /// the leader before it will start an election to replace that leader.
+    /// Waits until both peers have connected and this controller has applied a log entry. Before its first entry, a
+    /// controller would not start an election if the leader died.
     fn wait_until_connected(&self) {
         self.run(async {
             self.counters.accepted.subscribe().wait_for(|accepted| *accepted >= 2).await.unwrap();

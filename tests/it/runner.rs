@@ -12,7 +12,8 @@ use crate::cluster::Cluster;
 use crate::harness;
 use crate::process::poll_until;
 
-/// An environment variable that gives the child process the path of the file that counts test attempts.
+/// The name of an environment variable. It gives a child test process the path of a file that counts how often the test
+/// has run.
 const ATTEMPTS_FILE: &str = "TEST_ATTEMPTS_FILE";
 
 /// A script that runs this test binary directly, because `cargo test` could block on Cargo's lock.
@@ -70,7 +71,7 @@ impl Outcome {
     }
 }
 
-/// The node exits with an error because of an unknown setting.
+/// Starts a node with an unknown setting, so that its startup fails.
 fn fail_to_start() {
     Cluster::start(1, &["no.such.key=1"]);
 }
@@ -120,7 +121,7 @@ fn a_setup_failure_does_not_hide_a_failure_on_another_thread() {
     outcome.assert(false, 1, &["a consumer read a wrong record"]);
 }
 
-/// Aborts a node, and returns when the process has ended.
+/// Aborts a node's process to simulate a crash, and waits until the process has ended.
 fn abort_node(cluster: &Cluster) {
     let process = cluster.pid(1);
     // Disable the core dump, which would be left in the working directory.

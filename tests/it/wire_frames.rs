@@ -95,7 +95,8 @@ fn header(api: ApiKey, version: i16) -> RequestHeader {
     RequestHeader { api, version, correlation_id: 7, client_id, tagged_fields: Default::default() }
 }
 
-/// A recorded frame, with the API, version and direction from its file name.
+/// A request or response that was recorded between a real client and Apache Kafka. Its API, version and direction come
+/// from its file name.
 struct RecordedFrame {
     name: String,
     api: ApiKey,
@@ -125,12 +126,12 @@ fn recorded() -> Vec<RecordedFrame> {
     frames
 }
 
-/// Returns all recorded request frames.
+/// Returns all request frames that were recorded between real clients and Apache Kafka.
 pub fn recorded_requests() -> Vec<Bytes> {
     recorded().into_iter().filter(|frame| frame.is_request).map(|frame| frame.bytes).collect()
 }
 
-/// Returns the recorded frame called `name`. `direction` is `request` or `response`.
+/// Returns the frame called `name` from the recorded Apache Kafka traffic. `direction` is `request` or `response`.
 pub fn recorded_frame(name: &str, direction: &str) -> Bytes {
     let path = format!("{}/tests/frames/{name}.{direction}", env!("CARGO_MANIFEST_DIR"));
     std::fs::read(&path).unwrap_or_else(|error| panic!("{path}: {error}")).into()
@@ -270,12 +271,12 @@ fn oracle_round_trip(api: ApiKey, version: i16, is_request: bool, body: &Bytes) 
     if rest.is_empty() { Ok(encoded.freeze()) } else { Err(format!("{} bytes left", rest.len())) }
 }
 
-/// How many bytes the decoder may allocate per input byte, including reallocations. For example, an empty string takes
-/// 1 byte on the wire and 32 in memory. A group without topics takes 3 on the wire and 88 in memory.
+/// How many bytes the decoder may allocate per input byte, including reallocations. Decoded values can be much larger
+/// than their encoding: an empty string takes 1 byte on the wire and 32 in memory.
 const MEMORY_PER_BYTE: usize = 128;
 
-/// To fuzz for longer, run `DOHLE_FUZZ_SECONDS=600 cargo test --test it decoder_never_panics`. `DOHLE_SEED` sets the
-/// seed.
+/// Checks that corrupted Kafka messages never make the decoder panic. To fuzz for longer, run
+/// `DOHLE_FUZZ_SECONDS=600 cargo test --test it decoder_never_panics`. `DOHLE_SEED` sets the seed.
 #[test]
 fn decoder_never_panics_or_overallocates() {
     let env_number = |name| std::env::var(name).ok().map(|value: String| value.parse::<u64>().unwrap());

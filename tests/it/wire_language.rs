@@ -45,7 +45,7 @@ fn a_field_generates_a_struct_member_a_decoder_and_an_encoder() {
     }
 }
 
-/// Each case makes one part of a valid schema invalid, and checks the error message.
+/// Checks the schema compiler's error messages. Each case introduces one mistake into a valid schema.
 #[test]
 fn a_schema_error_includes_its_line_and_the_allowed_syntax() {
     for (valid, invalid, expected) in [
@@ -59,7 +59,7 @@ fn a_schema_error_includes_its_line_and_the_allowed_syntax() {
         ("loudness  int32       3   tag 0  = -1", "others  [Name]\n    first  string", "8: Name is defined twice"),
         ("1+      must", "7+      must", "5: invalid version range `7+`"),
         ("1+      must", "1+    must  must", "5: unexpected `must`: expected `NAME TYPE [VERSIONS]"),
-        ("1+      must", "must", "5: `must` is redundant on a field in every version"),
+        ("1+      must", "must", "5: `must` is redundant: the field is in all versions"),
         ("greeting  string ", "greeting  string  1+  must\n  more  string ", "11: the `must` keyword is only allowed"),
         ("    first   string", "    first   Missing", "6: the field's struct type is not defined"),
         ("    first   string", "    first   Name", "5: Name contains itself"),

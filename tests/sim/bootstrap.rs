@@ -1,4 +1,4 @@
-//! Cluster bootstrap scenarios: initial voters crash at every stage, and nodes join later or are misconfigured.
+//! Simulates the formation of a new cluster while its voters crash, and while nodes join late or are misconfigured.
 //!
 //! Each seed selects one scenario. The first seeds cover all crashes during a three-node bootstrap: when one voter
 //! reaches a given stage, a voter is killed, loses power or loses its disk, and then restarts. The remaining seeds run
@@ -36,7 +36,8 @@ enum Fault {
 
 const FAULTS: [Fault; 3] = [Fault::Kill, Fault::CrashMachine, Fault::ReplaceDisk];
 
-/// A planned crash: `fault` is injected into `victim` as soon as the node `watched` reaches `stage`.
+/// A crash to inject during cluster bootstrap. The node `victim` suffers `fault` as soon as the node `watched` reaches
+/// the bootstrap stage `stage`.
 #[derive(Clone, Copy, Debug)]
 struct Crash {
     watched: usize,
@@ -110,7 +111,7 @@ fn voter_never_returns(hosts: &mut Hosts<'_>) -> Result<(), String> {
     hosts.wait_until("the remaining voters serve", |all| are_serving(all, &[(1, 2), (2, 3)]))
 }
 
-/// Simulated time advances only while the node waits, so the result does not depend on the speed of the machine.
+/// Checks that a single node starts within 100 ms of simulated time, which counts only the time spent waiting.
 fn single_node_starts_immediately(hosts: &mut Hosts<'_>) -> Result<(), String> {
     const MAX_STARTUP: Duration = Duration::from_millis(100);
     hosts.start(0, "");
@@ -190,8 +191,8 @@ fn seeds_belong_to_another_cluster(hosts: &mut Hosts<'_>) -> Result<(), String> 
     }
 }
 
-/// A node bootstraps its own cluster while its former peers still count it as a voter. The node must stop without
-/// disrupting those peers.
+/// A voter restarts without `--seeds` during bootstrap, and forms a second cluster on its own. It must stop without
+/// disrupting the original cluster, which still counts it as a voter.
 fn voter_restarts_with_other_seeds(hosts: &mut Hosts<'_>) -> Result<(), String> {
     (0..VOTER_COUNT).for_each(|index| hosts.start(index, &format!("{SEEDS_FLAG} --node-id {}", index + 1)));
     hosts.wait_until("node 1 has stored the bootstrap plan", |all| all[0].stage().as_deref() == Some(STAGES[1]))?;
@@ -202,8 +203,8 @@ fn voter_restarts_with_other_seeds(hosts: &mut Hosts<'_>) -> Result<(), String> 
     hosts.wait_until("the first cluster serves", |all| are_serving(all, &[(0, 1), (1, 2)]))
 }
 
-/// When most brokers stop responding, the active controller first checks its own connectivity. It must still fence the
-/// brokers if slow links make that check take longer than one controller tick.
+/// When most brokers stop responding, the active controller checks that it is not cut off itself before it fences them.
+/// It must still fence them when slow links between the controllers delay that check.
 fn most_brokers_become_unreachable(hosts: &mut Hosts<'_>) -> Result<(), String> {
     for index in 0..NAMES.len() {
         let role = if index < VOTER_COUNT { "controller" } else { "broker" };

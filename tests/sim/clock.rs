@@ -1,4 +1,4 @@
-//! Freezes the real monotonic clock in a process that runs a seed.
+//! Freezes the real monotonic clock during a simulation, so that the machine's speed cannot affect the result.
 //!
 //! Simulated time is tokio's paused clock, but some dependencies read `std::time::Instant`. For example, h2 forgets a
 //! reset stream after one real second, which changes the frames that it sends. A seed would then replay differently on
@@ -14,7 +14,8 @@ use std::time::Instant;
 const CLOCK_MONOTONIC: c_int = 1;
 const RTLD_NEXT: isize = -1;
 
-/// The frozen clock's value. It is large enough that subtracting a duration from an `Instant` does not underflow.
+/// The constant time that `CLOCK_MONOTONIC` reports during a simulation. It is large enough that subtracting a duration
+/// from an `Instant` does not underflow.
 const FROZEN_SECONDS: c_long = 100_000;
 
 /// Seconds and nanoseconds, as in `struct timespec` on 64-bit Linux.

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-/// Limits that keep the report of one failure at about 30 lines.
+/// The most trace lines that a failure report shows for each node.
 const MAX_NODE_LINES: usize = 4;
 const MAX_OTHER_LINES: usize = 1;
 const MAX_VIOLATION_LINES: usize = 4;
 const MAX_LINE_CHARS: usize = 200;
 
-/// The number of failures that are reported in full.
+/// The maximum number of failures that are printed in detail. Further failures are only listed by name.
 const MAX_REPORTS: usize = 3;
 
-/// Prefixes of routine disk and network events, which would crowd out everything else.
+/// Prefixes of frequent disk and network trace events. Failure reports omit these events to stay readable.
 const ROUTINE_EVENTS: [&str; 3] = ["write ", "sync ", "connect "];
 
 /// A failed seed, or a failed check of a whole set of seeds.
@@ -20,14 +20,14 @@ pub struct Failure {
     /// The name of the failed seed or check, such as `Cluster seed 7`.
     pub name: String,
     pub violations: String,
-    /// An excerpt of the trace; see [`trace_excerpt`].
+    /// The last simulation events before the failure, as selected by [`trace_excerpt`].
     pub trace: Vec<String>,
     /// The simulator arguments that reproduce the failure.
     pub arguments: String,
 }
 
 impl Failure {
-    /// Creates a failure that has no trace.
+    /// Creates a failure report without an excerpt of the simulation's event trace.
     pub fn new(name: String, violations: String, arguments: String) -> Self {
         Self { name, violations, trace: Vec::new(), arguments }
     }
@@ -55,7 +55,7 @@ pub fn report(failures: &[Failure]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns the last events of each node, client and fault injector before the first violation, in trace order.
+/// Extracts from a trace the last few events that each node, client and fault injector recorded before a check failed.
 pub fn trace_excerpt(trace: &[u8]) -> Vec<String> {
     let trace = String::from_utf8_lossy(trace);
     let events = trace.lines().filter_map(|line| {

@@ -24,7 +24,8 @@ use crate::world::trace::Trace;
 
 pub const NAMES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];
 
-/// Returns whether all of `nodes` (pairs of host index and node id) are running and active in the same cluster.
+/// Returns whether the given nodes are all running and active in the same cluster. Each element of `nodes` is an index
+/// into `all` and the node id expected on that host.
 pub fn are_serving(all: &[Arc<Host>], nodes: &[(usize, i32)]) -> bool {
     let cluster = all[nodes[0].0].cluster();
     nodes.iter().all(|(index, node)| {
@@ -39,7 +40,7 @@ pub fn are_serving(all: &[Arc<Host>], nodes: &[(usize, i32)]) -> bool {
 /// A simulated machine and the node process that runs on it.
 pub struct Host {
     pub machine: Machine,
-    /// The command-line flags for the next process, or `None` if the host has never been started.
+    /// The command-line flags with which the node starts on this host, or `None` if it has never been started.
     flags: Mutex<Option<String>>,
     state: Mutex<ProcessState>,
 }
@@ -77,7 +78,7 @@ impl Host {
         self.broker().map(|broker| broker.image()).unwrap_or_default()
     }
 
-    /// Returns the state that the node has recorded in its `node.toml`.
+    /// Returns the node's bootstrap stage, such as `empty` or `formatted`, as recorded in its `node.toml`.
     pub fn stage(&self) -> Option<String> {
         let mut stage = None;
         self.machine.disk.visit_files(Path::new("/data/node.toml"), |_, bytes| {

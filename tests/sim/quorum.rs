@@ -39,7 +39,7 @@ use crate::world::trace::Trace;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const PEER_PORT: u16 = 9093;
 const CLIENT_PORT: u16 = 9092;
-/// Frequent snapshots and a short log, so that lagging nodes need a snapshot to catch up.
+/// Raft settings that take snapshots often and keep few log entries, so that lagging nodes need a snapshot to catch up.
 const TUNING: RaftTuning = RaftTuning {
     heartbeat_ms: 100,
     election_ms: 600,
@@ -53,7 +53,7 @@ const FAULTS_END: Duration = Duration::from_secs(30);
 const WRITER_CRASH_PERCENT: u64 = 10;
 const WRITES_END: Duration = Duration::from_secs(40);
 
-/// A deliberate source of nondeterminism, used to verify that the trace comparison can fail.
+/// A deliberate source of nondeterminism, used to verify that the simulator notices when two runs of a seed differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Nondeterminism {
     /// The client tries the nodes in the iteration order of a randomly keyed hash set.
@@ -92,9 +92,9 @@ pub fn run(seed: u64, defect: Option<Nondeterminism>, trace: Trace) -> Report {
     Report { stats, violations: history.final_violations() }
 }
 
-/// The bandwidth of each connection in a throttled run.
+/// The bandwidth of each connection in the simulation runs that model a slow network.
 const LIMITED_BYTES_PER_MS: u64 = 4 * 1024;
-/// In a run with limited bandwidth, every 25th log entry is large, and so is every snapshot.
+/// When the simulated bandwidth is limited, one in this many client writes is padded to `LARGE_ENTRY_BYTES`.
 const LARGE_ENTRY_INTERVAL: u64 = 25;
 const LARGE_ENTRY_BYTES: usize = 250 * 1024;
 const LARGE_SNAPSHOT_BYTES: usize = 1024 * 1024;
@@ -106,7 +106,7 @@ struct Cluster {
     machines: Vec<Machine>,
     members: Vec<Member>,
     history: Mutex<History>,
-    /// The quorum handle of each node whose process has started one.
+    /// The handle to each node's Raft instance, once it has started.
     quorums: Mutex<BTreeMap<usize, Quorum>>,
 }
 
@@ -146,7 +146,7 @@ impl Cluster {
 struct History {
     trace: Trace,
     acknowledged: BTreeMap<u64, MetadataIndex>,
-    /// The client's value at each log index, as reported by the first node that applied the entry.
+    /// The number that the client wrote at each Raft log index, as reported by the first node that applied the entry.
     applied: BTreeMap<MetadataIndex, u64>,
     /// The entries that each node has applied since its last start.
     applied_by_node: BTreeMap<usize, BTreeMap<MetadataIndex, u64>>,
@@ -198,7 +198,7 @@ impl History {
     }
 }
 
-/// A Raft state machine whose entries are numbers. It records each entry that it applies in the shared history.
+/// A Raft state machine whose entries are numbers. It records each applied entry, so that the test can compare nodes.
 struct NumberState {
     cluster: Arc<Cluster>,
     slot: usize,
@@ -213,7 +213,8 @@ impl ReplicatedState for NumberState {
         Ok(())
     }
 
-    /// Encodes the padding length, the padding, and then each (index, number) pair that this node has applied.
+    /// Encodes a snapshot of every number that this node has applied, with its log index. When bandwidth is limited,
+    /// the snapshot starts with padding so that it is slow to transfer.
     fn snapshot(&self) -> SnapshotEncoder {
         let mut history = self.cluster.history();
         history.saving_snapshot.insert(self.slot);
@@ -322,7 +323,8 @@ async fn handle_client(mut connection: Connection, quorum: Quorum, padding: usiz
     }
 }
 
-/// Writes consecutive numbers to the leader until `WRITES_END`. A write with an unknown outcome is not retried.
+/// Writes consecutive numbers to the Raft leader for the duration `WRITES_END`. A write whose outcome is unknown is not
+/// retried.
 async fn run_client(cluster: Arc<Cluster>, defect: Option<Nondeterminism>) -> turmoil::Result {
     let trace = cluster.history().trace.with_source("client");
     let started = Instant::now();

@@ -21,7 +21,7 @@ use crate::{accidents, bootstrap, clock, cluster, quorum};
 /// How many seeds are tried by default to detect a mutant (a deliberately injected bug).
 const MAX_MUTANT_SEEDS: u64 = 500;
 
-/// How many of the first seeds run twice by default, to check that they replay exactly.
+/// The default number of seeds that run twice, to check that both runs produce the same trace.
 const REPEATED_SEEDS: u64 = 10;
 
 /// A kind of simulation.
@@ -31,33 +31,34 @@ enum Suite {
     Cluster,
     /// Complete nodes with clients that process records in transactions.
     Transactions,
-    /// The Raft quorum alone, with a shorter log and harsher faults.
+    /// Three Raft nodes without brokers, under crashes, network partitions and disk failures.
     Quorum,
-    /// Cluster bootstrap, with one scenario per seed.
+    /// The formation of a new cluster. Each seed selects one crash or configuration scenario.
     Bootstrap,
-    /// Operator accidents, disasters and their recovery, and slow hardware.
+    /// Scripted scenarios in which a cluster must survive operator mistakes, lost disks, power loss or slow hardware.
     Accidents,
 }
 
-/// The result of one run.
+/// The event counts and failed checks from simulating one seed.
 pub struct Report {
     pub stats: Stats,
-    /// The violated checks. Empty if the run passed.
+    /// A message for each correctness check that failed. Empty if the simulation passed.
     pub violations: Vec<String>,
 }
 
-/// Event counts by name.
+/// How often each kind of event, such as a leader change, occurred in a simulation.
 pub type Stats = BTreeMap<String, u64>;
 
-/// The minimum activity that a suite requires, because a run in which little happened proves nothing.
+/// The events, such as acknowledged writes or crashes, that simulations must produce in order to pass. A run in which
+/// little happened proves nothing.
 pub struct Coverage {
     /// For each kind of event, the minimum number of times that it must occur in every run.
     pub min_per_run: &'static [(&'static str, u64)],
-    /// The events that must occur at least once in a set of runs.
+    /// The names of the events that must occur in at least one run when several seeds are simulated together.
     pub required_in_set: &'static [&'static str],
 }
 
-/// Describes the first count that is below its minimum, if there is one.
+/// Returns an error message for the first kind of event that occurred less often than `minimums` requires, if any.
 pub fn find_shortfall<'a>(
     minimums: impl IntoIterator<Item = &'a (&'static str, u64)>,
     stats: &Stats,
@@ -130,7 +131,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 /// The action selected on the command line.
 enum Action {
-    /// Run the default seed sets, as `cargo test` does.
+    /// Run a fixed number of seeds of every kind of simulation. This is what `cargo test` does.
     DefaultSets,
     Seeds(SeedSet),
     Trace {
@@ -138,7 +139,7 @@ enum Action {
         seed: u64,
         mutant: Option<Mutant>,
     },
-    /// Check that each mutant is detected within a given number of seeds.
+    /// Check that the simulator detects each mutant (a deliberately injected bug) within a given number of seeds.
     MutantSearch(MutantSearch),
     /// Run one seed as a child process, writing the trace to a file and the statistics to standard output.
     Child {
@@ -260,13 +261,13 @@ fn mutant_arguments(mutant: Option<Mutant>) -> Vec<String> {
     mutant.into_iter().flat_map(|mutant| ["--mutant".to_owned(), format!("{mutant:?}")]).collect()
 }
 
-/// A range of seeds to run in one suite.
+/// A range of consecutive seeds to run with one kind of simulation.
 #[derive(Clone, Copy)]
 struct SeedSet {
     suite: Suite,
     from: u64,
     count: u64,
-    /// How many of the first seeds run twice, to check that they replay exactly.
+    /// The number of seeds that run twice, to check that both runs produce the same trace.
     twice: u64,
     mutant: Option<Mutant>,
 }
@@ -340,13 +341,14 @@ impl SeedSet {
         (failure, first.stats)
     }
 
-    /// Returns the command-line arguments that run `seeds` with the suite and mutant of this set.
+    /// Returns the command-line arguments that rerun `seeds` with the same kind of simulation and the same injected
+    /// bug.
     fn arguments(self, seeds: &str) -> String {
         [vec![self.suite.flag().to_owned(), seeds.to_owned()], mutant_arguments(self.mutant)].concat().join(" ")
     }
 
-    /// Prints the summed statistics, and fails if a required kind of event occurred in none of the runs. A single seed
-    /// is exempt, because no seed contains every kind.
+    /// Prints the event counts summed over all runs, and fails if a required kind of event never occurred. Skips that
+    /// check if only one seed ran, because no single run produces every kind of event.
     fn check_coverage(self, stats: &[Stats]) -> Option<Failure> {
         let mut sums = Stats::new();
         for (name, count) in stats.iter().flatten() {
@@ -377,7 +379,7 @@ fn describe_difference(first: &[u8], second: &[u8]) -> String {
     )
 }
 
-/// Runs enough seeds of each suite to cover every kind of fault, and checks that seeds replay exactly.
+/// Runs enough seeds of each kind of simulation to cover every kind of fault, and checks that seeds replay exactly.
 fn run_default_sets() -> Vec<Failure> {
     let sets = [
         SeedSet::first(Suite::Cluster, 24, 2),
@@ -396,7 +398,7 @@ fn run_default_sets() -> Vec<Failure> {
     failures
 }
 
-/// Returns whether comparing the traces of two runs detects the injected nondeterminism.
+/// Runs one seed twice with the deliberate nondeterminism `defect`, and returns whether the two event traces differ.
 fn is_detected(defect: Nondeterminism) -> bool {
     let run = || run_child(Suite::Quorum, 1, &["--plant".to_owned(), format!("{defect:?}")]).trace;
     let runs = thread::scope(|scope| {
@@ -417,7 +419,8 @@ fn plant_mutant(mutant: Mutant) {
     panic!("cannot enable {mutant:?} without the `mutants` feature; run `cargo sim --mutants`");
 }
 
-/// A search that runs each mutant with successive seeds until a check fails.
+/// A test of the simulator itself. It enables each mutant (a deliberately injected bug) in turn, and tries successive
+/// seeds until one detects it.
 struct MutantSearch {
     mutants: Vec<Mutant>,
     from: u64,
@@ -485,8 +488,8 @@ impl MutantSearch {
     }
 }
 
-/// Returns the suite that is best at detecting `mutant`. Raft bugs surface sooner in the quorum suite, and transaction
-/// bugs need transactional clients.
+/// Returns the kind of simulation that is best at detecting the injected bug `mutant`. Raft bugs surface sooner when
+/// only the quorum is simulated, and transaction bugs need transactional clients.
 fn suite_for(mutant: Mutant) -> Suite {
     match mutant {
         Mutant::VoteNotSynced | Mutant::HalfSnapshotKept => Suite::Quorum,

@@ -1,4 +1,5 @@
-//! Checks that files have a header, stay within the size limits, and are used.
+//! Checks that source files start with a comment and stay within the size limits, and that no Rust file or test script
+//! is unused.
 
 use std::collections::BTreeSet;
 

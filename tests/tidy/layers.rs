@@ -1,4 +1,5 @@
-//! Checks the module layering: modules import only lower layers, pure modules avoid async, and only `host` does I/O.
+//! Checks that modules import only lower layers, that synchronous modules avoid async code, and that only the `host`
+//! module does real I/O.
 
 use super::Report;
 use super::lexer::Source;
@@ -59,7 +60,8 @@ fn check_import(source: &Source<'_>, path_ref: &PathRef, module: &Module, rules:
     }
 }
 
-/// Reports I/O outside the `host` module, and crates that a pure module must not use. Test code is exempt.
+/// Reports real I/O outside the `host` module, and async or logging crates in modules that must be synchronous and free
+/// of I/O. Test code is exempt.
 fn check_host_only(source: &Source<'_>, path_ref: &PathRef, module: &Module, rules: &Rules, report: &mut Report) {
     let line = source.line(path_ref.token);
     if module.kind == ModuleKind::World
@@ -82,7 +84,7 @@ const PURE_FIX: &str = "do this in the caller and pass in the result";
 const ORDER_FIX: &str = "use a BTreeMap or BTreeSet, whose iteration order is deterministic";
 const IO_FIX: &str = "use one of the traits in `crate::base`";
 
-/// Reports `async` and `.await` in modules of kind `pure` or `core`. For kind `core`, also reports hash maps.
+/// Reports `async` and `.await` in modules that must be synchronous, and hash maps where order must be stable.
 fn check_words(source: &Source<'_>, module: &Module, rules: &Rules, report: &mut Report) {
     const ASYNC: &[(&str, &str)] = &[("async", PURE_FIX), (". await", PURE_FIX)];
     const UNORDERED: &[(&str, &str)] = &[("HashMap", ORDER_FIX), ("HashSet", ORDER_FIX)];
@@ -101,7 +103,7 @@ fn check_words(source: &Source<'_>, module: &Module, rules: &Rules, report: &mut
     }
 }
 
-/// Returns whether `path` starts with `banned`. A glob such as `std::*` matches every banned path below `std`.
+/// Returns whether the Rust path `path` starts with `banned`. A `*` in `path` matches all remaining segments.
 fn has_prefix(path: &[String], banned: &str) -> bool {
     let mut path = path.iter();
     for part in banned.split("::") {

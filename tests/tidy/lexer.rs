@@ -1,4 +1,4 @@
-//! A minimal Rust lexer for the tidy checks.
+//! A minimal Rust lexer for the tests that check the repository's coding conventions.
 //!
 //! The lexer first replaces the contents of comments, strings and character literals with spaces, which preserves
 //! offsets and line numbers. It then splits the rest into words, `::` and single punctuation characters. A string keeps
@@ -52,7 +52,7 @@ impl<'a> Source<'a> {
             || self.test_lines.iter().any(|lines| lines.contains(&line))
     }
 
-    /// Returns the first token of each match of `pattern`, a sequence of tokens separated by spaces.
+    /// Returns the token index at which each match of `pattern` starts. `pattern` lists tokens separated by spaces.
     pub fn find(&self, pattern: &str) -> Vec<usize> {
         let words: Vec<&str> = pattern.split(' ').collect();
         let is_match = |token: &usize| words.iter().enumerate().all(|(next, word)| self.word(token + next) == *word);
@@ -65,7 +65,7 @@ impl<'a> Source<'a> {
         (self.word(token) == "\"" && self.word(token + 1) == "\"").then(|| &self.text[open.end..close.start])
     }
 
-    /// Returns the token that closes the bracket at `open`, or the end of the file if the bracket is never closed.
+    /// Returns the index of the token that closes the bracket at `open`, or the end of the file if there is none.
     pub fn closing_bracket(&self, open: usize) -> usize {
         let mut depth = 0;
         for token in open..self.len() {

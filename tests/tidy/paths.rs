@@ -10,12 +10,12 @@ use std::ops::Range;
 
 use super::lexer::{Source, is_word};
 
-/// One occurrence of a path in a file.
+/// One occurrence of a Rust path, such as `std::fs::File`, in a source file.
 pub struct PathRef {
     pub token: usize,
-    /// The path as written, with nested braces expanded.
+    /// The segments of the Rust path before aliases are resolved. `use a::{b, c}` yields `a::b` and `a::c`.
     pub written: Vec<String>,
-    /// The resolved path, which starts with `crate`, an external crate or an unknown name.
+    /// The Rust path after resolving aliases, `self` and `super`.
     pub path: Vec<String>,
     pub kind: PathKind,
 }
@@ -63,7 +63,7 @@ pub fn extract(source: &Source<'_>) -> Vec<PathRef> {
     path_refs
 }
 
-/// Returns the file's imports, and the paths that occur outside `use` declarations.
+/// Returns a file's imports, and the Rust paths (such as `a::b`) that occur outside its `use` declarations.
 fn scan(source: &Source<'_>) -> (Vec<Import>, Vec<(usize, Vec<String>)>) {
     let mut imports = Vec::new();
     let mut inline = Vec::new();
@@ -151,7 +151,7 @@ pub fn module_path(path: &str) -> Vec<String> {
     module.split('/').filter(|part| !matches!(*part, "mod" | "lib" | "main")).map(str::to_owned).collect()
 }
 
-/// Converts a path written in `module` to an absolute path.
+/// Converts a Rust path written inside `module` to an absolute one, by resolving a leading `self` or `super`.
 fn to_absolute(path: &[String], mut module: Vec<String>) -> Vec<String> {
     let mut rest = path;
     match path[0].as_str() {

@@ -61,7 +61,7 @@ fn check_tests(source: &Source<'_>, rules: &Rules, report: &mut Report) {
     }
 }
 
-/// Reports any `select!` that lacks `biased`. Its arms are polled in random order, so a seed would not replay.
+/// Reports any `select!` without `biased`. It polls in random order, which makes simulations unrepeatable.
 fn check_selects(source: &Source<'_>, report: &mut Report) {
     for token in source.find("select !") {
         if source.word(token + 3) != "biased" {

@@ -25,7 +25,7 @@ fn assert_tidy(path: &str, text: &str) {
     );
 }
 
-/// Returns the line numbers that are reported for a file in an otherwise tidy project.
+/// Runs the convention checks on a sample project that contains the given file, and returns the lines with violations.
 fn reported_lines(path: &str, text: &str) -> Vec<usize> {
     let violations = check(&project(path, text), &Rules::for_project());
     assert!(
@@ -41,7 +41,7 @@ fn report(tree: &Tree, rules: &Rules) -> Vec<String> {
     check(tree, rules).iter().map(ToString::to_string).collect()
 }
 
-/// Builds a project that contains the given file and is otherwise tidy.
+/// Builds an in-memory sample project that contains the given file. All of its other files pass the convention checks.
 fn project(path: &str, text: &str) -> Tree {
     let mut tree = Tree::default();
     let mut add = |path: &str, text: &str| tree.0.insert(path.to_owned(), text.as_bytes().to_vec());
@@ -87,7 +87,7 @@ fn reports_forbidden_imports() {
         const RAW: &str = r#\"\" crate::wire::Frame // \"#;
         const SIGNS: [char; 2] = ['\"', '\\''];
         /* /* crate::wire */ crate::wire */
-        /// See `crate::wire`.
+        /// A doc comment may mention `crate::wire` without importing it.
         fn h<'a>(x: &'a str) -> crate::wire::Frame<'a> {} //~
         #[cfg(test)]
         mod tests {

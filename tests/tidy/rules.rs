@@ -36,7 +36,7 @@ const MODULES: &str = "
     10     main         async   cli
 ";
 
-/// Path prefixes that access the operating system. Only `host` may use them.
+/// Prefixes of Rust paths that access the operating system. Only the `host` module may use them.
 pub const HOST_ONLY_PATHS: &[&str] = &[
     "std::env",
     "std::fs",
@@ -59,7 +59,7 @@ pub const HOST_ONLY_PATHS: &[&str] = &[
     "rustix",
 ];
 
-/// Plain value types that every module may use, even though their paths match [`HOST_ONLY_PATHS`].
+/// Types that do no I/O and that every module may use, although they are under a restricted path such as `std::net`.
 pub const ALLOWED_VALUE_TYPES: &[&str] = &[
     "std::net::AddrParseError",
     "std::net::IpAddr",
@@ -70,10 +70,10 @@ pub const ALLOWED_VALUE_TYPES: &[&str] = &[
     "std::net::SocketAddrV6",
 ];
 
-/// Crates that pure modules must not use, in addition to [`HOST_ONLY_PATHS`].
+/// Async and logging crates, which modules of synchronous, I/O-free logic must not use.
 pub const IMPURE_CRATES: &[&str] = &["openraft", "tokio", "tonic", "tracing"];
 
-/// The required header comment for each file name suffix. A `#!` line may precede the header.
+/// The comment prefix that a file must start with, for each file name suffix. A `#!` line may come first.
 pub const HEADERS: &[(&str, &str)] = &[
     (".rs", "//! "),
     (".proto", "// "),
@@ -132,7 +132,7 @@ const EXEMPTIONS: &[Exemption] = &[
     Exemption { path: "src/log/tests/model.rs", word: "std::env", reason: "test code; DOHLE_SEED replays one seed" },
 ];
 
-/// The restrictions that apply to a module; see [`MODULES`].
+/// Determines whether a module of `src/` may use async code, I/O and hash maps. [`MODULES`] describes each kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ModuleKind {
     Async,
@@ -177,7 +177,8 @@ impl Rules {
     }
 }
 
-/// Parses one row of [`MODULES`]. `earlier` holds the preceding rows.
+/// Parses one row of the [`MODULES`] table: a module's layer, name, kind and allowed imports. `earlier` holds the
+/// modules from the preceding rows.
 fn parse_module(line: &'static str, earlier: &[Module]) -> Module {
     let mut words = line.split_whitespace();
     let mut next = || words.next().unwrap_or_else(|| panic!("a MODULES row needs a layer, a name and a kind: {line}"));

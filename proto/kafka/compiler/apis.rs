@@ -39,7 +39,8 @@ pub fn modules(apis: &[Api]) -> String {
     text
 }
 
-/// Generates the API table as a call to the `apis!` macro, which the including file must define.
+/// Generates the list of all Kafka APIs as a call to the `apis!` macro. The file that includes the generated code must
+/// define that macro.
 pub fn table(apis: &[Api]) -> String {
     let mut text = "apis! {\n".to_owned();
     for api in apis {

@@ -37,7 +37,7 @@ fn check_file_name(name: &str, module: &str, path: &str, line: usize) -> Result 
 /// Validates the struct definitions in a schema file, and checks that no field refers to an undefined struct.
 fn check_structs(scope: &Scope, line: usize, sections: &[(&Vec<Field>, &str)], name: &str) -> Result {
     if let Some(from) = scope.flexible_from {
-        require(from >= scope.versions.first, line, || "the first flexible version is out of range".to_owned())?;
+        require(from >= scope.versions.first, line, || "`flexible` starts before the first version".to_owned())?;
     }
     // Resolve names first. Struct sizes can only be computed if no reference is undefined or cyclic.
     let all = scope.structs.iter().map(|structure| &structure.fields).chain(sections.iter().map(|(fields, _)| *fields));
@@ -84,19 +84,17 @@ fn check_field(scope: &Scope, field: &Field, in_request: bool) -> Result {
     let plain = |character: char| character.is_ascii_lowercase() || character.is_ascii_digit() || character == '_';
     let is_name = field.name.starts_with(|first: char| first.is_ascii_lowercase()) && field.name.chars().all(plain);
     require(is_name, line, || format!("invalid field name `{}`: expected [a-z][a-z0-9_]*", field.name))?;
-    let all = scope.versions;
-    require(all.covers(field.versions), line, || format!("field versions must be within {}-{}", all.first, all.last))?;
+    let all @ Versions { first, last } = scope.versions;
+    require(all.covers(field.versions), line, || format!("field versions must be within {first}-{last}"))?;
     let limited = field.versions != all;
-    require(limited || !field.must, line, || "`must` is redundant on a field in every version".to_owned())?;
+    require(limited || !field.must, line, || "`must` is redundant: the field is in all versions".to_owned())?;
     require(in_request || !field.must, line, || {
         "the `must` keyword is only allowed in requests: a response omits the fields that its version lacks".to_owned()
     })?;
 
     if let Kind::Array(element) = &field.kind {
         let bytes = scope.min_bytes(element, field.versions);
-        require(bytes > 0, line, || {
-            "array elements must be at least 1 byte long, so that the message size bounds their count".to_owned()
-        })?;
+        require(bytes > 0, line, || "an array element must encode to at least 1 byte".to_owned())?;
     }
     if let Some(nullable) = field.nullable {
         check_nullable(field, nullable, all)?;
@@ -115,12 +113,12 @@ fn check_field(scope: &Scope, field: &Field, in_request: bool) -> Result {
 fn check_nullable(field: &Field, nullable: Versions, all: Versions) -> Result {
     let supported = matches!(field.kind, Kind::String | Kind::Bytes | Kind::Records | Kind::Array(_) | Kind::Struct(_));
     require(supported, field.line, || "only strings, bytes, records, arrays and structs can be null".to_owned())?;
-    require(field.versions.covers(nullable), field.line, || "`nullable` names a version without the field".to_owned())?;
+    require(field.versions.covers(nullable), field.line, || "`nullable` exceeds the field's version range".to_owned())?;
     let plain = !matches!(field.kind, Kind::Struct(_)) || nullable == field.versions;
     require(plain, field.line, || "a nullable struct must be nullable in all its versions".to_owned())?;
     let tagged = matches!(field.kind, Kind::Struct(_)) && field.tag.is_some();
     require(!tagged || field.versions == all, field.line, || {
-        "a nullable tagged struct must exist in all versions, because it is always written".to_owned()
+        "a nullable tagged struct must exist in all versions of its message".to_owned()
     })
 }
 

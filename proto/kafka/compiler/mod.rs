@@ -114,7 +114,8 @@ pub fn read(sources: &[Source]) -> Result<Vec<Api>, CompileError> {
         let api = parse::api(&source.text).map_err(|error| source.error(error))?;
         check::api(&api, &source.path).map_err(|error| source.error(error))?;
         if let Some(existing) = apis.iter().find(|other| other.key == api.key) {
-            return Err(source.error((api.line, format!("API key {} is already used by {}", api.key, existing.name))));
+            let (key, owner) = (api.key, &existing.name);
+            return Err(source.error((api.line, format!("API key {key} is already used by {owner}"))));
         }
         apis.push(api);
     }
@@ -137,7 +138,7 @@ pub fn read_record_types(sources: &[Source]) -> Result<Vec<RecordType>, CompileE
     Ok(types)
 }
 
-/// Generates one file per API, a file that declares their modules, and the API table.
+/// Generates one Rust file per Kafka API, a file that declares their modules, and a table that lists all APIs.
 pub fn write(apis: &[Api]) -> Vec<Output> {
     let mut outputs: Vec<Output> =
         apis.iter().map(|api| Output { name: format!("{}.rs", api.module()), text: apis::messages(api) }).collect();

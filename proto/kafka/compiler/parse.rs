@@ -11,7 +11,7 @@ type Result<T> = std::result::Result<T, (usize, String)>;
 /// The number of spaces per nesting level.
 const INDENT: usize = 2;
 
-/// A line that contains code, split into words, with its doc comment.
+/// A line of a `.wire` file that is neither blank nor only a comment. Holds its words and its documentation.
 struct Line<'a> {
     number: usize,
     depth: usize,
@@ -38,7 +38,7 @@ pub fn record_type(text: &str) -> Result<RecordType> {
     Ok(record_type)
 }
 
-/// The lines that follow the `api` or `record` line.
+/// An iterator over the lines of a `.wire` file that follow its header (the `api` or `record` line).
 type Lines<'a> = Peekable<IntoIter<Line<'a>>>;
 
 fn split_first_line(text: &str) -> Result<(Line<'_>, Lines<'_>)> {
@@ -49,7 +49,7 @@ fn split_first_line(text: &str) -> Result<(Line<'_>, Lines<'_>)> {
     }
 }
 
-/// Parses the section heading `name` and the fields below it.
+/// Parses one section of a `.wire` file, such as `request` or `response`: its heading and the fields below it.
 fn parse_section(name: &str, in_request: bool, lines: &mut Lines<'_>, scope: &mut Scope) -> Result<Vec<Field>> {
     match lines.next() {
         Some(line) if line.depth == 0 && line.words == [name] => {
@@ -155,7 +155,7 @@ fn scope(versions: Versions, flexible: &str) -> Option<Scope> {
     Some(Scope { versions, flexible_from, structs: Vec::new() })
 }
 
-/// A parser for the fields in one section of a schema. Adds any struct definitions to `scope`.
+/// A parser for the fields in one section of a `.wire` file, such as `request`. It also collects struct definitions.
 struct FieldParser<'f, 'a> {
     lines: &'f mut Lines<'a>,
     in_request: bool,
@@ -264,7 +264,8 @@ fn parse_simple_kind(word: &str, line: usize) -> Result<Kind> {
     Err((line, format!("unknown type `{word}`: expected one of {known}, a StructName, or one of these in [ ]")))
 }
 
-/// Parses a version range: `4-7`, `7` or `4+`. The form `4+` ends at version `open`, which must then be `Some`.
+/// Parses a version range such as `4-7`, `7` or `4+`. A range with `+` ends at the version `open`, and is invalid if
+/// `open` is `None`.
 fn range(text: &str, open: Option<i16>) -> Option<Versions> {
     let (first, last) = match text.split_once('-') {
         Some((first, last)) => (first.parse().ok()?, last.parse().ok()?),

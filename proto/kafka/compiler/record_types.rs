@@ -3,7 +3,8 @@
 use super::rust::{StructGen, doc, emit, is_set, structures};
 use super::schema::{RecordPart, RecordType, Versions};
 
-/// Generates the module of one topic, including the `record_types!` call that defines the enum `name`.
+/// Generates the Rust module for an internal topic's record types. It defines an enum called `name`, with one variant
+/// per record type.
 pub fn topic(topic: &str, name: &str, types: &[RecordType]) -> String {
     let mut text = format!("// Generated from proto/kafka/{topic}/*.wire.\n\n");
     for record_type in types {

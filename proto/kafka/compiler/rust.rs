@@ -17,7 +17,7 @@ pub struct StructGen<'a> {
     pub head: String,
 }
 
-/// Generates every struct that is defined in `scope`.
+/// Generates Rust code for every struct that a `.wire` file defines in `scope`.
 pub fn structures(scope: &Scope, out: &mut String) {
     for structure in &scope.structs {
         let (name, fields) = (structure.name.clone(), &structure.fields);
@@ -168,7 +168,7 @@ impl StructGen<'_> {
         format!("w.refuse(\"{}.{}\")", self.name, field.name)
     }
 
-    /// Returns the condition under which a field is present, or `None` if all versions have it.
+    /// Returns a Rust condition that tests whether the message version has a field, or `None` if all versions do.
     fn present(&self, versions: Versions) -> Option<String> {
         let all = self.scope.versions;
         let Versions { first, last } = versions;
@@ -181,13 +181,14 @@ impl StructGen<'_> {
         }
     }
 
-    /// Returns the condition under which a field is nullable: `None` for never, an empty string for always.
+    /// Returns a Rust condition that is true in the message versions in which a field may be null. Returns an empty
+    /// string if the field is always nullable, and `None` if it never is.
     fn nullable_when(&self, field: &Field) -> Option<String> {
         let nullable = field.nullable?;
         if nullable.covers(field.versions) { Some(String::new()) } else { self.present(nullable) }
     }
 
-    /// Returns an expression that reads a field.
+    /// Returns the Rust expression that decodes a field.
     fn read(&self, field: &Field) -> String {
         let name = &field.name;
         let bare = match &field.kind {
@@ -252,7 +253,7 @@ fn is_tagged_structure(field: &Field) -> bool {
     matches!(field.kind, Kind::Struct(_)) && field.nullable.is_some() && field.tag.is_some()
 }
 
-/// Returns the name of the `Reader` and `Writer` method for this kind.
+/// Returns the name of the `Reader` and `Writer` methods for a field type.
 fn method_name(kind: &Kind) -> &'static str {
     match kind {
         Kind::Bool => "boolean",
@@ -323,7 +324,7 @@ fn type_default(kind: &Kind) -> String {
     }
 }
 
-/// Returns the condition under which a field differs from its default.
+/// Returns a Rust condition that tests whether a field differs from its default.
 pub fn is_set(field: &Field) -> String {
     let name = format!("self.{}", identifier(&field.name));
     match (&field.kind, field.default.as_deref()) {

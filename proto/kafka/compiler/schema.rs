@@ -34,11 +34,11 @@ pub struct RecordType {
 pub struct RecordPart {
     pub fields: Vec<Field>,
     pub scope: Scope,
-    /// The version that is used for writing.
+    /// The schema version in which this key or value is written by default.
     pub written: i16,
 }
 
-/// The versions and struct definitions shared by a set of fields.
+/// The supported versions of a message or record, and the structs that its fields can refer to.
 #[derive(Debug)]
 pub struct Scope {
     pub versions: Versions,
@@ -99,7 +99,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns the element kind of an array, or `self` for any other kind.
+    /// Returns the element type if this is an array type, and otherwise `self`.
     pub fn element(&self) -> &Self {
         match self {
             Self::Array(element) => element,
@@ -195,7 +195,7 @@ impl Scope {
         self.structs.iter().find(|known| known.name == name)
     }
 
-    /// Returns the minimum encoded size of `kind` across `versions`. The reader uses it to bound array lengths.
+    /// Returns the smallest encoded size of a field type in `versions`. Used to reject impossible array lengths.
     pub fn min_bytes(&self, kind: &Kind, versions: Versions) -> usize {
         versions.each().map(|version| self.min_bytes_in(kind, version)).min().unwrap_or(0)
     }

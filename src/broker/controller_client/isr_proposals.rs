@@ -64,8 +64,8 @@ fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrPr
     }
 }
 
-/// Submits a command, then waits until this broker's metadata has caught up with the controller's reply. This ensures
-/// that the partition leaders see the same settings as the controller did.
+/// Submits a command, then waits until this broker has applied the metadata log up to the index in the reply. Partition
+/// leaders thus handle the reply with metadata at least as new as the controller used for the command.
 async fn submit(broker: &Broker, command: &Command, max_wait: Duration) -> Result<Reply, SubmitError> {
     let (reply, index) = broker.0.link.submit(command, &broker_origin("AlterPartition"), max_wait).await?;
     match timeout(max_wait, broker.wait_for_index(index)).await {

@@ -182,7 +182,7 @@ impl ControllerLink {
         }
     }
 
-    /// Calls the controller that `pick` chooses, and returns its address and response.
+    /// Calls the active controller, or another if the active one is unknown. Returns its address and response.
     async fn call_controller<T, F>(
         &self,
         timeout: Duration,
@@ -213,7 +213,7 @@ impl ControllerLink {
         self.pick_excluding(&[])
     }
 
-    /// Like `pick`, but also avoids the `excluded` addresses unless there are no others.
+    /// Picks a controller to call, preferably the active one. Avoids `excluded` addresses unless there are no others.
     pub(crate) fn pick_excluding(&self, excluded: &[String]) -> (String, Arc<Peer>) {
         let mut suspects = self.suspects.borrow().clone();
         suspects.extend(excluded.iter().cloned());
@@ -229,7 +229,7 @@ impl ControllerLink {
         self.addresses().iter().any(|address| !excluded.contains(address) && !self.suspects.borrow().contains(address))
     }
 
-    /// Awaits a call to a controller. Fails early if it misses heartbeats while another controller is responsive.
+    /// Awaits `call`. Gives up early if the called controller misses heartbeats and another controller is responsive.
     pub(crate) async fn unless_suspected<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, String> {
         let mut suspects = self.suspects.subscribe();
         // The old address of a controller that has moved stays suspected forever, so only check current addresses.
@@ -255,7 +255,7 @@ impl ControllerLink {
         self.suspects.send_if_modified(|suspects| suspects.remove(address));
     }
 
-    /// Returns the session connection to a controller.
+    /// Returns the connection that carries this broker's heartbeats to a controller.
     pub(crate) fn session(&self, address: &str) -> Arc<Peer> {
         peer(&mut self.state().sessions, address, &self.world)
     }
@@ -264,7 +264,7 @@ impl ControllerLink {
         self.state().addresses.clone()
     }
 
-    /// Adds a controller address that was learned from a source other than the controllers.
+    /// Adds an address to the list of controller addresses to try, unless it is already listed.
     pub(crate) fn add_address(&self, address: String) {
         let mut state = self.state();
         if !state.addresses.contains(&address) {
@@ -395,7 +395,7 @@ pub(crate) fn client(channel: Channel) -> ControllerClient<Channel> {
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-/// Returns the `Origin` for a command that the broker sends on its own behalf.
+/// Returns the sender details (principal and API name) for a command that the broker itself initiates.
 pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
     RecordOrigin { principal: "broker".to_owned(), api: api.to_owned(), ..RecordOrigin::default() }
 }
@@ -412,7 +412,7 @@ mod tests {
         proto::Member { node_id: number.into(), directory_id: vec![number; 16].into(), address: address.to_owned() }
     }
 
-    /// Registers node `number` with the directory id derived from `disk`.
+    /// Registers node `number` in `image`, with a directory id whose bytes all equal `disk`.
     fn register(image: &mut Image, number: u8, disk: u8, address: &str) {
         let (node, directory) = (NodeId(number.into()), DirectoryId(Uuid([disk; 16])));
         let (directories, peer_address) = (vec![directory], address.to_owned());

@@ -62,12 +62,12 @@ pub(crate) async fn follow(broker: Broker) {
     }
 }
 
-/// The reason that a metadata feed ended.
+/// The reason that this broker stopped streaming metadata from a controller.
 enum FeedEnd {
     Interrupted(String),
     /// The metadata is corrupt or from a newer version. Skipping it would make this broker's state diverge.
     Undecodable(MetadataError),
-    /// The controllers' metadata log lacks the entry that this broker applied at this index before it restarted.
+    /// The metadata was rolled back: the controllers no longer have the entry that this broker applied at this index.
     RolledBack(MetadataIndex),
 }
 
@@ -89,12 +89,12 @@ struct MetadataSubscriber {
     image: Image,
     /// The metadata records of a partially received snapshot.
     snapshot_records: Vec<MetadataRecord>,
-    /// The controllers tried since up-to-date metadata last arrived, oldest first. Untried ones are preferred.
+    /// The controllers that were tried since this broker last received current metadata, oldest attempt first.
     tried: Vec<String>,
-    /// Whether the broker may wait for new partition directories to be created when it applies the next metadata
-    /// change. False while more changes are pending, because repeated waits would delay a failover.
+    /// Whether publishing the next metadata change may wait until its new partition directories exist. False while more
+    /// changes are pending, because one of them may be an urgent leader change.
     may_wait: bool,
-    /// The last metadata index and hash applied before this broker restarted, until a controller confirms them.
+    /// The index and hash of the metadata applied before the restart. `None` once a controller has confirmed them.
     unverified: Option<(MetadataIndex, StateHash)>,
 }
 
@@ -205,7 +205,7 @@ impl MetadataSubscriber {
         Ok(())
     }
 
-    /// Fetches the metadata hash for `index`, which entry `index + 1` holds. Returns `None` if that entry is purged.
+    /// Fetches the hash of the metadata as of `index` from log entry `index + 1`. `None` if that entry was purged.
     async fn hash_at(&self, index: MetadataIndex, peer: &Peer) -> Result<Option<StateHash>, FeedEnd> {
         let request = proto::FeedRequest { cluster_id: self.broker.0.link.cluster().encode(), next_index: index.0 + 1 };
         let first_frame = |channel| async move {
@@ -248,7 +248,7 @@ impl Broker {
         !context.lease.is_expired(context.now()) && self.sync_within(COMMAND_TIMEOUT).await
     }
 
-    /// Syncs the metadata on a best-effort basis, unless the last try began under `METADATA_REFRESH_INTERVAL_MS` ago.
+    /// Tries to catch up with the controller's metadata, at most once per `METADATA_REFRESH_INTERVAL_MS`.
     ///
     /// This is for frequent requests that must also be served without a controller.
     pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {

@@ -36,7 +36,7 @@ impl ProducerIds {
         has_id.then_some(id)
     }
 
-    /// Like `take`, but also triggers a background refill if the block is exhausted, so that a retry can succeed.
+    /// Returns an unused producer id. If none is left, returns `None` and requests more in the background.
     pub(crate) fn take_or_refill(&self) -> Option<ProducerId> {
         let id = self.take();
         if id.is_none() {
@@ -45,7 +45,7 @@ impl ProducerIds {
         id
     }
 
-    /// Fetches the next block with `next` if the current one is exhausted.
+    /// Awaits `next` to get a new block of producer ids, if all ids of the current block are used.
     pub(crate) async fn refill<E>(&self, next: impl Future<Output = Result<ProducerIdBlock, E>>) -> Result<(), E> {
         let _guard = self.refill_lock.lock().await;
         if self.block().len == 0 {

@@ -34,7 +34,7 @@ use crate::metadata::record::FeatureLevel;
 use crate::net::{LivenessResult, Prober};
 use crate::rpc::controller as proto;
 
-/// Registers the broker and keeps it unfenced until it stops. Returns once each session has sent `Goodbye` or failed.
+/// Registers the broker and keeps it unfenced. On shutdown, tries to notify every controller before returning.
 pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
     let epoch = register(&broker, &join_info).await;
     let (save_epoch, recorder) = (Arc::clone(&join_info.save_epoch), broker.clone());
@@ -172,13 +172,13 @@ async fn report_and_unfence(
     report_log_ends(broker, image, epoch).await
 }
 
-/// Returns this process's registration from `image`, or `None` if the feature level is below `DATA_PROTECTION`.
+/// Returns this broker's registration for `epoch`. Returns `None` below feature level `DATA_PROTECTION`.
 fn registration_for_reports<'a>(broker: &Broker, image: &'a Image, epoch: BrokerEpoch) -> Option<&'a Node> {
     let is_allowed = image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION;
     image.nodes().get(broker.node()).filter(|me| is_allowed && me.epoch == epoch)
 }
 
-/// Reports this broker's stray replicas if they have changed. Returns false until the first disk scan finishes.
+/// Reports replicas that are on disk but not assigned to this broker. Returns false until the disks have been scanned.
 async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<bool, SubmitError> {
     let Some(me) = registration_for_reports(broker, image, epoch) else { return Ok(true) };
     let Some(strays) = broker.0.log_dirs.watch_strays().borrow().clone() else { return Ok(false) };
@@ -195,7 +195,7 @@ async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Re
     }
 }
 
-/// Reports the log end of each local replica that has no leader, unless the metadata already has them all.
+/// Reports the log end of each leaderless local replica to the controller, unless it is already in the metadata.
 async fn report_log_ends(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let Some(me) = registration_for_reports(broker, image, epoch).filter(|me| me.is_active()) else { return Ok(()) };
     let log_ends = Arc::new(broker.0.partitions.leaderless_log_ends(image));
@@ -258,8 +258,8 @@ async fn report_offline(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> R
     broker.submit(&request, &broker_origin("TakeOffline"), COMMAND_TIMEOUT).await.map(drop)
 }
 
-/// Requests unfencing if the broker is fenced and has applied its own registration. A broker that was unfenced before
-/// first waits for a successful heartbeat, so that it is not fenced again immediately.
+/// Asks the controller to unfence this broker, once the broker's registration appears in `image`. If the broker has
+/// been unfenced before, waits for a successful heartbeat first, so that it is not fenced again immediately.
 async fn request_unfence(
     broker: &Broker,
     image: &Image,
@@ -358,7 +358,7 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
     }
 }
 
-/// Waits for a session to open, and marks the controller as unresponsive if that takes too long.
+/// Waits for a heartbeat stream to a controller to open. Marks the controller as unresponsive if that takes too long.
 async fn wait_for_open<T>(
     link: &ControllerLink,
     address: &str,
@@ -412,7 +412,7 @@ impl IndirectProber {
     pub(crate) async fn next_probe_report(&mut self) -> Message {
         loop {
             let (node, result) = self.probes.next().await;
-            debug!(event = "broker.peer_probed", %node, %result, "probed whether a node is reachable");
+            debug!(event = "broker.peer_probed", %node, %result, "probed a node for reachability");
             let context = &self.broker.0.context;
             match result {
                 LivenessResult::Alive => {
@@ -429,8 +429,8 @@ impl IndirectProber {
     }
 }
 
-/// Proposes each local setting as the cluster-wide value if the cluster has none, and warns about conflicts. Never
-/// enables unclean leader election, because an operator may have disabled it for the cluster.
+/// Uses this node's settings as the cluster-wide values where the cluster has none, and warns about conflicts. Never
+/// enables unclean leader election this way, because an operator may have disabled it for the cluster.
 pub(crate) async fn sync_cluster_settings(broker: &Broker, image: &Image) -> Result<(), SubmitError> {
     let mut operations = Vec::new();
     for (key, value) in cluster_settings(broker.settings()) {

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use crate::base::ids::TopicId;
 use crate::base::time::Millis;
 
-/// The earliest time at which any coordinator shard needs to be woken.
+/// The earliest deadline of any group or transaction coordinator on this broker.
 #[derive(Default)]
 pub(super) struct Alarm {
     at: Mutex<Option<Millis>>,
@@ -27,7 +27,7 @@ impl Alarm {
         *locked(&self.at)
     }
 
-    /// Clears the wake-up time. The caller must then poll every coordinator, so that each sets its deadline again.
+    /// Cancels the next wake-up of the coordinators' timer task. Each coordinator must then set its deadline again.
     pub fn reset(&self) {
         *locked(&self.at) = None;
     }

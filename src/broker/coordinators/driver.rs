@@ -1,4 +1,4 @@
-//! The background task that loads and activates all coordinator shards, and fires their timers.
+//! The background task that loads and activates this broker's group and transaction coordinators and runs timers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::base::ids::PartitionIndex;
 use crate::base::limits::{COORDINATOR_LOAD_THREADS, STANDBY_REPLAY_INTERVAL};
 use crate::broker::Broker;
 
-/// How long the driver task sleeps when no coordinator shard has a timer pending.
+/// How long the coordinators' background task sleeps when no timer is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
 /// Drives the group and transaction coordinators for as long as the broker runs.
@@ -59,7 +59,7 @@ impl<C: ShardStateMachine> Driver<'_, C> {
         }
     }
 
-    /// Runs the timers that are due, and retries shards that failed to load.
+    /// Runs the coordinator timers that are due, and retries loading the coordinators that failed to load.
     async fn on_alarm(&self) {
         self.coordinators.alarm.reset();
         self.advance_lagging().await;
@@ -74,7 +74,7 @@ impl<C: ShardStateMachine> Driver<'_, C> {
         }
     }
 
-    /// Periodically replays new records on standby coordinators. Replaying on every commit would be too costly.
+    /// Periodically replays new records on follower (standby) coordinators. Doing so on every commit costs too much.
     async fn replay_standbys(&self) {
         loop {
             self.coordinators.updates.wait().await;
@@ -94,7 +94,7 @@ impl<C: ShardStateMachine> Driver<'_, C> {
         loader.submit(Box::new(move || shard.advance())).await;
     }
 
-    /// Runs a short job for a shard on the worker thread that handles coordinator timers.
+    /// Runs a short job for one coordinator on the worker thread that handles coordinator timers.
     async fn run_job(&self, shard: &Arc<Shard<C>>, job: impl FnOnce(&Shard<C>) + Send + 'static) {
         let shard = Arc::clone(shard);
         self.ticker.submit(Box::new(move || job(&shard))).await;

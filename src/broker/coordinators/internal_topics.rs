@@ -82,7 +82,7 @@ impl Broker {
         C::coordinators(self).get(index).ok_or(ErrorCode::NotCoordinator)
     }
 
-    /// Returns the group or transaction coordinators whose partitions this broker leads.
+    /// Returns the group or transaction coordinator of each internal topic partition that this broker leads.
     pub(crate) fn coordinators<C: HostedCoordinator>(&self) -> Vec<Arc<Shard<C>>> {
         C::coordinators(self).all().into_iter().filter(|shard| shard.is_leader()).collect()
     }
@@ -141,7 +141,7 @@ fn ignore_already_exists(created: CreatedTopic) -> Result<(), SubmitError> {
 
 /// A kind of coordinator that every broker hosts.
 pub trait HostedCoordinator: ShardStateMachine {
-    /// Returns the shards of this kind on `broker`.
+    /// Returns the group coordinators or the transaction coordinators of `broker`, depending on `Self`.
     fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>>;
 }
 

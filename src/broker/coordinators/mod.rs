@@ -40,15 +40,15 @@ pub use internal_topics::HostedCoordinator;
 pub use shard::Shard;
 pub use state_machine::{GroupContext, ShardStateMachine, StepContext};
 
-/// All of this broker's shards for one kind of coordinator.
+/// This broker's group coordinators or transaction coordinators: one (a shard) per replica of the internal topic.
 pub struct Coordinators<C: ShardStateMachine> {
     context: Arc<BrokerContext>,
-    /// The resources that the shards' state machines share.
+    /// The resources that all coordinators of this kind share.
     shared: Arc<C::Context>,
-    /// The queue that reports which standby shards have new records to replay.
+    /// Reports which coordinators on follower replicas have new records to replay.
     updates: Arc<WatchQueue>,
     shards: Mutex<Shards<C>>,
-    /// The topic changes that the driver has not handled yet.
+    /// The topic changes that the coordinators have not been notified of yet.
     topics: Mutex<ChangedTopics>,
     metadata_changed: Notify,
     alarm: Arc<Alarm>,
@@ -62,7 +62,7 @@ impl<C: ShardStateMachine> Coordinators<C> {
         Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm }
     }
 
-    /// Adds and removes shards to match the internal topic's local replicas. Must run before `image` is published.
+    /// Keeps one coordinator for each local replica of the internal topic. Must run before `image` is published.
     pub(super) fn sync_shards(&self, image: &Image, partitions: &Partitions, images: &watch::Sender<Arc<Image>>) {
         let topic = image.topics().named(C::TOPIC.name);
         let all = topic.into_iter().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));
@@ -91,7 +91,7 @@ impl<C: ShardStateMachine> Coordinators<C> {
         self.shards().values().cloned().collect()
     }
 
-    /// Records topic changes and wakes the driver after the broker has applied new metadata.
+    /// Records which topics a metadata update changed, and wakes the coordinators' background task.
     pub(super) fn on_metadata(&self, topics: &ChangedTopics) {
         let mut pending = locked(&self.topics);
         pending.any |= topics.any;

@@ -1,4 +1,4 @@
-//! Passes requests from API handlers to a coordinator shard, and queues them while the shard is loading.
+//! Passes requests from API handlers to a group or transaction coordinator, and queues them while it is loading.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::coordinator::{Reply, RequestId};
 use crate::partition::PartitionError;
 use crate::wire::ErrorCode;
 
-/// The work that a request performs once the shard is loaded.
+/// The work that a queued request performs once its coordinator has loaded.
 type Action<C> = Box<dyn FnOnce(&Shard<C>, &mut ShardState<C>, LeaderEpoch) + Send>;
 
-/// A request that is waiting for its shard to load. It is dropped without a response if loading takes too long.
+/// A request that waits for its coordinator to load. It is dropped without a response if loading takes too long.
 pub(super) struct QueuedRequest<C: ShardStateMachine> {
     action: Action<C>,
     /// The leader epoch in which the request arrived.
@@ -37,7 +37,7 @@ impl<C: ShardStateMachine> QueuedRequest<C> {
     }
 }
 
-/// The immediate result of submitting a request to a shard.
+/// The immediate result of submitting a request to a group or transaction coordinator.
 enum Submission<T> {
     Done(T),
     Queued(oneshot::Receiver<T>),
@@ -60,7 +60,7 @@ impl<C: ShardStateMachine> Shard<C> {
         async move { shard.wait_for_result(submission).await?.wait_for_commit().await }
     }
 
-    /// Like `submit`, for a request that the state machine may respond to much later.
+    /// Runs a request that the coordinator may answer long after `action` has returned.
     pub(crate) fn submit_deferred<F>(
         self: &Arc<Self>,
         action: F,
@@ -104,8 +104,8 @@ impl<C: ShardStateMachine> Shard<C> {
         Submission::Queued(receiver)
     }
 
-    /// Waits for the result of a queued request. On timeout, returns COORDINATOR_LOAD_IN_PROGRESS only if the shard is
-    /// still loading. That error is otherwise avoided, because it makes some clients (kafkajs) start over.
+    /// Waits for a queued request's result. On timeout, returns COORDINATOR_LOAD_IN_PROGRESS only if the coordinator is
+    /// really still loading, because that error makes some clients (kafkajs) start over.
     async fn wait_for_result<T>(&self, submission: Submission<T>) -> Result<T, ErrorCode> {
         let result = match submission {
             Submission::Done(result) => return Ok(result),
@@ -121,7 +121,7 @@ impl<C: ShardStateMachine> Shard<C> {
         }
     }
 
-    /// Returns an error unless the shard can handle a request immediately. Used for requests that must not wait.
+    /// Fails unless the coordinator can handle a request immediately. Used for requests that must not wait.
     pub(crate) fn check_active(&self) -> Result<(), ErrorCode> {
         let active = ShardPhase::Active(self.current_epoch().ok_or(ErrorCode::NotCoordinator)?);
         if self.lock().phase == active { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
@@ -132,7 +132,7 @@ impl<C: ShardStateMachine> Shard<C> {
         self.partition.epoch_if_leader().filter(|epoch| self.partition.is_leader_in(*epoch))
     }
 
-    /// Defers `response` until the log is committed through offset `after`, which was written in `epoch`.
+    /// Holds `response` back until the record at offset `after`, written in leader epoch `epoch`, is committed.
     pub(super) fn defer_response<T>(
         &self,
         response: T,

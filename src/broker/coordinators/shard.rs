@@ -27,7 +27,7 @@ pub struct Shard<C: ShardStateMachine> {
     pub(super) context: Arc<BrokerContext>,
     shared: Arc<C::Context>,
     image: watch::Receiver<Arc<Image>>,
-    /// Fires when this shard is a standby and its partition has new records to replay.
+    /// Fires when the partition has new records for this coordinator to replay while it is not the leader.
     pub(super) watch: Arc<Watch>,
     pub(super) alarm: Arc<Alarm>,
     state: Mutex<ShardState<C>>,
@@ -38,19 +38,19 @@ pub(super) struct ShardState<C: ShardStateMachine> {
     pub machine: C,
     /// The offset of the next record to apply to the state machine.
     replayed: Offset,
-    /// The log's truncation count at the time of the last replay.
+    /// How many times the log had been truncated as of the last replay. Used to detect a new truncation.
     truncations: u64,
-    /// Requests that arrived before the shard was loaded.
+    /// Requests that arrived before the coordinator had loaded its state from the log.
     pub queued: Vec<QueuedRequest<C>>,
     /// Requests that the state machine will respond to later.
     pub deferred: BTreeMap<RequestId, oneshot::Sender<PendingResponse<C::Response>>>,
     next_request: u64,
 }
 
-/// The lifecycle phase of a shard.
+/// The lifecycle phase of a group or transaction coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ShardPhase {
-    /// The shard has not checked its partition yet.
+    /// The coordinator has not checked yet whether this broker leads its partition.
     New,
     /// Another broker leads the partition, or it has no leader.
     Standby,
@@ -77,7 +77,7 @@ impl<C: ShardStateMachine> ShardState<C> {
         RequestId(self.next_request)
     }
 
-    /// Discards all state except the requests that are waiting for the shard to load.
+    /// Discards the coordinator's state, but keeps the requests that are waiting for it to load.
     fn reset(&mut self) {
         let queued = std::mem::take(&mut self.queued);
         *self = Self { queued, next_request: self.next_request, ..Self::new() };
@@ -107,7 +107,7 @@ impl<C: ShardStateMachine> Shard<C> {
         })
     }
 
-    /// Replays the log, and activates or deactivates the shard to match the partition's leadership. Blocks on disk I/O.
+    /// Replays the log. Activates the coordinator if this broker leads its partition, else deactivates it. Blocks.
     pub(super) fn advance(&self) {
         loop {
             let led_epoch = self.partition.epoch_if_leader();
@@ -131,7 +131,7 @@ impl<C: ShardStateMachine> Shard<C> {
         self.partition.epoch_if_leader().is_some()
     }
 
-    /// Returns whether `advance` must run, because the leadership changed or the log could not be read.
+    /// Returns whether the coordinator must be updated, because its partition's leader changed or a log read failed.
     pub(super) fn is_behind(&self) -> bool {
         let led_epoch = self.partition.epoch_if_leader();
         let Some(state) = self.try_lock() else { return true };
@@ -151,12 +151,12 @@ impl<C: ShardStateMachine> Shard<C> {
         }
     }
 
-    /// Resets the shard after its partition was removed or went offline. Waiting clients must find another coordinator.
+    /// Resets the coordinator after its partition was removed or went offline. Waiting clients must find another one.
     pub(super) fn close(&self) {
         *self.lock() = ShardState::new();
     }
 
-    /// Prepares for replay and returns the offset to start from, or `None` if the shard is already active.
+    /// Prepares to replay the log. Returns the offset to start from, or `None` if the coordinator is already active.
     fn begin_replay(&self, led_epoch: Option<LeaderEpoch>, range: &ReplayRange) -> Option<Offset> {
         let mut state = self.lock();
         if led_epoch.is_some_and(|epoch| state.phase == ShardPhase::Active(epoch)) {
@@ -232,7 +232,7 @@ impl<C: ShardStateMachine> Shard<C> {
         }
     }
 
-    /// Activates the shard and runs the queued requests. Returns false if the shard has not finished loading.
+    /// Activates the coordinator and runs the queued requests. Returns false if it has not finished loading.
     fn try_activate(&self, epoch: LeaderEpoch, end: Offset) -> bool {
         let mut state = self.lock();
         if state.phase != ShardPhase::Loading(epoch) || state.replayed < end {
@@ -248,8 +248,8 @@ impl<C: ShardStateMachine> Shard<C> {
         true
     }
 
-    /// Locks the state, or returns `None` if it is already locked, in which case the caller uses a worker thread. The
-    /// lock can be held for a long time, so the thread that sends heartbeats must not wait for it.
+    /// Locks the state without blocking. Returns `None` if the lock is held; the caller then uses a worker thread. The
+    /// lock can be held for a long time, and waiting here could delay this broker's heartbeats.
     fn try_lock(&self) -> Option<MutexGuard<'_, ShardState<C>>> {
         match self.state.try_lock() {
             Ok(state) => Some(state),
@@ -285,7 +285,7 @@ impl<C: ShardStateMachine> Shard<C> {
         self.step(&mut state, epoch, |machine, env| machine.on_topics_changed(env, topics));
     }
 
-    /// Runs `action` on the state machine if the shard is still active in `epoch`.
+    /// Runs `action` on the coordinator's state machine if the coordinator is still active in leader epoch `epoch`.
     pub(in crate::broker) fn run_if_active(&self, epoch: LeaderEpoch, action: impl FnOnce(&mut C, &mut C::Env<'_>)) {
         let mut state = self.lock();
         if state.phase == ShardPhase::Active(epoch) {
@@ -307,7 +307,7 @@ impl<C: ShardStateMachine> Shard<C> {
         self.partition.epoch_if_leader() == Some(epoch)
     }
 
-    /// Runs `action` on the state machine, then delivers any responses that `action` produced for deferred requests.
+    /// Runs `action` on the coordinator, then delivers any responses that it produced for earlier, waiting requests.
     pub(super) fn step<T>(
         &self,
         state: &mut ShardState<C>,
@@ -347,7 +347,7 @@ impl<C: ShardStateMachine> Shard<C> {
 /// The maximum number of bytes that a coordinator record needs in addition to its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 24;
 
-/// The `CoordinatorLog` through which an active shard appends to its partition.
+/// The `CoordinatorLog` through which an active coordinator appends to its partition of the internal topic.
 struct PartitionLog<'a> {
     partition: &'a Arc<Partition>,
     epoch: LeaderEpoch,
@@ -426,7 +426,7 @@ impl CoordinatorLog for PartitionLog<'_> {
     }
 }
 
-/// Converts a partition error to an `AppendError`, because partition error codes would mislead clients here.
+/// Converts a partition's error to a coordinator's error. The partition's error code would mislead the client.
 fn append_error(error: &PartitionError) -> AppendError {
     match error {
         PartitionError::Record(RecordError::TooLarge { .. }) => AppendError::TooLarge,

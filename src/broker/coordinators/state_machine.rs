@@ -25,12 +25,12 @@ pub trait ShardStateMachine: Default + Send + 'static {
     const TOPIC: &'static InternalTopic;
     /// Resources specific to this kind of coordinator, such as its settings.
     type Context: Send + Sync + 'static;
-    /// The environment that the state machine's methods use during one step.
+    /// The context that is passed to the state machine's methods for the duration of one call.
     type Env<'a>;
-    /// The response type of deferred requests.
+    /// The response to a request that the coordinator answers later rather than immediately.
     type Response: Send + 'static;
 
-    /// Runs `action` on the state machine with a fresh `Env`.
+    /// Builds the context (`Env`) for one call into the state machine, and runs `action` with it.
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Self::Env<'_>) -> T) -> T;
 
     /// Applies one record from the log.
@@ -189,7 +189,7 @@ pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings 
     }
 }
 
-/// Returns a setting only if the operator set it explicitly, so that Dohle can use a better default than Kafka's.
+/// Returns a setting's value, or `None` if it is not set explicitly. The caller can then apply its own default.
 fn explicit_value(node: &ResolvedConfig, name: KeyName<i64>) -> Option<u64> {
     (*node.origin(name) != Origin::Default).then(|| node.number(name).unsigned_abs())
 }

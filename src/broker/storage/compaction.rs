@@ -155,7 +155,7 @@ fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>
         Ok(outcome) => (Some(pass), Ok(outcome)),
         Err(reason) => {
             partition.on_compaction_failed();
-            let cleanup = pass.abort().map_err(|error| format!("{reason}; aborting the compaction failed: {error}"));
+            let cleanup = pass.abort().map_err(|error| format!("{reason}; failed to abort the compaction: {error}"));
             (None, Err(cleanup.err().unwrap_or(reason)))
         }
     }

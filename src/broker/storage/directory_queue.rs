@@ -15,7 +15,7 @@ use crate::base::ids::{PartitionIndex, TopicId};
 
 pub(crate) type PartitionKey = (TopicId, PartitionIndex);
 
-/// Partitions become available in groups of this size while a large topic is being created.
+/// Maximum number of logs opened per batch, so that a large new topic becomes available gradually.
 const OPENS_PER_BATCH: usize = 256;
 
 /// The queue of directories to create or remove. A replica has at most one creation and one removal queued.

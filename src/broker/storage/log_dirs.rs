@@ -43,10 +43,10 @@ pub struct LogDirs {
     is_loaded: AtomicBool,
     /// Whether removed partitions may still have files to delete. Initially true, as a previous run may have left some.
     has_discarded: AtomicBool,
-    /// The stray replicas that the last call to `review_strays` found.
+    /// The replicas that are kept on disk although they are not assigned to this broker, as of the last disk scan.
     strays: watch::Sender<Option<Arc<Strays>>>,
     are_strays_changed: AtomicBool,
-    /// False if no log directory has had a stray replica since startup.
+    /// False if no log directory has held an unassigned (stray) replica since startup.
     may_have_strays: AtomicBool,
     last_run: Mutex<last_run::LastRun>,
 }
@@ -282,7 +282,7 @@ impl LogDirs {
         Ok((emptiest.ok_or_else(no_dir)?, false))
     }
 
-    /// Returns the log directory that holds the partition, if any. Sets aside a replica with the wrong topic id.
+    /// Returns the log directory that holds the partition, if any. A log with another topic id is moved out of the way.
     fn dir_for_existing(
         &self,
         topic: TopicId,
@@ -301,8 +301,8 @@ impl LogDirs {
         Ok(holder)
     }
 
-    /// Reads the topic id from a partition's directory in `dir`, if any. To avoid discarding a valid log, fails if the
-    /// id is malformed, nearly equals the expected `topic`, or is missing although the log has durable records.
+    /// Reads the topic id from a partition's directory in `dir`. Fails if the id looks corrupt, so that a valid log is
+    /// not discarded: the id is malformed, almost equal to `topic`, or missing from a log with flushed records.
     fn read_topic_id(
         &self,
         dir: &Dir,
@@ -391,7 +391,7 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Returns whether `remove_discarded` has work to do.
+    /// Returns whether removed partitions may still have files to delete.
     pub fn has_discarded(&self) -> bool {
         self.has_discarded.load(Ordering::Relaxed)
     }
@@ -487,8 +487,8 @@ impl LogDirs {
     }
 }
 
-/// Builds the error for a partition that has a log in two log directories. Either log may be the current one. This
-/// happens if a removed replica's log directory was unwritable, and the replica was later recreated in another.
+/// Builds the error for a partition found in two log directories, where either log may be the current one. This happens
+/// if the old log could not be deleted and the replica was later recreated in another log directory.
 fn duplicate_log_error(dirs: [&Dir; 2], name: &str, index: PartitionIndex) -> PartitionError {
     let [first, second] = dirs.map(|dir| dir.files.partition_path(name, index).display().to_string());
     PartitionError::Storage(format!(

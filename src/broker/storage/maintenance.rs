@@ -37,7 +37,7 @@ pub(crate) struct LogMaintenance {
     next_round: Instant,
 }
 
-/// The follow-up work from one maintenance round.
+/// The work that remains after a retention check of several partitions: later checks, flushes and compactions.
 pub(crate) struct MaintenanceOutcome {
     /// Each checked partition, with the delay until its next check.
     checked: Vec<(Arc<Partition>, Option<Duration>)>,
@@ -62,12 +62,12 @@ impl LogMaintenance {
         }
     }
 
-    /// Schedules a partition for the next round.
+    /// Schedules a partition to be checked for expired segments as soon as possible.
     pub(crate) fn schedule_now(&mut self, partition: &Arc<Partition>) {
         self.schedule(partition, Instant::now());
     }
 
-    /// Returns the time of the next round, or `None` if nothing is scheduled.
+    /// Returns when the next partition check or file deletion is due, or `None` if nothing is scheduled.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let next_check = self.by_time.keys().next().map(|(at, _)| *at);
         let next_removal = self.obsolete.keys().next().map(|(at, _)| *at);
@@ -91,7 +91,7 @@ impl LogMaintenance {
         }
     }
 
-    /// Schedules the follow-up work from a finished round.
+    /// Schedules the later partition checks and file deletions that a finished retention check asked for.
     pub(crate) fn finish_round(&mut self, outcome: MaintenanceOutcome) {
         let now = Instant::now();
         for (partition, delay) in outcome.checked {

@@ -1,4 +1,4 @@
-//! Detects partitions that would restart empty because the disk or directory of their last complete replica is gone.
+//! Detects partitions that would come back empty because the last replica with all their records has lost its files.
 //!
 //! Leader election for such partitions follows rule 4 in `controller/elections.rs`.
 

@@ -44,13 +44,13 @@ struct Attempt {
     remaining: Vec<PartitionName>,
 }
 
-/// Limits on concurrent transaction marker writes. Retries have a separate limit, as a retry may block for seconds.
+/// Concurrency limits for writing transaction markers. Retries have their own limit, as they may block for seconds.
 struct Permits {
     first: Semaphore,
     retry: Semaphore,
 }
 
-/// Completes transactions until the broker stops. Runs on a reactor thread, if any, to avoid delaying Raft.
+/// Writes pending transaction markers until the broker stops. Uses another thread if possible, so Raft is not delayed.
 pub(in crate::broker) async fn run(broker: Broker, completions: Arc<CompletionQueue>) {
     let Some(reactor) = broker.0.context.next_reactor() else { return complete_all(&broker, &completions).await };
     // Cancelling this task drops `_running`, which stops the task that is spawned on the reactor below.
@@ -84,7 +84,7 @@ async fn complete_all(broker: &Broker, completions: &CompletionQueue) {
     }
 }
 
-/// Fetches producer ids on demand. A producer at the maximum epoch needs a new id to end a transaction.
+/// Fetches producer ids on demand. Ending a transaction needs a new id if the producer's epoch is exhausted.
 pub(in crate::broker) async fn refill_producer_ids(broker: Broker) {
     loop {
         broker.0.producer_ids.refill_needed.notified().await;

@@ -12,7 +12,7 @@ use crate::config::{ResolvedConfig, key};
 use crate::coordinator::transaction::{Env, MarkerRequest, TransactionSettings, TxnCoordinatorShard, TxnResponse};
 use crate::wire::DecodeError;
 
-/// The resources that all transaction coordinator shards of a broker share.
+/// The resources that all transaction coordinators of a broker share.
 pub struct TransactionContext {
     pub settings: TransactionSettings,
     pub producer_ids: Arc<ProducerIds>,
@@ -82,7 +82,7 @@ pub struct CompletionQueue {
     pub pushed: Notify,
 }
 
-/// A transaction whose markers must be written, and the coordinator shard that decided its outcome.
+/// A transaction whose markers must be written, and the coordinator that decided its outcome.
 pub struct TxnCompletion {
     /// The coordinator's partition of `__transaction_state`.
     pub partition: PartitionIndex,

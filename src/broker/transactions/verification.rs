@@ -1,4 +1,4 @@
-//! Asks the coordinator whether a partition is in a transaction, before appending the transaction's first batch.
+//! Before a transaction's first batch is appended, asks the coordinator whether the transaction includes the partition.
 //!
 //! Otherwise a delayed batch could reopen a transaction that has already ended, leaving it hanging (KIP-890). Older
 //! clients add the partition to the transaction themselves. For newer clients, the verification request adds it.
@@ -46,7 +46,7 @@ pub(crate) struct TransactionClaim {
 }
 
 impl Broker {
-    /// Verifies that the partitions are in the claimed transaction. Returns one error code per partition, in order.
+    /// Verifies that the partitions are in the producer's transaction. Returns one error code per partition, in order.
     pub(crate) async fn verify_transaction(
         &self,
         claim: &TransactionClaim,

@@ -93,8 +93,8 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
             info.push(["  unavailable voter".into(), format!("node {}: {problem}", voter.node_id)]);
         }
     }
-    let metadata = format!("applied index {}, feature level {}", status.applied_index, status.feature_level);
-    info.push(["metadata".into(), metadata]);
+    let (index, level) = (status.applied_index, status.feature_level);
+    info.push(["metadata".into(), format!("applied index {index}, feature level {level}")]);
     info.push(["topics".into(), status.topics.to_string()]);
     info.push(["partitions".into(), counts.total.to_string()]);
     info.push(["  under-replicated".into(), counts.under_replicated.to_string()]);
@@ -108,8 +108,8 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
         info.push(["  awaiting recovery".into(), format!("{} ({hint})", status.partitions_awaiting_recovery)]);
     }
     for replica in status.offline_replicas.iter().take(MAX_OFFLINE_SHOWN) {
-        let detail = format!("{}-{} on this node: {}", replica.topic, replica.partition, replica.reason);
-        info.push(["  offline replica".into(), detail]);
+        let (topic, partition, reason) = (&replica.topic, replica.partition, &replica.reason);
+        info.push(["  offline replica".into(), format!("{topic}-{partition} on this node: {reason}")]);
     }
     if let Some(more) = status.offline_replicas.len().checked_sub(MAX_OFFLINE_SHOWN).filter(|more| *more > 0) {
         info.push(["".into(), format!("and {more} more offline replicas (use -o json to list all)")]);
@@ -169,7 +169,8 @@ fn format_upgrade(upgrade: &UpgradeStatus) -> String {
         let version = node.version.clone().unwrap_or_default();
         table.push([node.node_id.to_string(), version, format!("{}", node.max_feature_level)]);
     }
-    format!("{}\nthe cluster is at feature level {}; {}\n", table.render(), upgrade.feature_level, next_step(upgrade))
+    let (table, level, advice) = (table.render(), upgrade.feature_level, next_step(upgrade));
+    format!("{table}\nthe cluster is at feature level {level}; {advice}\n")
 }
 
 fn next_step(UpgradeStatus { feature_level, nodes }: &UpgradeStatus) -> String {

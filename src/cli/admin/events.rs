@@ -59,36 +59,36 @@ pub(super) fn format_event(event: &Event) -> String {
 fn describe(kind: &Kind) -> String {
     match kind {
         Kind::LeaderChanged(e) => {
-            let change = format_change(&id_or_none(e.before), &id_or_none(e.after));
-            format!("partition {}-{}: leader {change}epoch {}", e.topic, e.partition, e.leader_epoch)
+            let change = format_change(&id_or_none(e.before), &id_or_none(e.after), e.leader_epoch);
+            format!("partition {topic}-{partition}: leader {change}", topic = e.topic, partition = e.partition)
         }
         Kind::IsrChanged(e) => {
             let (before, after, elr) = (format_ids(&e.before), format_ids(&e.after), format_ids(&e.elr));
-            format!("partition {}-{}: ISR {before} -> {after}, ELR {elr}", e.topic, e.partition)
+            format!("partition {topic}-{id}: ISR {before} -> {after}, ELR {elr}", topic = e.topic, id = e.partition)
         }
         Kind::NodeChanged(e) => {
             let [before, after] = [e.before, e.after].map(words::node_state).map(|state| match state.as_str() {
                 "unspecified" => "unregistered".to_owned(),
                 _ => state,
             });
-            let change = if before == after { "updated".to_owned() } else { format!("{before} -> {after}") };
+            let change = if before != after { format!("{before} -> {after}") } else { "updated".to_owned() };
             let draining = if e.draining { ", draining" } else { "" };
             let full: String = e.full_log_dirs.iter().map(|dir| format!(", {dir} is full")).collect();
-            format!("node {}: {change}{draining}{full}, epoch {}", e.node_id, e.broker_epoch)
+            format!("node {node}: {change}{draining}{full}, epoch {epoch}", node = e.node_id, epoch = e.broker_epoch)
         }
         Kind::ControllerChanged(e) => {
-            format!("controller: {}epoch {}", format_change(&id_or_none(e.before), &e.after.to_string()), e.epoch)
+            format!("controller: {}", format_change(&id_or_none(e.before), &e.after.to_string(), e.epoch))
         }
         Kind::TopicChanged(e) => {
-            let change = words::change(e.change);
-            format!("topic {}: {change}, partitions {}, id {}", e.topic, e.partitions, e.topic_id)
+            let (change, count) = (words::change(e.change), e.partitions);
+            format!("topic {topic}: {change}, partitions {count}, id {id}", topic = e.topic, id = e.topic_id)
         }
     }
 }
 
-/// Returns `"before -> after, "`, or an empty string if the value did not change.
-fn format_change(before: &str, after: &str) -> String {
-    if before == after { String::new() } else { format!("{before} -> {after}, ") }
+/// Describes a new epoch of a leader or controller. The old and the new node are shown only if they differ.
+fn format_change(before: &str, after: &str, epoch: impl std::fmt::Display) -> String {
+    if before == after { format!("epoch {epoch}") } else { format!("{before} -> {after}, epoch {epoch}") }
 }
 
 fn format_ids(nodes: &[i32]) -> String {

@@ -1,4 +1,4 @@
-//! `dohle health`: checks whether a node is ready. Useful in supervisors and containers that lack an HTTP client.
+//! `dohle health`: checks whether a node is ready. It serves as a probe where no HTTP client is installed.
 
 use axum::body::{Body, to_bytes};
 use clap::Args;
@@ -52,7 +52,8 @@ fn format_ready(Readiness { status, degraded, .. }: &Readiness) -> String {
 }
 
 pub(super) fn format_not_ready(readiness: &Readiness) -> String {
-    format!("node is {}; unmet conditions: {}", readiness.status, readiness.missing.join(", "))
+    let conditions = readiness.missing.join(", ");
+    format!("node is {status}; unmet conditions: {conditions}", status = readiness.status)
 }
 
 /// Requests `/readyz` over the existing gRPC connection. The admin port serves both gRPC and plain HTTP.

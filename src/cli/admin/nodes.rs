@@ -165,10 +165,8 @@ pub(super) async fn run(
 }
 
 fn format_can_stop(impact: &CanStopReply) -> String {
-    format!(
-        "node {} can be stopped safely; the quorum would tolerate {} more failure(s)\n",
-        impact.node_id, impact.failure_tolerance
-    )
+    let CanStopReply { node_id, failure_tolerance, .. } = impact;
+    format!("node {node_id} can be stopped safely; the quorum would tolerate {failure_tolerance} more failure(s)\n")
 }
 
 /// Prepares a node to stop permanently: moves its leaders and replicas away and removes it from the quorum.

@@ -24,7 +24,7 @@ pub(in crate::cli) struct Operator {
 }
 
 impl Operator {
-    /// Creates an operator that connects to the admin port at `address`. The node there must stay up during commands.
+    /// Creates a client for the admin port at `address`. That node must stay up while commands run.
     pub(in crate::cli) fn new(address: String, world: &World, timeout: Duration) -> Self {
         Self { world: world.clone(), address, timeout }
     }

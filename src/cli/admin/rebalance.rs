@@ -139,7 +139,7 @@ pub(super) async fn run(
         }
         RebalanceCommand::Apply(limit) => {
             let sizes = fetch_sizes(admin, world).await.unwrap_or_else(|error| {
-                console.eprintln(&format!("warning: balancing without partition sizes: {}", error.message));
+                console.eprintln(&format!("warning: partition sizes are unavailable: {}", error.message));
                 Sizes::new()
             });
             let first_plan = fetch_plan(admin, &[], &sizes).await?;
@@ -188,7 +188,7 @@ pub(super) async fn reassign(
     }
 }
 
-/// Returns the planned moves of partitions that are already moving, plus as many new moves as `limit` allows.
+/// Selects the moves to submit from `plan`: those of partitions already moving, plus new ones up to `limit`.
 fn next_moves(plan: Vec<Reassignment>, moving: &BTreeSet<(String, i32)>, limit: MoveLimit) -> Vec<Reassignment> {
     let (mut next, new): (Vec<_>, Vec<_>) =
         plan.into_iter().partition(|m| moving.contains(&(m.topic.clone(), m.partition)));
@@ -228,8 +228,8 @@ async fn start_moves(admin: &AdminClient, partitions: Vec<Reassignment>) -> Resu
     match reply.rejected.first() {
         None => Ok(()),
         Some(rejected) => {
-            let message = format!("failed to move {}-{}: {}", rejected.topic, rejected.partition, rejected.reason);
-            Err(CliError { exit: Exit::Failed, message })
+            let (topic, partition, reason) = (&rejected.topic, rejected.partition, &rejected.reason);
+            Err(CliError { exit: Exit::Failed, message: format!("failed to move {topic}-{partition}: {reason}") })
         }
     }
 }

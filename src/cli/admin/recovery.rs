@@ -94,8 +94,8 @@ pub(super) async fn backup(
     let report = json!({
         "cluster_id": cluster.id.to_string(), "metadata_index": index.0, "topics": topics, "bytes": bytes.len(),
     });
-    let text =
-        format!("wrote {}: metadata index {index}, topic count {topics}, {} bytes\n", file.display(), bytes.len());
+    let (path, size) = (file.display(), bytes.len());
+    let text = format!("wrote {path}: metadata index {index}, topic count {topics}, {size} bytes\n");
     Ok(render(&report, output, |_| text))
 }
 
@@ -129,7 +129,7 @@ pub(super) async fn recover(
     finish(&recovery, (!yes).then_some(unconfirmed), world, output, console)
 }
 
-/// Prints a summary of the recovery, then commits it. If `unconfirmed` is set, returns that error without committing.
+/// Prints a summary of the prepared metadata recovery and applies it. Fails instead if `unconfirmed` holds a message.
 fn finish(
     recovery: &PreparedRecovery,
     unconfirmed: Option<&str>,

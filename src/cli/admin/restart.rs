@@ -55,10 +55,10 @@ pub(super) async fn run(
         let report = restart(&lab, node, world, timeout).await?;
         let line = match target.output {
             Output::Json => to_json(&report, serde_json::to_string),
-            Output::Table => format!(
-                "restarted node {} after {} ms; all replicas in sync after {} ms",
-                report.node, report.downtime_ms, report.recovery_ms
-            ),
+            Output::Table => {
+                let (node, downtime, recovery) = (report.node, report.downtime_ms, report.recovery_ms);
+                format!("restarted node {node} after {downtime} ms; all replicas in sync after {recovery} ms")
+            }
         };
         if console.println(&line).is_err() {
             return Ok(()); // stdout was closed, for example by `head`

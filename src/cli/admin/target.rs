@@ -91,7 +91,7 @@ impl AdminClient {
         }
     }
 
-    /// Returns the channel for constructing gRPC service clients.
+    /// Returns the connection from which gRPC service clients are built.
     pub(super) fn channel(&self) -> Channel {
         self.channel.clone()
     }
@@ -237,7 +237,7 @@ impl From<ClientError> for CliError {
 /// Returns a "does not exist" error for `id` that suggests the most similar name in `existing`, if any.
 pub(super) fn not_found(kind: &str, id: &str, existing: &[Text]) -> CliError {
     let hint = nearest(id, existing.iter().map(Text::as_str)).map(|hint| format!("\nhint: did you mean {hint}?"));
-    let message = format!("{kind} {id} does not exist{}", hint.unwrap_or_default());
+    let message = format!("{kind} {id} does not exist{hint}", hint = hint.unwrap_or_default());
     CliError { exit: Exit::NotFound, message }
 }
 

@@ -72,7 +72,7 @@ fn header(correlation_id: i32) -> RequestHeader {
     request_header(ApiKey::OffsetCommit, VERSION, correlation_id)
 }
 
-/// Commits one offset to get the group and its coordinator ready. Returns the coordinator's address.
+/// Commits one offset, so that the group exists before measuring starts. Returns its coordinator's address.
 pub(super) async fn prepare(
     cluster: &KafkaCluster,
     group: &Text,

@@ -389,7 +389,7 @@ struct CpuTimes {
 }
 
 impl CpuTimes {
-    /// Returns the CPU time used since `before`. Write-back threads come and go, so each is compared separately.
+    /// Returns the CPU time used since `before`. Kernel write-back threads start and exit, so it subtracts per thread.
     fn since(mut self, before: &Self) -> Self {
         self.server = self.server.saturating_sub(before.server);
         for (thread, time) in &mut self.write_back {

@@ -31,7 +31,7 @@ pub(super) struct ChaosStep {
 /// How long to wait before the first fault, so that the producers can write some records first.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// The range of the random delay between two steps.
+/// The range of the random delay between two consecutive actions in the fault schedule.
 const STEP_DELAY_MS: std::ops::Range<u64> = 100..1_500;
 
 /// Generates a fault schedule from `seed`, in time order. The last steps restore every node that is still down.
@@ -58,7 +58,7 @@ pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) ->
     steps
 }
 
-/// Randomly decides whether to take down another node, given how many are already down.
+/// Randomly decides whether to inject a fault next. The more nodes are already `down`, the less likely that is.
 fn should_inject(down: usize, rng: &mut Rng) -> bool {
     match down {
         0 => true,

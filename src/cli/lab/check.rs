@@ -57,7 +57,8 @@ impl RecordStamp {
 impl fmt::Display for RecordStamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ProducerPartition { partition, producer } = self.lane;
-        write!(f, "lab {:016x} {producer} {partition} {} {}", self.run.0, self.seq.0, self.sent_at.0)
+        let (run_id, sequence, sent_at) = (self.run.0, self.seq.0, self.sent_at.0);
+        write!(f, "lab {run_id:016x} {producer} {partition} {sequence} {sent_at}")
     }
 }
 
@@ -145,7 +146,7 @@ impl ReadHistory {
         }
     }
 
-    /// Tracks a consumed record. Returns its producer, partition and sequence, unless it is unexpected or a duplicate.
+    /// Notes a consumed record. Returns its producer, partition and sequence, or `None` for a duplicate or foreign one.
     pub(super) fn on_record(
         &mut self,
         partition: PartitionIndex,
@@ -191,7 +192,7 @@ impl ReadHistory {
         self.found.contains_key(&(lane, seq))
     }
 
-    /// Compares the records in this history with the acknowledged writes and with what an earlier consumer read.
+    /// Finds anomalies by comparing these reads with the acknowledged `writes` and an `earlier` consumer's reads.
     pub(super) fn compare(&self, writes: &WriteHistory, earlier: &Self) -> Findings {
         let is_same_run = self.run == writes.run && self.run == earlier.run;
         assert!(is_same_run, "the compared histories must belong to the same run");
@@ -241,7 +242,7 @@ pub(super) struct Findings {
     pub(super) reordered: u64,
     /// Records stored at a different offset than the acknowledged one.
     pub(super) wrong_offset: u64,
-    /// Records on which the live consumer and the final read disagree, plus records with a non-consecutive offset.
+    /// Records read during the run that were later missing or at another offset, plus jumps in the offsets read.
     pub(super) inconsistent: u64,
     /// The number of records that are not from this lab run or were found in the wrong partition.
     pub(super) unexpected: u64,
@@ -263,7 +264,7 @@ impl Findings {
     }
 }
 
-/// Checks reads against acknowledged writes while the load is still running.
+/// Checks consumed records against acknowledged writes while the lab's producers are still running.
 #[derive(Clone, Debug)]
 pub(super) struct LiveChecker {
     pub(super) writes: WriteHistory,

@@ -1,5 +1,5 @@
-//! Injects faults (kill, stop, pause) into lab nodes and records them in the timeline. Also generates the CPU load of
-//! the `saturated` scenario.
+//! Kills, stops or pauses the nodes of the `dohle lab` test cluster, and records these faults for the report. Also
+//! generates the CPU load of the `saturated` scenario.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::wire::messages::metadata::MetadataRequest;
 /// The timeout for looking up the active controller.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Injects a fault into a node and waits until the node is down. Records both events in the timeline.
+/// Applies `fault` to a node and waits until the node is down. Records both events for the lab's report.
 pub(super) async fn inject_fault(
     node: NodeId,
     fault: FaultReport,
@@ -37,7 +37,7 @@ pub(super) async fn inject_fault(
     Ok(())
 }
 
-/// Kills, stops or pauses a node without recording the fault.
+/// Kills, stops or pauses a node, as `fault` specifies, without recording this for the lab's report.
 pub(super) async fn apply_fault(node: NodeId, fault: FaultReport, nodes: &mut LabNodes) -> Result<(), LabError> {
     match fault {
         FaultReport::Killed => nodes.kill(node).await,
@@ -53,7 +53,7 @@ pub(super) async fn find_controller(cluster: &KafkaCluster) -> Option<NodeId> {
     Some(NodeId(response.controller_id)).filter(|node| node.0 >= 0)
 }
 
-/// Restarts a node and records the restart in the timeline.
+/// Restarts a node and records the restart for the lab's report.
 pub(super) fn restart(node: NodeId, nodes: &mut LabNodes, load: &Load) -> Result<(), LabError> {
     nodes.spawn(node)?;
     load.recorder().record(LabEvent::Restored { node });

@@ -1,4 +1,4 @@
-//! Measures failover time with a fresh client, which has no request in flight when the leader is paused.
+//! Measures failover time with a new client that has no request in flight when the partition leader is paused.
 //!
 //! A client that is waiting for a paused node blocks until its own request timeout, however quickly a new leader is
 //! elected. A fresh client therefore shows how long the cluster itself takes to recover.
@@ -22,7 +22,7 @@ pub(super) const TOPIC: Text = Text::from_static("lab-newcomers");
 /// The interval between metadata requests while waiting for new leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A client that measures failover by writing to the partitions a paused node led, without contacting that node.
+/// A client that times a failover. It writes to a paused node's former partitions and never contacts that node.
 pub(super) struct FreshClient {
     node: NodeId,
     led: BTreeSet<PartitionIndex>,
@@ -38,8 +38,8 @@ impl FreshClient {
         Self { node, led: led_by(cluster.topic(&TOPIC), node), client }
     }
 
-    /// Writes to the paused node's partitions once they have new leaders. Returns the milliseconds from `since` to the
-    /// last acknowledgement.
+    /// Waits for the paused node's partitions to get new leaders, then writes to them. Returns the milliseconds from
+    /// `since` until all writes are acknowledged, or `None` on failure or if the node led no partitions.
     pub(super) async fn time_write(&self, since: Instant, max_wait: Duration) -> Option<u64> {
         if self.led.is_empty() {
             return None;

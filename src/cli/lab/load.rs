@@ -56,7 +56,7 @@ pub(super) struct Load {
     _poller: Task,
 }
 
-/// A shared handle through which the load's tasks record their results.
+/// A shared handle through which the lab's producers and consumer record what they observe.
 #[derive(Clone)]
 pub(super) struct Recorder {
     started: Instant,
@@ -80,7 +80,7 @@ impl Recorder {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the time since the load started.
+    /// Returns the time since the lab's clients started.
     pub(super) fn now(&self) -> Duration {
         self.started.elapsed()
     }
@@ -91,7 +91,7 @@ impl Recorder {
 }
 
 impl Load {
-    /// Starts the load on the existing lab topic. `rate` is the total records per second over all producers.
+    /// Starts the lab's producers and consumer. The topic must exist. `rate` is the total records per second.
     pub(super) fn start(world: &World, cluster: &KafkaCluster, producers: u32, rate: u32) -> Self {
         let run = RunId(world.entropy.next_u64());
         let recorder = Recorder::new(run);
@@ -222,7 +222,7 @@ impl LoadProducer {
     }
 }
 
-/// Consumes the lab topic during the run and passes each record to the live checker.
+/// Consumes the lab's topic while the producers run, and checks each record against the acknowledged writes.
 async fn consume_live(cluster: KafkaCluster, recorder: Recorder) {
     let mut consumer = Consumer::assign(&cluster, partitions().map(|partition| (partition, Offset(0))));
     loop {

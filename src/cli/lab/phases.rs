@@ -1,4 +1,4 @@
-//! Extracts the timing of each failover phase from the nodes' logs.
+//! Reads from the nodes' logs how long it took to detect a failure, elect a controller and elect partition leaders.
 //!
 //! All lab nodes run on one machine, so their timestamps are comparable.
 
@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::base::clock::WallMillis;
 use crate::base::ids::NodeId;
 
-/// The milliseconds from a fault to each failover phase, or `None` if the phase was not observed.
+/// The milliseconds from a node's failure to each step of the failover, such as fencing. `None` if not observed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
 pub(super) struct FailoverPhases {
     /// The time until a controller decided to fence the node.
@@ -20,12 +20,12 @@ pub(super) struct FailoverPhases {
     pub(super) new_leader_ms: Option<u64>,
     /// The time until the new leaders acknowledged writes from a newly created client, if the scenario measures this.
     pub(super) fresh_write_ms: Option<u64>,
-    /// The time until a topic could be created, which shows that a controller was reachable. `None` if not measured.
+    /// The time until a CreateTopics request succeeded, which requires an active controller. `None` if not measured.
     pub(super) create_topic_ms: Option<u64>,
 }
 
 impl FailoverPhases {
-    /// Finds the failover phases in the logs, for a node that failed at `fault_time`.
+    /// Reads from the logs how long after `fault_time` the failed `node` was fenced and replaced as leader.
     pub(super) fn from_logs(node: NodeId, fault_time: WallMillis, logs: &[String]) -> Self {
         let fencing = format!("event=\"node.fencing\" node={node} ");
         let first = |pattern: &str| {

@@ -108,7 +108,7 @@ impl LabNodes {
         Ok(())
     }
 
-    /// Deletes a stopped node's data directory. Uses a worker thread, so that a slow deletion does not stall the load.
+    /// Deletes a stopped node's data directory on a worker thread, so that the lab's clients are not blocked.
     pub(super) async fn wipe(&self, node: NodeId) -> Result<(), LabError> {
         let (disk, dir) = (Arc::clone(&self.world.disk), self.data_dir(node));
         let worker = self.world.executor.worker("lab.wipe");
@@ -208,7 +208,7 @@ impl LabNodes {
         LabManifest::new(&self.dir.path, self.nodes.iter().filter_map(entry).collect())
     }
 
-    /// Restarts a node that something other than the lab shut down gracefully. Returns its id, if there is such a node.
+    /// Restarts one node that exited cleanly although the lab did not stop it. Returns its id, or `None` if none did.
     pub(super) fn supervise(&mut self) -> Result<Option<NodeId>, LabError> {
         for node in self.ids() {
             if self.has_stopped(node)? {
@@ -319,8 +319,8 @@ async fn probe(world: &World, admin: &str) -> io::Result<String> {
     Ok(response)
 }
 
-/// Finds `count` consecutive free ports outside the ephemeral range. An outgoing connection could take an ephemeral
-/// port before the node binds it. A client could also connect to itself on that port while the node is down.
+/// Finds `count` consecutive free ports. Avoids the OS's ephemeral range, where an outgoing connection could take a
+/// port before the node binds it, or could connect to itself while the node is down.
 async fn find_free_addresses(world: &World, count: u16) -> io::Result<Vec<String>> {
     let mut last_error = io::Error::other("no ports were tried");
     for _ in 0..MAX_PORT_ATTEMPTS {

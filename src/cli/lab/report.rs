@@ -70,7 +70,7 @@ pub(super) enum ClusterChange {
 pub(super) struct WriteGap {
     #[serde(rename = "gap_ms", serialize_with = "serialize_ms")]
     duration: Duration,
-    /// The end of the gap, as time since the load started.
+    /// When the partition resumed acknowledging writes, measured from the start of the lab's workload.
     #[serde(rename = "gap_until_ms", serialize_with = "serialize_ms")]
     until: Duration,
     #[serde(rename = "gap_partition", serialize_with = "serialize_partition")]
@@ -100,7 +100,7 @@ pub(super) enum LabEvent {
         #[serde(rename = "first_ack_ms", serialize_with = "serialize_ms")]
         first: Duration,
     },
-    /// The timing of a failover's phases, taken from the nodes' logs.
+    /// How long the steps of a failover took, such as fencing the node and electing leaders, according to the logs.
     Failover {
         #[serde(serialize_with = "serialize_node")]
         node: NodeId,
@@ -126,7 +126,7 @@ pub(super) enum LabEvent {
     Voters {
         nodes: Vec<i32>,
     },
-    /// The CPU stress phase ended. Holds the counts of fencings, unresponsive nodes and controller changes.
+    /// The CPU stress test ended. Counts how often nodes were fenced or unresponsive, and controllers were elected.
     SaturationEnded {
         fenced: usize,
         suspected: usize,
@@ -141,7 +141,7 @@ struct Outage {
     node: NodeId,
     fault: FaultReport,
     since: Duration,
-    /// The time when the node was confirmed down. Only writes sent after this time count as a recovery.
+    /// When the node was confirmed down. A partition has recovered once it acknowledges a write sent after this time.
     down_at: Option<Duration>,
     /// The partitions that have not recovered yet, each with the time of its latest acknowledgement.
     waiting: BTreeMap<PartitionIndex, Duration>,
@@ -162,7 +162,7 @@ impl Timeline {
         self.events.push((at, event));
     }
 
-    /// Records a fault on a node that leads the partitions in `led`, and starts measuring the outage.
+    /// Records a fault, and starts timing the outage of `led`, the partitions that the failed node was leading.
     pub(super) fn on_fault(&mut self, at: Duration, event: LabEvent, led: impl IntoIterator<Item = PartitionIndex>) {
         let LabEvent::FaultInjected { node, fault, .. } = event else { unreachable!("expected a FaultInjected event") };
         self.add(at, event);
@@ -199,7 +199,7 @@ impl Timeline {
         }
     }
 
-    /// Records an acknowledgement, and ends the outage once all affected partitions have recovered.
+    /// Records an acknowledged write. Ends the failover once every partition that the failed node led has had one.
     pub(super) fn on_acked(&mut self, partition: PartitionIndex, sent: Duration, acked: Duration) {
         let last = self.last_ack.insert(partition, acked).unwrap_or_default(); // the first gap is measured from time 0
         self.record_gap(partition, last, acked);
@@ -244,7 +244,7 @@ impl Timeline {
         self.events.iter().filter(|(_, event)| matches!(event, LabEvent::FaultInjected { .. })).count()
     }
 
-    /// Returns the duration of the selected `phase` in each failover. Skips failovers that did not measure it.
+    /// Returns the time to one failover step, such as fencing, for each failover that measured it. `phase` selects it.
     fn phase(&self, phase: impl Fn(&FailoverPhases) -> Option<u64>) -> Vec<Duration> {
         let duration = |(_, event): &(Duration, LabEvent)| match event {
             LabEvent::Failover { phases, .. } => phase(phases).map(Duration::from_millis),
@@ -290,10 +290,10 @@ impl LabEvent {
             Self::Restored { node } => format!("restored node {node}"),
             Self::InSync => "all replicas are in sync".to_owned(),
             Self::ChangeCompleted { change, took, gap: WriteGap { duration, until, partition } } => format!(
-                "{change}: done in {}; longest write gap {} (partition {partition}, ended at {})",
-                format_seconds(*took),
-                format_seconds(*duration),
-                format_seconds(*until)
+                "{change}: done in {took}; longest write gap {gap} (partition {partition}, ended at {end})",
+                took = format_seconds(*took),
+                gap = format_seconds(*duration),
+                end = format_seconds(*until)
             ),
             Self::Voters { nodes } => {
                 let nodes: Vec<String> = nodes.iter().map(i32::to_string).collect();
@@ -320,7 +320,7 @@ fn serialize_ms<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::
     serializer.serialize_u64(millis(*duration))
 }
 
-/// The settings of a headless run, repeated in its report.
+/// The settings of a scripted (`--headless`) lab run. They are included in the run's report.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(super) struct ScenarioPlan {
     pub(super) scenario: &'static str,
@@ -335,16 +335,16 @@ pub(super) struct ScenarioPlan {
     pub(super) min_insync_replicas: u32,
 }
 
-/// The report of a headless run.
+/// The report of a scripted (`--headless`) lab run.
 pub(super) struct LabReport {
     pub(super) plan: ScenarioPlan,
     pub(super) timeline: Timeline,
     pub(super) findings: Findings,
-    /// The error that prevented the scenario or the final read from completing.
+    /// The error, if any, that interrupted the scenario or the reading back of the topic afterwards.
     pub(super) error: Option<String>,
 }
 
-/// The overall result of a headless run.
+/// The overall result of a scripted (`--headless`) lab run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Verdict {
@@ -453,7 +453,7 @@ fn format_spread(label: &str, mut durations: Vec<Duration>) -> String {
     let Some(longest) = durations.last() else { return String::new() };
     let at = |percent: usize| format_seconds(durations[(durations.len() * percent / 100).min(durations.len() - 1)]);
     let (median, p99, count) = (at(50), at(99), durations.len());
-    format!("{label}: median {median}, p99 {p99}, max {} (n={count})\n", format_seconds(*longest))
+    format!("{label}: median {median}, p99 {p99}, max {max} (n={count})\n", max = format_seconds(*longest))
 }
 
 pub(super) fn format_seconds(duration: Duration) -> String {

@@ -1,4 +1,4 @@
-//! The `scale` scenario: grows, shrinks and moves the cluster while it is under load.
+//! The lab's `scale` scenario: adds nodes, removes nodes and changes their addresses while clients are running.
 //!
 //! Two nodes join. Of the three original nodes, one is removed, one loses its disk and one moves to a new address, as
 //! chosen by the seed. No original node is left unchanged, yet every acknowledged record must survive.
@@ -25,7 +25,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The interval between checks for whether a failover has completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The required number of voters after each change.
+/// The number of voters that the controller quorum must have after each membership change.
 const VOTERS: usize = 3;
 
 /// The number of membership changes in the scenario.
@@ -74,7 +74,7 @@ impl<'a> ScaleScenario<'a> {
         Ok(())
     }
 
-    /// Applies a change at its scheduled time, and waits until the cluster is healthy again.
+    /// Applies a membership change at its scheduled time, and waits until the cluster is healthy again.
     async fn change(&mut self, change: ClusterChange) -> Result<(), String> {
         sleep_until(self.next_start).await;
         self.next_start += self.interval;
@@ -109,7 +109,7 @@ impl<'a> ScaleScenario<'a> {
         Ok(())
     }
 
-    /// Kills a controller and restarts it with an empty disk, or stops it and restarts it at a new address.
+    /// Takes a controller down with `fault`. It restarts with an empty disk if killed, or at a new address if stopped.
     async fn replace(&mut self, node: NodeId, fault: FaultReport) -> Result<(), LabError> {
         let before = voter_identity(&self.wait_healthy(node, |_| None).await?, node);
         let fault_time = self.world.clock.now();
@@ -132,7 +132,7 @@ impl<'a> ScaleScenario<'a> {
         self.wait_healthy(node, check).await.map(drop)
     }
 
-    /// Waits until the cluster is healthy and `extra_check` passes. Avoids querying the node being changed.
+    /// Waits until the cluster is healthy and `extra_check` finds no problem. Prefers not to query node `changing`.
     async fn wait_healthy(
         &self,
         changing: NodeId,

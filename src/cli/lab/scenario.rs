@@ -81,7 +81,7 @@ pub(super) async fn run_headless(
     Ok(exit)
 }
 
-/// Returns the first panic in the nodes' logs. Scenarios restart nodes, which could otherwise hide a crash.
+/// Returns the first panic in the nodes' logs. Without this check, restarting a node could hide that it crashed.
 fn first_panic(logs: &[String]) -> Option<String> {
     let line = logs.iter().flat_map(|log| log.lines()).find(|line| line.contains(" panicked at "))?;
     Some(format!("a node crashed: {line}"))
@@ -139,7 +139,7 @@ impl ScenarioRunner<'_> {
         Ok(None)
     }
 
-    /// Saturates the CPUs, then counts the fencings, unresponsive nodes and controller changes in the logs.
+    /// Overloads the CPUs, then counts the log events for fenced nodes, unresponsive nodes and new controllers.
     async fn run_saturated(
         &mut self,
         plan: &ScenarioPlan,
@@ -157,7 +157,7 @@ impl ScenarioRunner<'_> {
         Ok((fenced > 0).then(|| format!("running nodes were fenced {fenced} times because of CPU load")))
     }
 
-    /// Picks the next node to fail: the active controller, the next node in turn, or a random partition's leader.
+    /// Picks the node to fail. Depending on the scenario, this is the controller, the next in turn or a random leader.
     async fn pick_target(&self, round: u32, rng: &mut Rng) -> Option<NodeId> {
         match self.scenario {
             Scenario::ControllerKill => find_controller(self.cluster).await,

@@ -84,7 +84,7 @@ fn render_counts(load: &Load) -> String {
     let state = load.recorder().lock();
     let (checker, timeline) = (&state.checker, &state.timeline);
     let gap = match (timeline.is_in_outage(), timeline.gaps().last()) {
-        (true, _) => "ongoing (writes need 2 of the 3 voters up, with their data)".to_owned(),
+        (true, _) => "ongoing (writes need 2 of the 3 controllers up and not wiped)".to_owned(),
         (false, Some(gap)) => format_seconds(*gap),
         (false, None) => "none yet".to_owned(),
     };
@@ -114,6 +114,6 @@ mod tests {
         assert!(view.draw("c\n").starts_with("\x1b[2Ac"));
         view.on_typed();
         let redraw = view.draw("d\n");
-        assert!(redraw.starts_with("\x1b[2Ad"), "the redraw should move up over the old page and the typed line");
+        assert!(redraw.starts_with("\x1b[2Ad"), "a redraw should overwrite the old page and the line of user input");
     }
 }

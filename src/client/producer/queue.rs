@@ -118,7 +118,7 @@ impl PartitionQueue {
         self.has_retry() || self.can_create_batch()
     }
 
-    /// Stores the latest error, which is reported for records that expire.
+    /// Stores the latest error, so that it can be reported as the cause when a queued record times out.
     pub(super) fn record_error(&mut self, error: &ClientError) {
         self.last_error = Some(error.clone());
     }

@@ -130,7 +130,7 @@ impl Sender {
         }
     }
 
-    /// Expires records, sends the batches that are ready, and requests a producer id or metadata if necessary.
+    /// Fails timed-out records, sends the batches that are ready, and requests a producer id or metadata if needed.
     fn step(&mut self) {
         let now = Instant::now();
         self.queues.values_mut().for_each(|queue| queue.expire(now));
@@ -167,7 +167,7 @@ impl Sender {
         }
     }
 
-    /// If any response is overdue, closes the connection to each former leader that still has batches in flight.
+    /// If a response is overdue, closes connections on which batches are waiting for a broker that is no longer leader.
     fn close_stalled(&mut self, now: Instant) {
         if !now.checked_sub(STALL_TIMEOUT).is_some_and(|cutoff| self.pool.has_request_before(cutoff)) {
             return;
@@ -240,7 +240,7 @@ impl Sender {
             }
             let records = Some(batch.records.clone().into());
             let data = PartitionProduceData { index: batch.partition.index.0, records, ..Default::default() };
-            topics.last_mut().expect("the batch's topic should be last in the list").partition_data.push(data);
+            topics.last_mut().expect("the Produce request should have a topic").partition_data.push(data);
         }
         let timeout_ms = i32::try_from(self.options.request_timeout.as_millis()).unwrap_or(i32::MAX);
         ProduceRequest { acks: ACKS_ALL, timeout_ms, topic_data: topics, ..Default::default() }

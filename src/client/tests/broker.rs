@@ -36,14 +36,14 @@ const TOPIC_ID: Uuid = Uuid([7; 16]);
 const MAX_BYTES: usize = 1 << 20;
 const MAX_PIPELINED: usize = 64;
 
-/// The scripted outcome of a produce request. The default is `Write`.
+/// What a mock broker does with a produce request. By default, it writes the batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ProduceAction {
     Write,
     /// Writes the batch, but closes the connection before responding.
     DropResponse,
     Reject(ErrorCode),
-    /// Moves leadership to the broker with the given id, and rejects the request with a leader hint.
+    /// Makes the given broker the leader, and rejects the request with an error that names the new leader.
     MoveLeader(i32),
     /// Neither writes the batch nor responds.
     Hang,

@@ -1,10 +1,10 @@
-//! Tests that the example environments of Kafka's container images produce the intended node configuration.
+//! Tests that the example environment variables for Kafka's container images produce the intended configuration.
 
 use super::{environment, lines};
 use crate::config::NodeConfig;
 use crate::config::problem::Level;
 
-/// Loads the variables and describes the warnings, errors and resulting node configuration.
+/// Loads settings from environment variables, and returns the warnings, errors and node configuration as text.
 fn describe_node(variables: &[(&str, &str)]) -> String {
     let (node, mut problems) = NodeConfig::load(None, environment(variables), &[]);
     problems.retain(|problem| problem.level > Level::Note);

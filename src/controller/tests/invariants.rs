@@ -15,10 +15,10 @@ type PartitionKey = (TopicId, PartitionIndex);
 pub(crate) struct InvariantChecker {
     /// The leader of each partition in each leader epoch.
     leaders: BTreeMap<(PartitionKey, LeaderEpoch), NodeId>,
-    /// The replicas that have every committed record, assuming that leaders commit as early as allowed.
+    /// The replicas that have every committed record, assuming that leaders commit whenever the ISR is large enough.
     complete: BTreeMap<PartitionKey, ReplicaSet>,
-    /// The replicas that have flushed every committed record, according to their leaders. Records committed without
-    /// `fsync` may be in memory only, even after `fsync` is enabled.
+    /// The replicas that have flushed every committed record, as reported by the partition's leader. Enabling `fsync`
+    /// does not add a replica here, because records that were committed earlier may still be unflushed.
     on_disk: BTreeMap<PartitionKey, ReplicaSet>,
     /// The replicas that restarted with an empty disk and have not caught up since.
     wiped: BTreeMap<PartitionKey, ReplicaSet>,
@@ -73,7 +73,7 @@ impl InvariantChecker {
         self.reassignments += usize::from(added && !new.is_reassigning());
     }
 
-    /// Returns the replicas that may have lost records because of a command, and marks them as incomplete.
+    /// Records and returns the replicas that may lack committed records after going offline, crashing or losing a disk.
     fn track_loss(
         &mut self,
         before: &Image,
@@ -160,7 +160,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Updates the flushed replicas from the `flushed` flag of an accepted ISR change.
+    /// Updates which replicas have all committed records on disk, after an accepted AlterPartition request.
     fn track_flush(&mut self, key: PartitionKey, old: &Partition, new: &Partition, command: &Command) {
         let Command::AlterPartitions(request) = command else { return };
         let is_target = |change: &&AlterPartition| (change.topic, change.partition) == key;
@@ -174,7 +174,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Marks the ISR as unflushed if the topic does not use `fsync`. An unclean election marks every replica unflushed.
+    /// Forgets which replicas have flushed: all after an unclean election, and ISR members if the topic has no `fsync`.
     fn clear_flushed(&mut self, image: &Image, key: PartitionKey, old: &Partition, new: &Partition) {
         let on_disk = self.on_disk.entry(key).or_default();
         if !image.configs().commits_are_flushed(key.0) {

@@ -76,7 +76,7 @@ fn large_partitions_are_spread_without_changing_the_replica_counts() {
     }
 }
 
-/// Rebalances until the plan is empty, and returns the number of replicas copied.
+/// Runs planned partition reassignments until none remain, and returns the number of replicas copied.
 fn rebalance(world: &mut World, at_once: usize) -> usize {
     let mut copied = 0;
     for _ in 0..3 * PARTITIONS {

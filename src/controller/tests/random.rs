@@ -96,7 +96,7 @@ fn register(rng: &mut Rng, world: &World, node: NodeId, restarts: &mut usize) ->
     Command::Register(Register { cluster: CLUSTER, node, previous_epoch, registration })
 }
 
-/// Generates a report that some of a node's replicas are offline. The report also names a nonexistent replica.
+/// Generates a command that takes some of a node's replicas offline. It also names a replica that does not exist.
 fn take_offline(rng: &mut Rng, world: &World, node: NodeId) -> Command {
     let hosted = world.image.topics().hosted_by(node).map(|(topic, index, _)| (topic.id, index));
     let mut replicas: Vec<_> = hosted.filter(|_| rng.one_in(2)).collect();

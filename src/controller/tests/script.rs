@@ -149,8 +149,8 @@ impl ScriptRunner {
         (topic.to_owned(), PartitionIndex(index.parse().expect("invalid partition index")))
     }
 
-    /// Parses `log-ends NODE orders-0=EPOCH/OFFSET`, `strays NODE orders-0=EPOCH/OFFSET`, `adopt orders` and `purge
-    /// orders`. Until the script runs a metadata recovery, a stray topic's id is derived from its name.
+    /// Parses the script commands `log-ends` and `strays` (both take `NODE orders-0=EPOCH/OFFSET`), and `adopt` and
+    /// `purge` (both take a topic name).
     fn log_command(&self, verb: &str, args: &Args<'_>) -> Command {
         let existing =
             |name: &str| self.world.image.topics().named(name).filter(|_| self.world.recovery.has_happened());
@@ -426,7 +426,7 @@ impl ScriptRunner {
         }
     }
 
-    /// Ticks the failure detector, with heartbeats from the nodes in `heartbeats=`. Each fenced node is reported once.
+    /// Advances time while only the nodes in the script's `heartbeats=` argument send heartbeats. Lists fenced nodes.
     fn tick_until(&mut self, until: Millis, args: &Args<'_>) -> Vec<String> {
         let alive = nodes(args.named.get("heartbeats").unwrap_or(&""));
         let mut lines = Vec::new();
@@ -549,7 +549,7 @@ impl Printer<'_> {
     }
 }
 
-/// Formats the result for one item of a request.
+/// Formats the success or rejection of one item in a controller request, for the script's output.
 fn format_outcome<T>(label: &str, outcome: &Result<T, Rejection>) -> String {
     match outcome {
         Ok(_) => format!("{label}: done"),

@@ -28,7 +28,7 @@ pub(crate) struct World {
     pub connected: Vec<NodeId>,
     pub controllers: Vec<ControllerLevel>,
     pub now: WallMillis,
-    /// The simulated time between commands. By default, enough time passes that no node counts as newly registered.
+    /// The simulated time between commands. The default is long enough that no node counts as recently registered.
     pub step_ms: i64,
     pub recovery: RecoveryId,
     commands: u128,
@@ -142,7 +142,7 @@ impl World {
     }
 }
 
-/// Validates a few known keys, as a stand-in for the real configuration table.
+/// Validates a few config keys, as a stand-in for the broker's full config validation.
 fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
     match key {
         "min.insync.replicas" | "retention.ms" if value.parse::<i64>().is_err() => {
@@ -180,7 +180,7 @@ fn node_of(registration: &Registration) -> NodeId {
     NodeId(digits.parse().expect("the host should be node-ID"))
 }
 
-/// Builds an id from `text`, so that it is recognizable in a dump.
+/// Builds a UUID from `text`, so that it is easy to recognize in test output.
 pub(crate) fn text_id(text: &str) -> Uuid {
     let mut bytes = [b'.'; 16];
     bytes.iter_mut().zip(text.bytes()).for_each(|(byte, letter)| *byte = letter);

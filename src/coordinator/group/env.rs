@@ -9,7 +9,7 @@ use crate::metadata::Image;
 use crate::wire::messages::join_group::JoinGroupResponse;
 use crate::wire::messages::sync_group::SyncGroupResponse;
 
-/// The inputs and outputs of one step of the group coordinator.
+/// The context in which the group coordinator handles one request or timer: its inputs and outputs.
 pub struct Env<'a> {
     /// The monotonic time, used for deadlines.
     pub now: Millis,
@@ -21,7 +21,7 @@ pub struct Env<'a> {
     pub log: &'a mut dyn CoordinatorLog,
     /// The generator of random member IDs.
     pub new_id: &'a mut dyn FnMut() -> Uuid,
-    /// The JoinGroup and SyncGroup responses that this step produces, including those to earlier requests.
+    /// The JoinGroup and SyncGroup responses that are ready to send, including responses to earlier requests.
     pub replies: &'a mut Vec<DelayedGroupReply>,
 }
 

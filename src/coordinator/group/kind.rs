@@ -16,15 +16,15 @@ use crate::wire::Text;
 pub(crate) struct Group {
     pub kind: GroupKind,
     pub offsets: GroupOffsets,
-    /// The time of the group's entry in the coordinator's timer queue, if it has an entry.
+    /// The deadline under which the group is registered in the coordinator's timer queue, if any.
     pub scheduled_at: Option<Millis>,
-    /// The group's share of the member memory budget. Set only while this broker is the group's coordinator.
+    /// The group's part of the broker's memory budget for members. Set only while this broker coordinates the group.
     pub charge: Option<Charge>,
 }
 
 /// The protocol-specific state of a group.
 pub(crate) enum GroupKind {
-    /// A group whose leader computes the assignment, or a group that has offsets but never had members.
+    /// A classic group, in which the leader assigns partitions. Also used for groups that only store offsets.
     Classic(ClassicGroup),
     /// A group whose assignment is computed by the coordinator (KIP-848).
     Consumer(ConsumerGroup),
@@ -94,7 +94,7 @@ impl Group {
         }
     }
 
-    /// Returns when retention starts for an offset committed at `committed`, or `None` if the offset cannot expire.
+    /// Returns when the retention period starts for an offset committed at time `committed`. `None` means no expiry.
     pub fn retention_start(&self, committed: WallMillis) -> Option<WallMillis> {
         match &self.kind {
             GroupKind::Classic(group) => group.retention_start(committed),

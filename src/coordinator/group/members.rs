@@ -80,8 +80,8 @@ impl GroupCoordinatorShard {
         self.by_id.get_mut(id).map(Box::as_mut).ok_or(ErrorCode::UnknownMemberId)
     }
 
-    /// Handles Heartbeat. An "unknown member" or "fenced" response is delayed until the group's records are committed.
-    /// Other responses are sent at once, because waiting for slow replication could make live members time out.
+    /// Handles Heartbeat. A response that reports the member as unknown or fenced waits until the group's log records
+    /// are committed. Other responses are sent at once, so that slow replication cannot make live members time out.
     pub(crate) fn heartbeat(&mut self, env: &mut Env<'_>, request: &HeartbeatRequest) -> Reply<HeartbeatResponse> {
         let result = match self.find_group(&request.group_id) {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.heartbeat(env.now, request),
@@ -136,7 +136,7 @@ impl GroupCoordinatorShard {
     }
 }
 
-/// Rejects a JoinGroup request that is invalid for every group, or that would use too much memory or CPU time.
+/// Validates the group ID, the session timeout, and the number and size of the protocols in a JoinGroup request.
 fn validate_join(settings: &GroupSettings, request: &JoinGroupRequest) -> Result<(), ErrorCode> {
     let allowed_timeouts = settings.min_session_timeout_ms..=settings.max_session_timeout_ms;
     let bytes: usize = request.protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum();

@@ -57,7 +57,7 @@ impl MemberBudget {
         self.admit_up_to(self.limit_bytes, new_bytes.saturating_sub(old_bytes))
     }
 
-    /// Like [`Self::admit`], but for an existing member, which may grow slightly until total use is twice the budget.
+    /// Like [`Self::admit`], but allows total use up to twice the budget, so that existing members can still grow.
     pub(super) fn admit_existing(&self, old_bytes: usize, new_bytes: usize) -> Result<(), AppendError> {
         self.admit_up_to(self.limit_bytes.saturating_mul(2), new_bytes.saturating_sub(old_bytes))
     }

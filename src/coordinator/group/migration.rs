@@ -120,7 +120,7 @@ impl GroupCoordinatorShard {
     }
 }
 
-/// Checks whether a joining consumer may upgrade a classic group. A rejected join must leave the group unchanged.
+/// Checks, without changing the group, whether a joining consumer may upgrade a classic group to a consumer group.
 fn check_upgrade(
     env: &Env<'_>,
     request: &ConsumerGroupHeartbeatRequest,
@@ -131,11 +131,11 @@ fn check_upgrade(
     if size == 0 {
         Ok(())
     } else if !matches!(env.settings.consumer.migration, MigrationPolicy::Bidirectional | MigrationPolicy::Upgrade) {
-        reject("because online upgrade is disabled")
+        reject("online upgrade is disabled")
     } else if !group.has_consumer_protocol() {
-        reject("because the group does not use the consumer embedded protocol")
+        reject("the group does not use the consumer embedded protocol")
     } else if size > max_size {
-        reject("because the group size exceeds the consumer group maximum size")
+        reject("the group size exceeds the consumer group maximum size")
     } else if size == max_size && !group.contains_member(&request.member_id, request.instance_id.as_ref()) {
         Err(consumer::GroupError::max_size_reached(max_size))
     } else {
@@ -144,7 +144,7 @@ fn check_upgrade(
 }
 
 fn upgrade_error(id: &Text, reason: &str) -> consumer::GroupError {
-    let message = format!("Cannot upgrade classic group {id} to consumer group {reason}.");
+    let message = format!("Cannot upgrade classic group {id} to consumer group because {reason}.");
     consumer::GroupError::new(ErrorCode::GroupIdNotFound, message)
 }
 

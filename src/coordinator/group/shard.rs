@@ -23,7 +23,7 @@ use crate::wire::{DecodeError, ErrorCode, Text};
 /// caller fails the remaining requests with NOT_COORDINATOR. It then drops the shard or replays the log into a new one.
 #[derive(Default)]
 pub struct GroupCoordinatorShard {
-    /// The groups by ID. They are boxed because B-tree nodes are often half empty.
+    /// The groups by ID. They are boxed to keep unused B-tree slots small.
     pub(super) by_id: BTreeMap<Text, Box<Group>>,
     /// The next deadline of each group, earliest first.
     timers: BTreeSet<(Millis, Text)>,
@@ -31,7 +31,7 @@ pub struct GroupCoordinatorShard {
     next_cleanup: Option<Millis>,
     /// For each producer with an open transaction, the groups in which it has pending offsets.
     pub(super) open_transactions: BTreeMap<ProducerId, BTreeSet<Text>>,
-    /// The log offset of the latest deletion. It must be committed before a group is reported as missing.
+    /// The log offset of the latest group deletion. A "group not found" response waits until this offset is committed.
     pub(super) deleted_at: Option<Offset>,
 }
 
@@ -62,7 +62,7 @@ impl GroupCoordinatorShard {
         group.into_iter().chain(self.next_cleanup).min()
     }
 
-    /// Handles session and rebalance timeouts, at most once per group for fairness. Also deletes expired offsets.
+    /// Handles due session and rebalance timeouts, visiting each group at most once. Also deletes expired offsets.
     pub fn tick(&mut self, env: &mut Env<'_>) {
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
             let result = self.by_id.get_mut(&id).map_or(Ok(()), |group| group.tick(env));
@@ -139,7 +139,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Updates a group's timer and memory accounting after a change, and removes the group if it is unused.
+    /// Updates a changed group's next deadline and memory use. Removes the group if it has no state left.
     pub(super) fn reschedule(&mut self, env: &Env<'_>, id: &Text, not_before: Millis) {
         let Some(group) = self.by_id.get_mut(id) else { return };
         let bytes = group.member_bytes(id);

@@ -13,7 +13,7 @@ use crate::record::TransactionMarker;
 pub struct TestLog {
     pub records: Vec<LogEntry>,
     pub error: Option<AppendError>,
-    /// The number of appends that still succeed before the injected error takes effect.
+    /// The number of appends that still succeed before appends start to fail with a simulated error.
     pub fail_after: usize,
     /// The number of attempted appends, including failed ones.
     pub attempts: usize,
@@ -93,8 +93,8 @@ impl CoordinatorLog for TestLog {
     }
 }
 
-/// Simulates compaction up to the first open transaction. Keeps all markers and the latest committed record of each
-/// key, unless that record is a tombstone.
+/// Simulates log compaction up to the first open transaction. Keeps all transaction markers. Also keeps the latest
+/// committed record of each key, unless that record is a tombstone.
 pub fn compact(records: &[LogEntry]) -> Vec<LogEntry> {
     let outcome = |entry: &LogEntry| match entry.origin {
         Origin::Plain | Origin::Marker(..) => Some(true),

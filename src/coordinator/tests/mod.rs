@@ -1,4 +1,4 @@
-//! Tests of [`partition_for`], and code shared by the tests of both coordinators.
+//! Tests of [`partition_for`], and code shared by the tests of the group and transaction coordinators.
 
 pub mod fixtures;
 

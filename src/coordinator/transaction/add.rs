@@ -1,5 +1,5 @@
-//! Handles AddPartitionsToTxn and AddOffsetsToTxn. These add a partition to a transaction before the producer's first
-//! write to the partition. AddPartitionsToTxn can also just verify that a partition was added.
+//! Handles AddPartitionsToTxn and AddOffsetsToTxn, which add a partition to a transaction before the producer first
+//! writes to it. In verify-only mode, AddPartitionsToTxn checks that a partition is already in the transaction.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::wire::{ErrorCode, Text};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// The first AddPartitionsToTxn version that brokers send. They add partitions only under transaction version 2.
+/// The first AddPartitionsToTxn version that is sent by brokers instead of clients (KIP-890).
 const MIN_BROKER_REQUEST_VERSION: i16 = 4;
 
 impl TxnCoordinatorShard {

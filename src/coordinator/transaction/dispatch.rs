@@ -17,7 +17,7 @@ use crate::wire::{ErrorCode, Text};
 /// How long a request may wait for the previous transaction to end before failing with CONCURRENT_TRANSACTIONS.
 const MAX_WAIT_MS: u64 = 1_000;
 
-/// The limit on waiting requests per transactional ID. It can be low, as each producer sends one request at a time.
+/// The maximum number of requests per transactional ID that may wait for the previous transaction to end.
 const MAX_WAITING: usize = 16;
 
 /// A request that has not received its response yet.

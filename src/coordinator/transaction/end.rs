@@ -53,7 +53,7 @@ impl TxnCoordinatorShard {
         self.write_end(env, id, &prepared, outcome)
     }
 
-    /// Writes the transaction's `Prepare` state to the log, or skips to `Complete` if it has no partitions.
+    /// Logs the outcome as PrepareCommit or PrepareAbort. A transaction without partitions is completed at once.
     fn write_end(
         &mut self,
         env: &mut Env<'_>,

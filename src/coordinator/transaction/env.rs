@@ -12,7 +12,7 @@ use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnResult;
 use crate::wire::messages::end_txn::EndTxnResponse;
 use crate::wire::messages::init_producer_id::InitProducerIdResponse;
 
-/// The inputs and outputs of one step of the transaction coordinator.
+/// The context in which the transaction coordinator handles one request or timer: its inputs and outputs.
 pub struct Env<'a> {
     /// The monotonic time, used for deadlines.
     pub now: Millis,
@@ -25,7 +25,7 @@ pub struct Env<'a> {
     pub coordinator_epoch: i32,
     /// The allocator of unused producer IDs. It returns `None` if the broker currently has none left.
     pub new_producer_id: &'a mut dyn FnMut() -> Option<ProducerId>,
-    /// The responses that this step produces, including those to earlier requests.
+    /// The responses that are ready to send, including responses to earlier requests.
     pub replies: &'a mut Vec<DelayedTxnReply>,
     /// The commit and abort markers that the caller must write to data partitions.
     pub markers: &'a mut Vec<MarkerRequest>,
@@ -37,7 +37,7 @@ pub type DelayedTxnReply = coordinator::DelayedReply<TxnResponse>;
 #[derive(Clone, PartialEq, Debug)]
 pub enum TxnResponse {
     InitProducerId(InitProducerIdResponse),
-    /// The result for one transaction. The caller converts it to the format of the request's version.
+    /// The AddPartitionsToTxn result for one transaction. The caller converts it to the request's API version.
     AddPartitions(AddPartitionsToTxnResult),
     AddOffsets(AddOffsetsToTxnResponse),
     EndTxn(EndTxnResponse),

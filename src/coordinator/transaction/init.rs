@@ -9,8 +9,8 @@ use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProduce
 use crate::wire::{ErrorCode, Text};
 
 impl TxnCoordinatorShard {
-    /// Handles InitProducerId. First aborts any ongoing transaction with an epoch bump, so that requests with the old
-    /// epoch cannot continue that transaction or affect a later one. A new producer gets a further bump.
+    /// Handles InitProducerId. Any ongoing transaction is first aborted with an epoch bump, which fences requests that
+    /// carry the old epoch. If the request comes from a new producer instance, the epoch is then bumped again.
     pub(super) fn handle_init_producer_id(
         &mut self,
         env: &mut Env<'_>,
@@ -50,14 +50,14 @@ fn expected_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerI
     }
 }
 
-/// Checks that a request to bump the epoch comes from the current producer. The previous epoch is accepted as a retry,
-/// unless a transaction is ongoing, which proves that the producer already received the new epoch.
+/// Checks that a request to bump the epoch comes from the current producer. A request with the previous epoch counts as
+/// a retry, but only if no transaction is ongoing: starting one proves that the producer has the new epoch.
 fn check_epoch_bump(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
     let is_retry = txn.state != TxnState::Ongoing && is_already_bumped(txn, producer);
     if producer == txn.producer || is_retry { Ok(()) } else { Err(ErrorCode::ProducerFenced) }
 }
 
-/// Returns whether the current epoch came from bumping `producer`, at its request or by ending its transaction.
+/// Returns whether `producer` holds the previous epoch, and its own InitProducerId or EndTxn caused the last bump.
 fn is_already_bumped(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> bool {
     txn.last_epoch == Some(producer.epoch) && txn.follows(producer)
 }

@@ -43,7 +43,7 @@ impl TransactionFilter {
         })
     }
 
-    /// Returns whether a transaction passes all filters. As in Kafka, a missing start time matches any duration filter.
+    /// Returns whether a transaction passes all filters. One without a start time passes the duration filter.
     fn matches(&self, id: &str, txn: &TxnMetadata, now: WallMillis) -> bool {
         let duration_ms = now.0.saturating_sub(txn.started.map_or(-1, |at| at.0));
         (!self.filters_by_state || self.states.contains(txn.state.name()))
@@ -67,7 +67,7 @@ impl TxnCoordinatorShard {
         listed.collect()
     }
 
-    /// Returns the state name of each transactional ID.
+    /// Returns the name of each transactional ID's current transaction state.
     pub(crate) fn states(&self) -> Vec<&'static str> {
         self.by_id.values().map(|entry| entry.transaction.state.name()).collect()
     }

@@ -18,11 +18,11 @@ const NO_TIMEOUT: i32 = i32::MAX;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TxnMetadata {
     pub producer: ProducerIdAndEpoch,
-    /// The producer ID before the last state change. The ID changes only when it runs out of epochs.
+    /// The producer ID before the last state change. It differs from the current ID only after epoch exhaustion.
     pub previous_id: ProducerId,
     /// The producer ID to switch to when the transaction completes, if the current ID's epochs are exhausted.
     pub next_id: Option<ProducerId>,
-    /// The epoch before the last bump, or `None` if a new producer caused that bump. Used to recognize a retry.
+    /// The epoch before the last bump, used to recognize retries. `None` if a new producer instance took over.
     pub last_epoch: Option<ProducerEpoch>,
     pub timeout_ms: i32,
     pub state: TxnState,
@@ -71,7 +71,7 @@ impl TxnMetadata {
         self.next_id.map_or(self.producer, ProducerIdAndEpoch::first)
     }
 
-    /// Fails with CONCURRENT_TRANSACTIONS if the transaction is ending, because completion may change the producer ID.
+    /// Fails with CONCURRENT_TRANSACTIONS while the transaction is being committed or aborted.
     pub fn check_not_ending(&self) -> Result<(), ErrorCode> {
         let is_ending = matches!(self.state, TxnState::Prepare(_));
         if is_ending { Err(ErrorCode::ConcurrentTransactions) } else { Ok(()) }
@@ -94,8 +94,8 @@ impl TxnMetadata {
         has_next_epoch || has_new_id && current.id != client.id && self.previous_id == client.id
     }
 
-    /// Returns whether ending the last transaction bumped the epoch of `client` to the current epoch. If not, a request
-    /// that carries the previous epoch must come from a fenced producer.
+    /// Returns whether `client` holds the epoch that the last transaction's commit or abort replaced. If not, a request
+    /// with the previous epoch comes from a fenced producer.
     fn was_bumped_from(&self, client: ProducerIdAndEpoch) -> bool {
         self.version >= TXN_VERSION_2 && self.follows(client)
     }
@@ -140,7 +140,7 @@ impl TxnMetadata {
         }
     }
 
-    /// Returns the state after InitProducerId from a new or reinitialized producer.
+    /// Returns the state after an InitProducerId request: `producer` owns the transactional ID and has no transaction.
     pub fn reinitialize(
         &self,
         producer: ProducerIdAndEpoch,
@@ -175,7 +175,7 @@ impl TxnMetadata {
         }
     }
 
-    /// Returns the `Prepare` state with a bumped epoch. Pass `next_id` if the producer ID has run out of epochs.
+    /// Returns the PrepareCommit or PrepareAbort state with a bumped epoch. Pass `next_id` if the epochs are exhausted.
     pub fn prepare_end(&self, outcome: TxnOutcome, next_id: Option<ProducerId>, now: WallMillis) -> Self {
         Self {
             producer: self.producer.bump(),
@@ -186,7 +186,7 @@ impl TxnMetadata {
         }
     }
 
-    /// Returns the Prepare state without bumping the epoch.
+    /// Returns the PrepareCommit or PrepareAbort state without bumping the producer epoch.
     pub fn prepare_end_v1(&self, outcome: TxnOutcome, now: WallMillis) -> Self {
         Self {
             previous_id: self.producer.id,
@@ -198,7 +198,7 @@ impl TxnMetadata {
         }
     }
 
-    /// Returns the Complete state, which follows once all partitions have their markers.
+    /// Returns the CompleteCommit or CompleteAbort state, which follows once all transaction markers are written.
     pub fn complete(&self, outcome: TxnOutcome, now: WallMillis) -> Self {
         Self {
             producer: self.successor(),
@@ -250,8 +250,8 @@ pub(crate) enum TxnState {
     Complete(TxnOutcome),
 }
 
-/// Kafka's transaction states, indexed by their ID in the log. `Dead` and `PrepareEpochFence` are never written. Kafka
-/// uses them only in memory, and this broker does not need them.
+/// Kafka's transaction states, indexed by their numeric ID in `__transaction_state` records. `Dead` and
+/// `PrepareEpochFence` never appear in records: Kafka uses them only in memory, and this broker does not use them.
 const STATES: [(&str, Option<TxnState>); 8] = [
     ("Empty", Some(TxnState::Empty)),
     ("Ongoing", Some(TxnState::Ongoing)),

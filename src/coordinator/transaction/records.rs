@@ -12,7 +12,7 @@ use crate::wire::internal_topics::transaction_state::transaction_log::{
 
 pub use crate::wire::internal_topics::transaction_state::TransactionRecord;
 
-/// The encoding of a missing producer ID, epoch or timestamp.
+/// The value that a record stores in place of a missing producer ID, epoch or timestamp.
 const NONE: i8 = -1;
 
 /// Builds the record for a transactional ID, or a tombstone if no metadata is given.

@@ -30,7 +30,7 @@ pub struct TxnCoordinatorShard {
     timers: BTreeSet<(Millis, Text)>,
     /// The time of the next check for expired IDs, or `None` if this broker does not lead the partition.
     next_cleanup: Option<Millis>,
-    /// The log offset of the latest tombstone. It must be committed before a transactional ID is reported as unknown.
+    /// The log offset of the latest tombstone. An "unknown transactional ID" response waits until it is committed.
     deleted_at: Option<Offset>,
 }
 
@@ -40,18 +40,18 @@ pub(super) struct TxnEntry {
     pub transaction: TxnMetadata,
     /// The log offset of the record that holds `transaction`.
     pub written_at: Offset,
-    /// The partitions whose marker has not been written yet.
+    /// The partitions to which the commit or abort marker has not been written yet.
     pub pending_markers: BTreeSet<(Text, i32)>,
-    /// The requests waiting for the transaction to complete. Empty unless the transaction is in a Prepare state.
+    /// The requests waiting for the transaction to complete. Empty unless it is being committed or aborted.
     pub waiting: Vec<PendingRequest>,
-    /// The time at which the transaction times out, or at which a failed attempt to end it is retried.
+    /// When the transaction times out or, if aborting or completing it failed, when to try again.
     due: Option<Millis>,
     /// The deadline under which this transactional ID is registered in the coordinator's timer queue.
     scheduled_at: Option<Millis>,
 }
 
 impl TxnEntry {
-    /// Returns the marker to write to the transaction's partitions, if it is in a Prepare state.
+    /// Returns the marker to write to the transaction's partitions, if the transaction is being committed or aborted.
     fn marker(&self, coordinator_epoch: i32) -> Option<TransactionMarker> {
         let TxnState::Prepare(outcome) = self.transaction.state else { return None };
         Some(TransactionMarker {
@@ -114,7 +114,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Aborts a timed-out transaction or completes a prepared one. Schedules a retry on failure.
+    /// Aborts a transaction that timed out, or completes one whose outcome is decided. Schedules a retry on failure.
     fn abort_or_complete(&mut self, env: &mut Env<'_>, id: &Text) {
         let result = match self.by_id.get(id).map(|entry| entry.transaction.state) {
             Some(TxnState::Ongoing) => self.abort(env, id),
@@ -138,8 +138,7 @@ impl TxnCoordinatorShard {
         self.by_id.get(id).map_or(self.deleted_at, |entry| Some(entry.written_at))
     }
 
-    /// Appends and applies a transactional ID's new state. Starts the transaction timeout or requests markers if
-    /// needed.
+    /// Logs and applies a transactional ID's new state. Then starts its timeout or requests commit or abort markers.
     pub(super) fn write(&mut self, env: &mut Env<'_>, id: &Text, transaction: TxnMetadata) -> Result<(), AppendError> {
         let record = records::to_record(id, Some(&transaction));
         let offset = match transaction.state {
@@ -181,7 +180,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Starts the timeout of an ongoing transaction, or requests the markers of a prepared one.
+    /// Starts the timeout of an ongoing transaction. If its outcome is decided, requests commit or abort markers.
     fn resume(&mut self, env: &mut Env<'_>, id: &Text) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
         entry.due = entry.transaction.timeout().map(|timeout_ms| {
@@ -227,7 +226,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Writes the Complete record once all markers are written, and retries the waiting requests.
+    /// Logs CompleteCommit or CompleteAbort once all markers are written, and retries the requests that were waiting.
     fn complete(&mut self, env: &mut Env<'_>, id: &Text, outcome: TxnOutcome) -> Result<(), AppendError> {
         let Some(entry) = self.by_id.get(id) else { return Ok(()) };
         let completed = entry.transaction.complete(outcome, env.wall);

@@ -25,7 +25,7 @@ pub(super) struct KeyScan {
     pub map: OffsetMap,
     pub aborted: AbortedRanges,
     cursor: ScanCursor,
-    /// A scan that runs ahead of the key scan to find aborted transactions. It starts at the first transactional batch.
+    /// A second scan that reads ahead to find aborted transactions. `None` until a transactional batch is found.
     lookahead: Option<TxnLookahead>,
     end: Option<Offset>,
 }

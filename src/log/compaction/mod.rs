@@ -83,7 +83,7 @@ impl DirtyRange {
     }
 }
 
-/// A producer's last batch, which compaction retains to preserve the producer's sequence number.
+/// Identifies a producer's last batch, which compaction retains to preserve the producer's sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LastBatch {
     pub epoch: ProducerEpoch,
@@ -99,8 +99,8 @@ pub(crate) struct CleanerInput {
     pub max_map_bytes: usize,
     pub config: CleanerConfig,
     pub producers: BTreeMap<ProducerId, LastBatch>,
-    /// Whether every replica has copied the range being compacted. If not, transaction markers are kept. A replica that
-    /// missed a marker would treat the producer's next marker as the outcome of the earlier transaction.
+    /// Whether every replica has copied the range being compacted. Until then, transaction markers must be kept: a
+    /// replica that missed a marker would apply the producer's next marker to the wrong transaction.
     pub is_fully_replicated: bool,
 }
 
@@ -156,14 +156,14 @@ impl Log {
         self.cleaning_to = self.cleaned_to;
     }
 
-    /// Treats all sealed segments as possibly compacted. Call this after opening a compacted topic's log, because the
-    /// cleaner checkpoint does not record how far an interrupted pass got.
+    /// Treats all inactive segments as possibly compacted. Call this after opening a compacted topic's log, because the
+    /// cleaner checkpoint does not record how far an interrupted compaction pass got.
     pub(crate) fn assume_compacted(&mut self) {
         self.cleaning_to = self.cleaning_to.max(self.active_base());
     }
 
-    /// Advances the compacted offset after a pass has installed all its segments, and returns whether the offset moved.
-    /// Does nothing if the log was truncated during the pass, as the scanned offsets may now hold different records.
+    /// Records how far the log is compacted after a finished pass, and returns whether that offset advanced. Does
+    /// nothing if the log was truncated during the pass, because the scanned offsets may now hold different records.
     pub(crate) fn finish_compaction(&mut self, pass: &Compaction, cleaned_to: Offset) -> bool {
         let has_advanced = self.generation == pass.generation && cleaned_to > self.cleaned_to;
         if has_advanced {

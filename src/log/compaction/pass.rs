@@ -45,8 +45,8 @@ pub enum CompactionStep {
 }
 
 impl Log {
-    /// Starts a compaction pass. The recovery point must be durably checkpointed first, because compaction leaves
-    /// offset gaps, and recovery treats a gap above the recovery point as corruption.
+    /// Starts a compaction pass. The caller must first checkpoint the recovery point durably. Compaction leaves gaps
+    /// between offsets, and log recovery treats a gap above the checkpointed recovery point as corruption.
     pub(crate) fn begin_compaction(&mut self, dirty: &DirtyRange, input: CleanerInput) -> Result<Compaction, LogError> {
         self.check_usable()?;
         // the log may have been truncated
@@ -77,7 +77,7 @@ impl Compaction {
                 if let Some(end) = keys.end() {
                     let stage = std::mem::replace(&mut self.stage, CompactionStage::Done { cleaned_to: end });
                     let CompactionStage::KeyScan(keys) = stage else {
-                        unreachable!("the stage should be `KeyScan`, as matched above")
+                        unreachable!("the compaction pass should still be in its key scan stage")
                     };
                     if end > keys.start() {
                         self.stage = CompactionStage::Rewrite(Box::new(Rewrite::new(*keys, end)));
@@ -181,7 +181,7 @@ impl SourceReader {
         }
     }
 
-    /// Reads the next batch and verifies its checksum. Otherwise, rewriting a corrupt batch would hide the corruption.
+    /// Reads the next batch and verifies its checksum, so that compaction never gives corrupt data a valid checksum.
     pub(super) fn read_batch(
         &self,
         scan: &mut BatchScanner,

@@ -141,7 +141,7 @@ impl Rewrite {
         Ok(read + group.written - written)
     }
 
-    /// Returns the part of a batch to keep. If `is_end`, the batch ends the output segment and is kept even if empty.
+    /// Removes obsolete records from a batch. The output segment's last batch (`is_end`) is kept even if it is empty.
     fn filter(&mut self, batch: &Batch, input: &CleanerInput, is_end: bool) -> Result<Option<Batch>, RecordError> {
         let header = batch.header();
         if header.base_offset >= self.end {
@@ -155,7 +155,7 @@ impl Rewrite {
         Ok(retained.or_else(|| must_keep.then(|| batch.without_records())))
     }
 
-    /// Returns the transaction marker to keep, if any. A marker stays until its transaction is empty and it expires.
+    /// Returns the transaction marker, or `None` once its transaction has no records left and the marker has expired.
     fn filter_marker(&mut self, marker: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
         let has_records = self.open_txns.remove(&marker.header().producer_id);
         if has_records || marker.header().count == 0 {
@@ -207,7 +207,7 @@ impl Rewrite {
     }
 }
 
-/// Returns whether the batch is a transaction marker that compaction has not emptied.
+/// Returns whether the batch holds a transaction marker. Compaction can leave a control batch without its marker.
 fn is_marker(header: &BatchHeader) -> bool {
     header.attributes.is_control() && header.count > 0
 }
@@ -221,7 +221,7 @@ fn new_horizon(input: &CleanerInput) -> WallMillis {
     WallMillis(input.now.0.saturating_add(input.config.delete_retention_ms))
 }
 
-/// Returns whether a batch is the last from its producer. Compaction keeps that batch for its sequence number.
+/// Returns whether this is its producer's last batch, which must be kept to preserve the sequence number.
 fn is_last_of_producer(header: &BatchHeader, input: &CleanerInput) -> bool {
     let known = input.producers.get(&header.producer_id).filter(|_| header.has_producer());
     known.is_some_and(|last| match last.last_offset {

@@ -37,7 +37,7 @@ impl CleanedSegment {
         self.segment.base()
     }
 
-    /// Renames the segment's files, ending with the log file. A renamed log file thus implies renamed indexes.
+    /// Renames the segment's indexes and then its log file. So if the log file was renamed, the indexes were too.
     fn rename(&self, from: &SegmentDir, to: &SegmentDir) -> Result<(), LogError> {
         let aborted = self.segment.has_aborted().then_some(FileKind::TxnIndex);
         let indexes = [FileKind::OffsetIndex, FileKind::TimeIndex].into_iter().chain(aborted);
@@ -100,7 +100,7 @@ impl Log {
         })
     }
 
-    /// Deletes the pending `.swap` files. Otherwise, the next startup would install them even if the log has changed.
+    /// Deletes the pending `.swap` files, so that the next startup cannot install them over a log that has changed.
     pub(crate) fn cancel_swap(&mut self) -> Result<(), LogError> {
         self.guard_removal(Self::drop_staged)
     }

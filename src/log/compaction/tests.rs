@@ -193,7 +193,7 @@ impl TestLog {
     }
 }
 
-/// Swaps in a cleaned segment. Returns `false` if its source segments have changed.
+/// Replaces log segments with their compacted copy. Returns `false` if the originals have changed since compaction.
 fn swap(log: &mut Log, mut cleaned: Box<CleanedSegment>) -> Result<bool, LogError> {
     if !log.stage_swap(&mut cleaned)? {
         return Ok(false);
@@ -475,7 +475,7 @@ fn batch_larger_than_the_offset_map_needs_several_passes() {
     assert_eq!(test.records().len(), 50);
 }
 
-/// The dirty range may contain all records of a transaction but not its marker.
+/// Tests compaction of a range that contains all records of a transaction, but not its commit or abort marker.
 #[test]
 fn transaction_outcome_applies_when_its_marker_is_past_the_dirty_range() {
     for outcome in [TxnOutcome::Commit, TxnOutcome::Abort] {

@@ -67,7 +67,7 @@ fn advancing_the_log_start_trims_the_first_epoch() {
     assert_eq!(epochs.entries(), [start(5, 50)]);
 }
 
-/// Returns the epochs after a recovery that scans contiguous batches.
+/// Rebuilds the leader epoch cache from its `stored` entries and a scan of `batches`, as log recovery does.
 fn rebuilt(stored: &[(i32, i64)], from: i64, batches: &[(i32, i64)], end: i64) -> Vec<EpochStart> {
     let ends = batches.iter().skip(1).map(|(_, base)| *base).chain([end]);
     let with_ends: Vec<_> = batches.iter().zip(ends).map(|((epoch, base), next)| (*epoch, *base, next)).collect();

@@ -222,7 +222,7 @@ fn follower_append_rejects_old_offsets_and_epochs() {
     assert_eq!(log.epochs().iter().map(|e| (e.epoch.0, e.start.0)).collect::<Vec<_>>(), [(3, 0), (5, 2)]);
 }
 
-/// A follower can receive a batch that begins below its log start offset. Tests a crash at each disk call.
+/// Crashes at each disk call while a follower appends a batch that begins below its log start offset.
 #[test]
 fn empty_log_can_start_inside_a_batch() {
     let mut ten = BatchBuilder::new();

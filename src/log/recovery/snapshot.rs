@@ -1,4 +1,4 @@
-//! Producer snapshots (`<offset>.snapshot`), which store the producer state as of an offset in Kafka's format.
+//! Producer snapshots in Kafka's format. Each `<offset>.snapshot` file stores the producer state at that offset.
 //!
 //! ```text
 //!  version: i16 = 1, CRC-32C of the rest: u32, count: i32, then for each producer

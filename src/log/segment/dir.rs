@@ -215,7 +215,7 @@ pub(crate) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicI
     let malformed = |line, reason| Err(LogError::Malformed { path: path.clone(), line, reason });
     let Some(id) = written.strip_prefix(head).map(<[u8]>::trim_ascii_end) else {
         let is_unfinished = head.starts_with(written);
-        return if is_unfinished { Ok(None) } else { malformed(1, "the file must have version 0 and a topic_id") };
+        return if is_unfinished { Ok(None) } else { malformed(1, "expected `version: 0`, then a topic_id line") };
     };
     match std::str::from_utf8(id).ok().and_then(|id| id.parse().ok()) {
         Some(id) => Ok(Some(id)),

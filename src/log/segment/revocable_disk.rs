@@ -12,7 +12,7 @@ use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenM
 /// A disk on which every call fails with `NotFound` after revocation. Files that are already open stay usable.
 pub(crate) struct RevocableDisk {
     disk: Arc<dyn Disk>,
-    /// The revocation flag. Every call holds the read lock, so no call is in progress when the flag changes.
+    /// Whether access is revoked. Each disk call holds the read lock, so revoking waits for calls in progress.
     is_revoked: RwLock<bool>,
 }
 

@@ -28,7 +28,7 @@ const TOPIC: TopicId = TopicId(Uuid([1; 16]));
 const DIR: &str = "/log/topic-0";
 const STEPS: usize = 30;
 const SEEDS: u64 = 24;
-/// The maximum number of crash points tested in each workload.
+/// The maximum number of disk calls at which to simulate a crash, for each random sequence of log operations.
 const MAX_CRASH_POINTS: usize = 200;
 
 const OPTIONS: LogOptions = LogOptions {
@@ -257,8 +257,8 @@ impl Workload {
         Ok(truncated.is_some())
     }
 
-    /// Returns all records except aborted ones, filtered as a `read_committed` consumer would: a producer's
-    /// transactional batches are skipped from the start of an aborted transaction until its abort marker.
+    /// Returns the records that a `read_committed` consumer would see. Like that consumer, skips a producer's
+    /// transactional batches from the start of an aborted transaction until its abort marker.
     fn records(&mut self) -> BTreeMap<i64, KeyValue> {
         let mut records = BTreeMap::new();
         let mut from = self.log.log_start();
@@ -313,7 +313,7 @@ impl Workload {
         aborted
     }
 
-    /// Checks the log against the recorded history. The log must not end before `min_end`.
+    /// Checks the log's contents against the records that the test appended. The log must not end before `min_end`.
     fn check(&mut self, min_end: Offset) -> Result<(), String> {
         let (start, end) = (self.log.log_start(), self.log.log_end());
         if end < min_end || end > self.max_end {
@@ -349,7 +349,7 @@ fn latest_values<'a>(records: impl Iterator<Item = (&'a i64, &'a KeyValue)>) -> 
     values
 }
 
-/// Runs a workload without a crash and returns the number of disk calls that it made.
+/// Runs the random log operations for `seed` without a crash, and returns the number of disk calls made.
 fn count_disk_calls(seed: u64) -> usize {
     let mut run = Workload::new(seed);
     let before = run.disk.calls();
@@ -361,7 +361,7 @@ fn count_disk_calls(seed: u64) -> usize {
     run.disk.calls() - before
 }
 
-/// Crashes a workload at disk call `call` and checks the recovered log. Returns whether the log was truncated.
+/// Runs random log operations, crashes at disk call `call` and checks recovery. Returns whether it truncated the log.
 fn run_with_crash(seed: u64, call: usize, crash: CrashKind) -> Result<bool, String> {
     let mut run = Workload::new(seed);
     run.disk.crash_at(Some(call), crash == CrashKind::Torn);

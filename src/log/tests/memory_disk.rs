@@ -23,7 +23,7 @@ struct DiskState {
     /// The directory changes that have not been synced yet, oldest first.
     pending: Vec<DirChange>,
     files: Vec<FileContent>,
-    /// The number of mutating calls so far.
+    /// The number of calls that have modified the disk so far.
     calls: usize,
     /// The number of the disk call at which the process crashes, and whether the crash leaves a partial write.
     crash_point: Option<(usize, bool)>,
@@ -66,7 +66,7 @@ impl DirChange {
 }
 
 impl DiskState {
-    /// Counts a mutating call. Fails if the crash point has been reached.
+    /// Counts a call that modifies the disk. Fails if the simulated crash is due or has already happened.
     fn count_call(&mut self) -> io::Result<()> {
         self.calls += 1;
         match self.crash_point {
@@ -107,12 +107,12 @@ impl MemoryDisk {
         self.state().write_budget = write_budget;
     }
 
-    /// Returns the number of mutating calls so far.
+    /// Returns the number of calls that have modified the disk so far.
     pub(crate) fn calls(&self) -> usize {
         self.state().calls
     }
 
-    /// Schedules a crash after `call` more calls, or cancels it if `None`. `tear_write` leaves a write half done.
+    /// Schedules a crash after `call` more disk calls (`None` cancels it). With `tear_write`, a write is cut short.
     pub(crate) fn crash_at(&self, call: Option<usize>, tear_write: bool) {
         let mut state = self.state();
         state.crash_point = call.map(|call| (state.calls + 1 + call, tear_write));

@@ -1,5 +1,5 @@
-//! Model-based test that compares the log with a list of batches over random appends, reads, truncations and crashes.
-//! The batches include committed and aborted transactions.
+//! Runs random appends, reads, truncations and crashes against the log, and compares it with a simple model: a list of
+//! batches. The batches include committed and aborted transactions.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,7 +29,7 @@ const OPTIONS: LogOptions = LogOptions {
     tail_bytes: 700,
 };
 
-/// A visitor that records the calls made during recovery.
+/// Records the producer snapshot offset and the batches that log recovery replays.
 #[derive(Default)]
 struct RecordingVisitor {
     from: Offset,
@@ -55,7 +55,7 @@ struct Model {
     log: Log,
     /// The batches that are expected on disk, by base offset.
     batches: BTreeMap<i64, Batch>,
-    /// Every transactional batch that was appended and not truncated. Markers also have their transaction's outcome.
+    /// Every transactional batch that was appended and not truncated, with the outcome (commit or abort) for markers.
     history: BTreeMap<i64, (BatchHeader, Option<TxnOutcome>)>,
     txns: TxnTracker,
     start: Offset,
@@ -192,7 +192,7 @@ impl Model {
         self.log_start = self.log_start.min(end);
     }
 
-    /// Adds to the model the empty batch that the log writes after a truncation inside a compaction gap.
+    /// Models the empty batch that marks the log end after a truncation to an offset that compaction removed.
     fn add_gap_batch(&mut self) {
         let last = self.batches.values().last().map(|batch| batch.header().next_offset());
         let first = self.log.segments().next().expect("a segment exists").0;
@@ -284,7 +284,7 @@ impl Model {
         assert_eq!(located.is_empty(), expect_empty, "the located range is wrongly empty or non-empty for {request:?}");
     }
 
-    /// Calls `Log::locate`. Returns a label for the kind of result (copy or file range) and the batch bytes.
+    /// Reads with `Log::locate`. Returns whether it gave a copy or a file range, as a label, and the batch bytes.
     fn locate(&mut self, request: &ReadRequest) -> (&'static str, Vec<u8>) {
         let mut located = self.log.locate(request).and_then(LogRead::try_locate).expect("offset is in range");
         if let ReadLocation::Cold(cold) = located {
@@ -402,7 +402,7 @@ impl Model {
         self.reopen(LastShutdown::ProcessCrash);
     }
 
-    /// Reopens the log after a torn append. Adds the batches that survived to the model, although none was acked.
+    /// Reopens the log after a crash during an append. Unacknowledged batches that survived are added to the model.
     fn recover_torn_append(&mut self, batches: &[Batch]) {
         self.reopen(LastShutdown::ProcessCrash);
         let end = self.log.log_end();

@@ -53,7 +53,7 @@ fn compact(log: &mut Log) {
     }
 }
 
-/// Copies batches from the leader to the follower in at most `max_reads` reads, like a new replication stream.
+/// Copies batches from the leader to the follower in at most `max_reads` reads, as a follower that reconnects would.
 fn replicate(leader: &mut Log, follower: &mut Log, max_reads: usize) {
     follower.expect_epochs(leader.epochs_from(follower.log_end()));
     for _ in 0..max_reads {

@@ -44,7 +44,7 @@ pub struct FetchResult {
     pub records: ReadLocation,
     /// The aborted transactions whose records a `read_committed` consumer must skip.
     pub aborted: Vec<AbortedTransaction>,
-    /// The pending lookup of aborted transactions, which `complete` runs.
+    /// A lookup of aborted transactions that needs disk I/O and is deferred until `complete` is called.
     search: AbortedSearch,
     pub high_watermark: Offset,
     pub last_stable_offset: Offset,
@@ -85,7 +85,7 @@ impl FetchResult {
 }
 
 impl Partition {
-    /// Fetches without waiting. `watch` fires when more records are readable or the leader changes.
+    /// Returns the records available now. `watch` is notified when more can be read or the leader changes.
     pub fn fetch(&self, spec: &FetchSpec, watch: Option<&Arc<Watch>>) -> Result<FetchResult, PartitionError> {
         self.traffic.add(TrafficKind::FetchRequests, 1);
         let located = self
@@ -135,7 +135,7 @@ impl Partition {
         Ok((reading, FetchResult { search, ..fetched }, request))
     }
 
-    /// Like `finish_read`, but only locates the records instead of reading them.
+    /// Finds where the requested records are stored in the log, without reading them.
     fn finish_locate(
         &self,
         mut reading: LogRead,
@@ -159,7 +159,7 @@ impl Partition {
         }
     }
 
-    /// Reads located records without holding the lock, skipping segments that compaction has emptied.
+    /// Reads records from the log without holding the partition lock. Skips segments that compaction has emptied.
     pub(crate) fn finish_read(
         &self,
         mut reading: LogRead,
@@ -184,7 +184,7 @@ impl Partition {
         Ok((start, state.log.epoch_at(start).unwrap_or_else(|| leader.leader_epoch())))
     }
 
-    /// Returns the offset for ListOffsets(LATEST). Fails if this leader is isolated, as its answer could be stale.
+    /// Returns the offset for ListOffsets(LATEST). Fails if this leader is cut off and may have been replaced.
     pub fn latest_offset(&self, isolation: Isolation) -> Result<(Offset, LeaderEpoch), PartitionError> {
         let state = self.lock();
         let leader = state.active_leader(self, self.context.now())?;
@@ -194,7 +194,7 @@ impl Partition {
     }
 
     /// Prepares a search, to run on a worker, for the first record with a timestamp of at least `target`. Also returns
-    /// the offset up to which the consumer may read, because the search itself does not stop at that offset.
+    /// the offset up to which the consumer may read. The caller must ignore matches beyond that offset.
     pub fn search_timestamp(
         &self,
         target: WallMillis,
@@ -250,13 +250,14 @@ impl PartitionInner {
         }
     }
 
-    /// Wakes all readers that are watching this partition.
+    /// Wakes all fetches that are waiting for new records in this partition.
     pub(crate) fn wake_readers(&mut self, after: &mut PostUnlock) {
         self.watches.fire(after);
         self.txn_watches.fire(after);
     }
 
-    /// Returns the list in which a consumer with this isolation level waits for more records.
+    /// Returns the list in which a fetch waits for new records. Fetches blocked by an open transaction have a separate
+    /// list, so that they are not woken every time the high watermark advances.
     fn watch_list(&mut self, isolation: Isolation) -> &mut Watches {
         let is_blocked = self.read_limit(isolation) < self.role.high_watermark();
         if is_blocked { &mut self.txn_watches } else { &mut self.watches }

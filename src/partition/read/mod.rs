@@ -1,4 +1,4 @@
-//! The read path: fetches, watches and the memory of the tail cache.
+//! The read path: fetches, change notifications for readers, and the memory budget for caching recent records.
 
 pub(crate) mod fetch;
 pub(crate) mod tail_memory;

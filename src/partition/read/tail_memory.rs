@@ -14,11 +14,11 @@ use crate::log::Log;
 /// One log may cache at most `1 / SHARE_DIVISOR` of the unused memory budget.
 const SHARE_DIVISOR: usize = 64;
 
-/// The total bytes of tail cache used by all logs.
+/// The total memory that all logs use to cache their most recent records, in bytes.
 #[derive(Clone, Default)]
 pub struct TailMemory(Arc<AtomicUsize>);
 
-/// One log's share of the tail cache budget, released on drop.
+/// One log's part of the broker-wide memory budget for caching recent records. It is released on drop.
 pub(crate) struct TailShare {
     total: TailMemory,
     bytes: usize,
@@ -29,7 +29,7 @@ impl TailShare {
         Self { total: total.clone(), bytes: 0 }
     }
 
-    /// Limits the log's tail cache to the smaller of `max_bytes` and the log's share of the budget.
+    /// Limits the log's cache of recent records to `max_bytes`, or less if the broker-wide budget is running low.
     pub(crate) fn limit(&mut self, log: &mut Log, max_bytes: usize) {
         log.limit_tail_cache(self.allowed().min(max_bytes));
         self.set_usage(log.tail_bytes());
@@ -73,7 +73,7 @@ mod tests {
         }
         let sizes = shares.iter().map(|share| share.bytes).collect();
         drop(shares);
-        assert_eq!(total.0.load(Ordering::Relaxed), 0, "dropping every log's share should free all memory");
+        assert_eq!(total.0.load(Ordering::Relaxed), 0, "no memory should be in use once every log is dropped");
         sizes
     }
 

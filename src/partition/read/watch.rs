@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// The minimum length of a watch list before dropped watches are pruned from it.
+/// The length that a list of subscriptions must reach before the cancelled ones are removed from it.
 const MIN_PRUNE_LEN: usize = 16;
 
 /// The queue through which one reader learns which partitions have changed.
@@ -26,7 +26,7 @@ pub struct WatchQueue {
 }
 
 impl WatchQueue {
-    /// Empties the queue and returns the tag that the reader chose for each changed partition.
+    /// Empties the queue and returns the changed partitions, each as the id (tag) under which the reader subscribed.
     pub fn take(&self) -> Vec<u32> {
         mem::take(&mut *self.tags())
     }
@@ -123,7 +123,7 @@ mod tests {
         let mut watches = Watches::default();
         watches.arm(&kept);
         (1..10_000).for_each(|tag| watches.arm(&Watch::new(tag, &queue)));
-        assert!(watches.armed.len() <= MIN_PRUNE_LEN, "pruning left too many watches: {}", watches.armed.len());
+        assert!(watches.armed.len() <= MIN_PRUNE_LEN, "{} fetch watches remain after pruning", watches.armed.len());
         assert!(Arc::ptr_eq(&watches.armed[0], &kept));
     }
 }

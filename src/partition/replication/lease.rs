@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::base::time::Millis;
 
-/// The broker's lease from the active controller.
+/// The broker's lease from the active controller. Once it expires, isolated leaders stop serving requests.
 pub struct Lease {
     expires_at: AtomicU64,
     renewed: Notify,
@@ -25,7 +25,7 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// Extends the lease. Call this after contact with an active controller whose leadership a quorum has confirmed.
+    /// Extends the lease. Call this only after hearing from a controller that a quorum has confirmed as active.
     pub fn renew(&self, now: Millis, session_timeout_ms: u32) {
         self.expires_at.store(now.plus(session_timeout_ms.into()).0, Ordering::Relaxed);
         self.renewed.notify_waiters();

@@ -28,7 +28,7 @@ pub(crate) struct OutgoingData {
     pub records: ReadOutcome,
 }
 
-/// A log read in progress for a stream, the read's parameters, and the metadata to send with the records.
+/// A pending read of records for a follower: the log read, its parameters, and the message to fill with the records.
 type PendingPull = (LogRead, ReadRequest, OutgoingData);
 
 impl Partition {
@@ -133,7 +133,7 @@ impl Partition {
         state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)))
     }
 
-    /// Makes this replica discard and refetch its log, but only after a leader confirms that its own log is complete.
+    /// Marks this replica's log to be discarded and copied again. The log is kept until a leader has a complete copy.
     pub(crate) fn require_fresh_copy(&self) {
         self.lock().follower().core.require_fresh_copy();
     }
@@ -195,8 +195,8 @@ impl Partition {
         });
     }
 
-    /// Lowers the recovery point before a truncation to `to`, so that a crash cannot leave the log ending below its
-    /// recovery point. Returns the lowered offset. Blocks on disk I/O.
+    /// Lowers the recovery point before the log is truncated to `to`, and returns the new value. Otherwise, a crash
+    /// could leave the recovery point beyond the end of the log. Blocks on disk I/O.
     pub fn prepare_truncation(&self, to: Offset) -> Result<Offset, PartitionError> {
         Ok(self.lock().log.prepare_truncation(to)?)
     }

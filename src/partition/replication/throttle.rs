@@ -16,7 +16,7 @@ use crate::base::ids::NodeId;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 
-/// The maximum burst size, expressed as the time that it takes to send the burst at the configured rate.
+/// The maximum burst size. A burst may contain as many bytes as the rate limit allows in this period.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The broker-wide rate limiter for data sent to replicas that a reassignment is adding.

@@ -1,4 +1,4 @@
-//! Types for the result of an append, and for appends that are parked until this replica becomes the leader.
+//! Types for the result of an append, and for appends that wait in a queue until this replica becomes the leader.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use crate::partition::PartitionError;
 use crate::record::Batch;
 use crate::replica::leader::Acks;
 
-/// The result of a successful append, or of the original append if the batch was a duplicate.
+/// The result of a successful append. For a duplicate batch, it describes the copy that is already in the log.
 #[derive(Debug)]
 pub struct AppendResult {
     pub base: Offset,

@@ -39,12 +39,12 @@ pub struct ReplayRange {
 pub struct ReplayChunk {
     /// The batches read. The first batch may start before the requested offset.
     pub batches: Vec<Batch>,
-    /// The offset to read next. The replay is complete when it reaches the `until` argument.
+    /// The offset to read next. The caller has read everything once this reaches the end of the requested range.
     pub next: Offset,
 }
 
 impl Partition {
-    /// Appends a batch for the coordinator that loaded its state in `epoch`, and returns the batch's last offset.
+    /// Appends a coordinator's batch and returns its last offset. Fails unless this replica still leads in `epoch`.
     ///
     /// Succeeds even with too few in-sync replicas, but the batch is then not committed until there are enough. The
     /// caller must limit how long it waits and how much uncommitted data accumulates.
@@ -87,9 +87,9 @@ impl Partition {
         })
     }
 
-    /// Returns a receiver that completes when the record at offset `last`, appended in `epoch`, is committed. Returns
-    /// `None` if the record is already committed. If this replica loses leadership first, the receiver may get an error
-    /// even though the next leader still commits the record.
+    /// Returns a receiver that completes when offset `last`, appended in `epoch`, is committed, or `None` if it already
+    /// is. The receiver may get an error if this replica loses leadership first. That error does not mean that the
+    /// record is lost, because the next leader may still commit it.
     pub fn commit_waiter(
         &self,
         epoch: LeaderEpoch,
@@ -105,7 +105,7 @@ impl Partition {
         Some(committed)
     }
 
-    /// Returns whether this replica leads in `epoch` and is not isolated. Used for read-only coordinator requests.
+    /// Returns whether this replica still leads in `epoch` and is not cut off, so a coordinator may serve reads.
     pub fn is_leader_in(&self, epoch: LeaderEpoch) -> bool {
         let now = self.context.now();
         self.lock().check_leader_in(self, epoch, now).is_ok()

@@ -43,12 +43,12 @@ impl Partition {
         self.leader().is_some_and(|(leader, _)| self.context.suspects.contains(leader, self.context.now()))
     }
 
-    /// Rejects a batch with a retriable error unless all earlier batches of its producer are known to be in the log.
+    /// Fails with a retriable error if an earlier batch from the same producer may be missing from the log.
     pub(crate) fn check_order(&self, batch: &Batch) -> Result<(), PartitionError> {
         self.lock().check_order(batch)
     }
 
-    /// Appends the batches once this replica leads, or at once if it already does.
+    /// Appends the batches now if this replica is the leader. Otherwise queues them until it becomes the leader.
     pub fn park(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<ParkedAppend, PartitionError> {
         self.with_state(|state, after| {
             let (reply, outcome) = oneshot::channel();
@@ -70,7 +70,7 @@ impl Partition {
         })
     }
 
-    /// Removes a parked append if it is still queued, and returns the current leader if known.
+    /// Cancels an append that is waiting for a leader election, and returns the current leader if known.
     fn cancel_parked(&self, id: u64) -> Option<(NodeId, LeaderEpoch)> {
         let mut state = self.lock();
         if let Some(at) = state.parked.queue.iter().position(|append| append.id == id)
@@ -177,7 +177,7 @@ impl PartitionInner {
         Ok((leader.leader_epoch(), verdict))
     }
 
-    /// Returns the leader state machine. Fails if this replica is not the leader, or is isolated and its lease expired.
+    /// Returns the leader state. Fails if this replica is not the leader, or is cut off and may have been replaced.
     pub(crate) fn active_leader(&self, partition: &Partition, now: Millis) -> Result<&Leader, PartitionError> {
         let leader = self.role.as_leader(self.leader_hint)?;
         match leader.is_isolated() && partition.context.lease.is_expired(now) {
@@ -227,7 +227,7 @@ impl PartitionInner {
         Some(committed)
     }
 
-    /// Appends the parked batches after this replica becomes the leader, ahead of any new request.
+    /// Appends the batches that were queued during the leader election, ahead of any new request.
     pub(crate) fn append_parked(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         for QueuedAppend { mut batches, acks, reply: outcome, .. } in std::mem::take(&mut self.parked.queue) {
             let result = self.produce_parked(partition, &mut batches, acks, after);
@@ -265,7 +265,7 @@ impl PartitionInner {
         Ok(())
     }
 
-    /// Rejects the parked appends, because this replica has not become the leader.
+    /// Rejects the appends that were queued during the leader election, because this replica did not win.
     pub(crate) fn reject_parked(&mut self, after: &mut PostUnlock) {
         let Err(error) = self.role.as_leader(self.leader_hint).map(drop) else { return };
         for QueuedAppend { reply: outcome, .. } in std::mem::take(&mut self.parked.queue) {
@@ -275,8 +275,8 @@ impl PartitionInner {
         self.wake_readers(after);
     }
 
-    /// Handles the result of appending `batches` to the log. On a leader, `marks` holds the watermarks from before the
-    /// append. On a follower, `marks` holds the watermarks that the leader sent with the batches.
+    /// Updates the partition after an attempt to append `batches`. `marks` holds the high watermark and log start
+    /// offset. A leader passes its own values from before the append, and a follower passes those that the leader sent.
     pub(crate) fn on_appended(
         &mut self,
         partition: &Arc<Partition>,

@@ -47,8 +47,8 @@ impl Partition {
         })
     }
 
-    /// Like `append_marker`, but for the partition of a coordinator that loaded its state in `epoch`. Succeeds even
-    /// with too few in-sync replicas.
+    /// Like `append_marker`, but for a partition that stores a coordinator's state. `epoch` is the leader epoch in
+    /// which that state was loaded. Succeeds even with too few in-sync replicas.
     pub fn append_marker_in_epoch(
         self: &Arc<Self>,
         epoch: LeaderEpoch,
@@ -61,8 +61,8 @@ impl Partition {
         })
     }
 
-    /// Returns a guard if the coordinator must confirm that this partition is in the producer's transaction, or `None`
-    /// if the transaction is already open or verified. `first` is the batch's first sequence number.
+    /// Starts verifying with the coordinator that this partition is in the producer's transaction. Returns a token for
+    /// completing the check, or `None` if no check is needed. `first` is the batch's first sequence number.
     pub fn begin_verification(
         &self,
         producer: ProducerId,
@@ -165,7 +165,7 @@ impl PartitionInner {
         }
     }
 
-    /// Writes a producer snapshot at the log end. A failure only makes the next recovery longer.
+    /// Writes a snapshot of producer state at the log end. If this fails, recovery just has to replay more of the log.
     pub(crate) fn write_snapshot(&mut self) {
         self.write_snapshot_at(self.log.log_end());
     }
@@ -216,7 +216,8 @@ fn header_info(header: &BatchHeader, marker: Option<EndTxnMarker>) -> BatchInfo 
     }
 }
 
-/// Rebuilds producer state from the log during recovery, before any produce is accepted (replication rule R14).
+/// Rebuilds producer state from the log during recovery, before the partition accepts any produce request. See
+/// replication rule R14.
 pub struct ProducerLoader {
     pub producers: Producers,
     moment: Moment,

@@ -38,7 +38,7 @@ use crate::quorum::membership::reconciler::VoterReconciler;
 use crate::quorum::raft::handle::{LeaderTerm, ProposeError, Quorum};
 use crate::quorum::raft::log::RaftLog;
 
-/// The reply to a command, and the metadata log index on which the reply is based.
+/// The reply to a command, and the index of the metadata version that the reply reflects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedReply {
     pub reply: Reply,
@@ -51,10 +51,10 @@ pub enum DecisionError {
     /// This controller is not the active one, so the command was not executed.
     #[error("this controller is not active{}", .leader.as_ref().map(|at| format!("; try {at}")).unwrap_or_default())]
     NotActive { leader: Option<String> },
-    /// The command was rejected, based on the metadata up to `index`.
+    /// The command was rejected after validation against the metadata as of log index `index`.
     #[error("{rejection}")]
     Rejected { rejection: Rejection, index: MetadataIndex },
-    /// The command may or may not have been executed. The metadata log will show which.
+    /// The command may or may not have taken effect. The caller must check the metadata to find out.
     #[error("the outcome of the command is unknown: {0}")]
     Unknown(String),
 }
@@ -68,7 +68,7 @@ impl From<ProposeError> for DecisionError {
     }
 }
 
-/// The configuration that the controller uses to decide commands.
+/// The configuration that the controller uses to validate and execute commands.
 #[derive(Clone, Debug)]
 pub struct ControllerConfig {
     pub node: NodeId,
@@ -80,7 +80,7 @@ pub struct ControllerConfig {
     pub settings: ResolvedConfig,
 }
 
-/// A command that is queued for the decision loop.
+/// A command that is waiting for the active controller to process it.
 pub(crate) struct PendingCommand {
     pub command: Command,
     pub origin: RecordOrigin,
@@ -104,7 +104,7 @@ pub(crate) fn internal_origin(api: &str) -> RecordOrigin {
     RecordOrigin { api: api.to_owned(), ..RecordOrigin::default() }
 }
 
-/// The task that decides and commits commands. It rejects all commands while another node is the leader.
+/// The task that turns commands into metadata records and commits them. On a standby, it rejects all commands.
 pub(crate) struct DecisionLoop {
     pub world: World,
     pub quorum: Quorum,
@@ -119,9 +119,9 @@ pub(crate) struct DecisionLoop {
 
 /// The commands and records of a Raft entry that has not been committed yet.
 struct PendingEntry {
-    /// The hash of the committed image on which this entry is based.
+    /// The hash of the committed metadata before this entry's records are applied.
     state_hash: StateHash,
-    /// The committed image with `records` applied.
+    /// The metadata that results from applying `records` to the committed metadata.
     image: Image,
     records: Vec<MetadataRecord>,
     origins: Vec<RecordOrigin>,
@@ -130,7 +130,7 @@ struct PendingEntry {
 }
 
 impl DecisionLoop {
-    /// Decides commands while this node is the leader and rejects them otherwise, until all senders are dropped.
+    /// Executes commands while this node is the Raft leader, and rejects them otherwise. Ends when the queue closes.
     pub async fn run(mut self) {
         loop {
             let leader_term = self.quorum.leader_term();
@@ -159,7 +159,7 @@ impl DecisionLoop {
         }
     }
 
-    /// Runs the active controller for one term. On failure, discards uncommitted changes and returns `true` to retry.
+    /// Acts as the active controller for one term. A failure discards uncommitted changes. Returns `false` on shutdown.
     async fn lead(&mut self, leader_term: LeaderTerm) -> bool {
         match self.run_term(leader_term).await {
             Ok(is_running) => is_running,

@@ -52,7 +52,7 @@ impl InternalTopicExpander {
     }
 }
 
-/// Returns the next command for the topic: first add replicas, then raise `min.insync.replicas`.
+/// Returns the next command that grows an internal topic: first add replicas, then raise `min.insync.replicas`.
 fn next_step(image: &Image, internal: &InternalTopic, settings: &ResolvedConfig) -> Option<Command> {
     let topic = image.topics().named(internal.name)?;
     if topic.partitions().any(|(_, partition)| partition.is_reassigning()) {

@@ -18,7 +18,7 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
 
-/// Spawns the maintenance tasks, which only work while this controller is active. Drop the handles to stop them.
+/// Spawns the maintenance tasks. They stay idle while this controller is a standby. Drop the handles to stop them.
 pub(crate) fn spawn_maintenance(world: &World, controller: &Controller, settings: &ResolvedConfig) -> Vec<Task> {
     let spawn = |name, task| world.executor.spawn_essential(name, task);
     let internal_topics = InternalTopicExpander { controller: controller.clone(), settings: settings.clone() };
@@ -107,7 +107,7 @@ fn is_enabled(image: &Image, settings: &ResolvedConfig) -> bool {
     set.map_or_else(|| settings.boolean(ENABLE), |value| value.trim().eq_ignore_ascii_case("true"))
 }
 
-/// Returns the brokers that should hold partitions, or `None` if any of them is inactive.
+/// Returns all brokers that are not being drained. Returns `None` if any of them is fenced or shutting down.
 fn eligible_brokers(image: &Image) -> Option<Vec<NodeId>> {
     let brokers = image.nodes().iter().filter(|node| node.is_broker() && !node.draining);
     brokers.map(|node| node.is_active().then_some(node.id)).collect()

@@ -1,4 +1,4 @@
-//! The work of the active controller: deciding commands, and periodic maintenance.
+//! The work of the active controller: turning commands into metadata records, and periodic maintenance.
 
 pub(crate) mod decision_loop;
 pub(crate) mod dynamic_config;

@@ -20,12 +20,12 @@ impl Roster {
         self.controllers.iter().find(|member| member.directory == directory)
     }
 
-    /// Returns the position of the voter that has `directory`. Initial voters try to initialize Raft in this order.
+    /// Returns the position of the voter with this directory id. Voters try to initialize a new cluster in this order.
     pub(crate) fn position_of(&self, directory: DirectoryId) -> usize {
         self.controllers.iter().take_while(|member| member.directory != directory).count()
     }
 
-    /// Decodes a roster from the fields of a message. Returns `None` if they are invalid.
+    /// Decodes a cluster's identity and controllers from the fields of a message. Returns `None` if they are invalid.
     pub(crate) fn from_message(cluster: &Bytes, members: &[proto::Member]) -> Option<Self> {
         let cluster = ClusterIdentity::decode(cluster)?;
         let controllers = members.iter().map(Member::from_message).collect::<Option<Vec<_>>>()?;

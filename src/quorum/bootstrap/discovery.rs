@@ -63,7 +63,7 @@ pub struct LocalNode {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BootstrapState {
     Empty,
-    /// The bootstrap plan has been persisted. `is_listening` is set once Raft accepts requests on this node.
+    /// A new cluster's identity and voters are on disk. `is_listening` is set once this node accepts Raft requests.
     Bootstrapping {
         plan: Roster,
         is_listening: bool,
@@ -74,7 +74,7 @@ pub enum BootstrapState {
 /// The result of cluster discovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Discovery {
-    /// This node is an initial voter in a bootstrap plan.
+    /// A new cluster is being created, and this node is one of its initial voters.
     Plan(Roster),
     /// The cluster already exists. `node` is this node's id, if the cluster has already assigned one.
     Cluster { roster: Roster, node: Option<NodeId> },
@@ -93,7 +93,7 @@ pub(crate) enum SeedCheck {
     NoResponse,
 }
 
-/// A callback that persists the bootstrap plan. The `node` module provides it.
+/// A callback that stores the plan for a new cluster (its identity and initial voters) on disk.
 pub type PersistPlan = Box<dyn Fn(&Roster) -> io::Result<()> + Send + Sync>;
 
 /// Finds or creates this node's cluster, and responds to probes from other nodes. Clones share their state.
@@ -104,7 +104,7 @@ pub(crate) struct Bootstrap {
     state: Arc<watch::Sender<BootstrapState>>,
     /// Whether this process started with an empty data directory.
     started_empty: bool,
-    /// The address (possibly empty) of a peer that sent a controller request before this node had a cluster.
+    /// The address of a peer that treated this node as a controller before it joined a cluster. Empty if unknown.
     early_caller: Arc<Mutex<Option<String>>>,
     /// The address of a peer that belongs to an older cluster and still treats this node as its controller.
     older_caller: watch::Sender<Option<String>>,
@@ -127,7 +127,7 @@ impl Bootstrap {
         ClusterIdentity { id, bootstrap, ..ClusterIdentity::default() }
     }
 
-    /// Records a controller request from the peer at `address`. `cluster` is the peer's encoded cluster identity.
+    /// Notes that the peer at `address` treats this node as a controller. `cluster` is its encoded `ClusterIdentity`.
     pub fn record_call(&self, cluster: &[u8], address: &str) {
         // The identity may be empty, because older releases do not send it in Raft requests.
         let theirs = ClusterIdentity::decode(cluster);
@@ -155,8 +155,8 @@ impl Bootstrap {
         }
     }
 
-    /// Waits until a peer from an older cluster contacts this node as its controller, even though this node has
-    /// bootstrapped a new cluster. Returns the peer's address, which may be empty.
+    /// Waits for a sign that this node created a new cluster by accident: a peer from an older cluster contacts it as a
+    /// controller. Returns the peer's address, or an empty string if the address is unknown.
     pub async fn wait_for_older_cluster(&self) -> String {
         let mut callers = self.older_caller.subscribe();
         let caller = callers
@@ -170,14 +170,14 @@ impl Bootstrap {
         self.me.directory
     }
 
-    /// Persists a bootstrap plan and commits this node to it, without contacting other nodes.
+    /// Accepts `plan`, a new cluster's identity and initial voters, and stores it on disk. Contacts no other node.
     pub fn adopt_plan(&self, plan: &Roster) -> io::Result<()> {
         (self.persist)(plan)?;
         self.state.send_replace(BootstrapState::Bootstrapping { plan: plan.clone(), is_listening: false });
         Ok(())
     }
 
-    /// Records that Raft now accepts requests on this node. `on_prepare` waits for this call.
+    /// Records that Raft now accepts requests on this node. A proposal to form a cluster is acknowledged only then.
     pub fn mark_listening(&self) {
         self.state.send_if_modified(|state| match state {
             BootstrapState::Bootstrapping { is_listening, .. } => !std::mem::replace(is_listening, true),
@@ -231,7 +231,7 @@ impl Bootstrap {
         proto::ProbeReply { state: Some(reply_state) }
     }
 
-    /// Accepts or rejects a bootstrap plan. Succeeds once the plan is durable and Raft accepts requests.
+    /// Handles a proposal to form a new cluster. If accepted, returns once the proposal is on disk and Raft is running.
     pub async fn on_prepare(&self, request: proto::PrepareRequest) -> Result<(), String> {
         let plan =
             Roster::from_message(&request.cluster_id, &request.members).ok_or("the bootstrap plan is invalid")?;
@@ -262,20 +262,20 @@ impl Bootstrap {
         }
     }
 
-    /// Checks that the plan lists this node's directory, with the configured node id if there is one.
+    /// Checks that a new cluster's initial voters include this node's directory id, with its node id if configured.
     fn check_plan(&self, plan: &Roster) -> Result<(), String> {
         let directory = self.me.directory;
         let not_listed = || format!("directory {directory} is not an initial voter; it can join after the bootstrap");
         let member = plan.by_directory(directory).ok_or_else(not_listed)?;
         match self.me.node {
             Some(configured) if configured != member.node => {
-                Err(format!("the bootstrap plan gives this node id {}, but its own id is {configured}", member.node))
+                Err(format!("this node has id {configured}, but the bootstrap plan assigns it id {}", member.node))
             }
             _ => Ok(()),
         }
     }
 
-    /// Probes the seeds until there is a bootstrap plan or a cluster. Waits indefinitely for unreachable seeds.
+    /// Polls the seed nodes until this node can create or join a cluster. Waits indefinitely for unreachable seeds.
     pub async fn discover(&self, world: &World) -> io::Result<Discovery> {
         let seeds = Seeds::new(world, &self.me.seeds);
         let mut state = self.state.subscribe();
@@ -309,7 +309,7 @@ impl Bootstrap {
         }
     }
 
-    /// Waits briefly for an existing cluster to contact this node, which is the only seed and may have lost its data.
+    /// Waits briefly to see if an existing cluster contacts this node, the only seed. If so, the node lost its data.
     async fn look_for_former_cluster(&self, world: &World) -> Option<RoundOutcome> {
         sleep(SOLE_SEED_WAIT).await;
         let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
@@ -324,7 +324,7 @@ impl Bootstrap {
         Some(RoundOutcome::Wait(reason.to_owned()))
     }
 
-    /// Sends the plan to the initial voters, retrying indefinitely until a majority has persisted it. The remaining
+    /// Proposes a new cluster to its initial voters, retrying until a majority has stored the proposal. The remaining
     /// voters discover the cluster when they come up.
     pub async fn prepare(&self, world: &World, plan: &Roster) {
         let addresses: Vec<String> = plan.controllers.iter().map(|member| member.address.clone()).collect();
@@ -377,7 +377,7 @@ impl Bootstrap {
         result
     }
 
-    /// Asks the seeds and the controllers in `ours` whether the cluster went through disaster recovery without us.
+    /// Asks the seed nodes and known controllers whether a disaster recovery has replaced the quorum in `ours`.
     pub async fn find_missed_recovery(&self, world: &World, ours: &Roster) -> Option<Roster> {
         let others = ours.controllers.iter().filter(|member| member.directory != self.me.directory);
         let addresses = others.map(|member| &member.address).chain(&self.me.seeds);
@@ -418,7 +418,7 @@ impl Bootstrap {
         roster.controllers
     }
 
-    /// Decides the next step from one round of probe replies.
+    /// Decides from the seed nodes' replies whether to create a cluster, join one, or keep waiting.
     fn evaluate_replies(&self, replies: &[Result<State, String>], world: &World) -> RoundOutcome {
         let position = replies.iter().position(|reply| match reply {
             Ok(State::Uninitialized(it)) => it.directory_id.as_ref() == self.me.directory.0.0,
@@ -447,9 +447,9 @@ impl Bootstrap {
         }
     }
 
-    /// Returns this node's id in an existing cluster. Looks for a controller with this node's directory id, then for a
-    /// controller with this node's address, in case the disk was replaced. The position in the seed list cannot serve
-    /// as the id, because the initial voters may have listed the seeds in a different order.
+    /// Returns this node's id in an existing cluster. Looks for a controller with this node's directory id. If there is
+    /// none, the disk may have been replaced, so looks for one with this node's address. The position in the seed list
+    /// is not a reliable id, because the cluster may have been created with the seeds in a different order.
     fn node_id_in(&self, roster: &Roster, position: Option<usize>) -> Option<NodeId> {
         // A controller is known by its seed address at first, and later by the address that it advertises.
         let is_ours =
@@ -458,7 +458,7 @@ impl Bootstrap {
         roster.by_directory(self.me.directory).or_else(at_our_address).map(|member| member.node)
     }
 
-    /// Creates a bootstrap plan if all seeds are reachable and empty. Otherwise, returns the list of problems.
+    /// Plans a new cluster if every seed node is reachable and belongs to no cluster. Otherwise returns the problems.
     fn create_plan(&self, replies: &[Result<State, String>], world: &World) -> Result<Roster, String> {
         let mut voters = Vec::with_capacity(replies.len());
         let mut problems = Vec::new();
@@ -491,14 +491,14 @@ impl Bootstrap {
     }
 }
 
-/// The outcome of one round of seed probes.
+/// The outcome of asking every seed node once whether it belongs to a cluster.
 enum RoundOutcome {
     Discovery(Discovery),
     /// Discovery must be retried, for the given reason.
     Wait(String),
 }
 
-/// Returns whether `seed` is at the address of one of our controllers but has since formed a new one-voter cluster.
+/// Returns whether `seed` has the address of a known controller but has since formed a newer single-voter cluster.
 fn has_replaced_controller(ours: &Roster, theirs: &Roster, seed: &str) -> bool {
     let [voter] = &theirs.controllers[..] else { return false };
     let was_ours = ours.controllers.iter().any(|member| member.address == seed || member.address == voter.address);

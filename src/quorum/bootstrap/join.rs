@@ -15,7 +15,7 @@ use crate::quorum::raft::handle::Quorum;
 use crate::quorum::raft::types::Member;
 use crate::rpc::controller as proto;
 
-/// Requests a node id from the cluster, retrying until it succeeds. A directory always gets the same id.
+/// Requests a node id from the cluster, retrying until it succeeds. Retries for one data directory get the same id.
 pub(crate) async fn allocate_node_id(world: &World, roster: &Roster, directory: DirectoryId) -> NodeId {
     let addresses: Vec<String> = roster.controllers.iter().map(|member| member.address.clone()).collect();
     let controllers = Seeds::new(world, &addresses);

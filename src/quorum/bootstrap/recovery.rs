@@ -1,4 +1,4 @@
-//! Disaster recovery: reads and creates metadata stores without Raft, encodes backups and detects missed recoveries.
+//! Disaster recovery helpers: offline access to metadata stores, backups, and detecting a recovery on other nodes.
 //!
 //! `node/recovery.rs` describes the whole procedure.
 
@@ -29,21 +29,21 @@ use crate::quorum::raft::types::{Member, RaftId, Types};
 use crate::rpc::controller::probe_reply::State;
 use crate::rpc::{controller as proto, raft};
 
-/// The first bytes of a backup file, which are followed by a CRC-32C of the rest.
+/// The first bytes of a metadata backup file, which are followed by a CRC-32C of the rest.
 const BACKUP_MAGIC: &[u8] = b"dohle metadata backup 1\n";
 
-/// The metadata of one controller or backup.
+/// The cluster metadata and the list of Raft voters, as read from a controller's disk or from a backup file.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StoredMetadata {
     pub image: Image,
     pub voters: Vec<Member>,
-    /// When the backup was taken or, if the Raft log contains changes, when the last change was made.
+    /// The time of the last change in the Raft log. If the log has no changes, the time of the backup.
     pub as_of: Option<WallMillis>,
 }
 
 impl StoredMetadata {
-    /// Reads a store's snapshot and applies its whole log, including entries not known to be committed. Voters that
-    /// have since been lost may have committed those entries, and the brokers may have acted on the entries.
+    /// Loads the metadata from a store's snapshot and its whole log. Entries not known to be committed are included,
+    /// because the lost voters may have committed them and brokers may already have acted on them.
     pub fn read(store: &dyn Store) -> io::Result<Self> {
         let mut stored = Self::default();
         let mut next = 0;
@@ -90,7 +90,7 @@ pub(crate) fn create_store(store: &dyn Store, image: &Image, voter: &Member) -> 
     store.sync()
 }
 
-/// The content of a backup file.
+/// The content of a backup file of the cluster metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Backup {
     pub cluster: ClusterIdentity,
@@ -128,7 +128,7 @@ impl Backup {
     }
 }
 
-/// Probes `addresses` for disaster recoveries of cluster `ours` that this node missed. Returns the newest roster.
+/// Asks other nodes whether this node missed a disaster recovery of its cluster. If so, returns the new controllers.
 ///
 /// This waits for all replies, because the first ones may come from former voters that also missed the recovery.
 pub(crate) async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTreeSet<String>) -> Option<Roster> {

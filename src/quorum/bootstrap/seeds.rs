@@ -46,7 +46,7 @@ impl Seeds {
         join_all(self.iter().map(Seed::probe)).await
     }
 
-    /// Sends the bootstrap plan to all seeds, and returns an error message for each one that did not accept it.
+    /// Proposes a new cluster's identity and voters to all seed nodes. Returns an error for each that did not accept.
     pub async fn prepare(&self, plan: &proto::PrepareRequest) -> Vec<String> {
         let errors = join_all(self.iter().map(|Seed { address, peer, .. }| async move {
             let send = |channel| async { ControllerClient::new(channel).prepare(plan.clone()).await };
@@ -77,7 +77,7 @@ impl Seed {
     }
 }
 
-/// Makes one RPC to a seed. Allows twice `SEED_TIMEOUT`, because a `Prepare` RPC waits for the seed to start Raft.
+/// Makes one RPC to a seed node. The timeout is doubled, since the seed may have to start Raft before it replies.
 pub(crate) async fn call<T, F>(peer: &Peer, send: impl FnOnce(Channel) -> F) -> Result<T, PeerError>
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,

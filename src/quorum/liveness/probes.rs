@@ -16,10 +16,10 @@ use crate::base::limits::{MAX_PROBES, PORT_PROBE_PAUSE, PORT_PROBE_TIMEOUT};
 use crate::base::network::Network;
 use crate::net::{LivenessResult, Prober};
 
-/// A receiver for the nodes that have missed heartbeats, which sessions forward to the brokers.
+/// A receiver for the list of nodes that have missed heartbeats. The controller forwards this list to the brokers.
 pub(crate) type SuspectsReceiver = watch::Receiver<Vec<NodeId>>;
 
-/// The prober that checks on nodes that have missed heartbeats.
+/// Checks whether nodes that have missed heartbeats are still running.
 pub(crate) struct SuspectProber {
     me: NodeId,
     suspects_tx: watch::Sender<Vec<NodeId>>,
@@ -38,7 +38,7 @@ impl SuspectProber {
         self.logged.remove(&node);
     }
 
-    /// Probes each suspect at its address, and publishes the list so that the brokers probe them too.
+    /// Probes each node that has missed heartbeats, and publishes the list so that the brokers probe those nodes too.
     pub fn probe(&mut self, mut suspects: Vec<(NodeId, String)>) {
         suspects.truncate(MAX_PROBES);
         let list: Vec<NodeId> = suspects.iter().map(|(node, _)| *node).collect();

@@ -35,7 +35,7 @@ use crate::quorum::raft::handle::Quorum;
 use crate::rpc::controller as proto;
 use proto::session_request::Message;
 
-/// The id of one session stream.
+/// The id of a session stream, which is the gRPC stream on which a node sends heartbeats to a controller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SessionId(pub u64);
 
@@ -56,7 +56,7 @@ pub(crate) struct StreamInfo {
     address: Arc<str>,
 }
 
-/// A port probe of a node whose session stream broke.
+/// A connection attempt that checks whether a node is still running after its heartbeat stream broke.
 type PortProbe = BoxFuture<'static, (NodeId, SessionId, PortStatus)>;
 
 /// The task that processes the events of all session streams on one controller.
@@ -72,7 +72,7 @@ pub(crate) struct SessionMonitor {
     pub detector_config: FailureDetectorConfig,
 }
 
-/// The mutable state of the session task.
+/// The mutable state of the task that tracks brokers' heartbeat streams and fences failed brokers.
 struct MonitorState {
     started: Instant,
     liveness: Liveness,
@@ -80,7 +80,7 @@ struct MonitorState {
     streams: BTreeMap<NodeId, StreamInfo>,
     /// The nodes with a `Fence` command in flight.
     fencing: BTreeSet<NodeId>,
-    /// When a quorum last confirmed this node's leadership. The next confirmation needs a Raft heartbeat sent later.
+    /// When a quorum last confirmed this node as Raft leader. Only a later Raft heartbeat can confirm it again.
     confirmed_at: Instant,
 }
 
@@ -137,7 +137,7 @@ impl SessionMonitor {
         }
     }
 
-    /// Processes a session event. Returns a port probe to run if a stream closed unexpectedly.
+    /// Handles an event on a heartbeat stream. If the stream broke, returns a probe to check if the node is alive.
     fn on_event(&mut self, state: &mut MonitorState, event: SessionEvent) -> Option<PortProbe> {
         let now = state.now();
         match event {
@@ -165,7 +165,7 @@ impl SessionMonitor {
         None
     }
 
-    /// Returns a delayed probe of the stream's peer address, unless the node has reconnected or is already fenced.
+    /// Returns a probe that checks after `delay` whether `node` is alive, or `None` if it has reconnected or is fenced.
     fn schedule_probe(
         &self,
         state: &MonitorState,
@@ -194,7 +194,7 @@ impl SessionMonitor {
         }
     }
 
-    /// Returns whether the node's session uses the node's latest broker epoch. If not, its heartbeats are ignored.
+    /// Returns whether the node's heartbeats carry its latest broker epoch. Heartbeats with an older epoch are ignored.
     fn has_latest_epoch(&self, state: &MonitorState, node: NodeId) -> bool {
         let registered = self.image.borrow().nodes().get(node).map(|node| node.epoch);
         let stream_epoch = state.streams.get(&node).map(|current| current.epoch);
@@ -274,7 +274,7 @@ impl MonitorState {
         self.streams.get(&node).is_some_and(|current| current.stream == stream)
     }
 
-    /// Records the result of a port probe. Returns whether it shows that the node is dead.
+    /// Records the result of a test connection to a node's port. Returns whether it shows that the node is dead.
     fn on_port_probe(&mut self, node: NodeId, stream: SessionId, status: PortStatus) -> bool {
         debug!(event = "session.probed", %node, %status, "probed the port of a disconnected node");
         if !self.is_current_stream(node, stream) {
@@ -299,7 +299,7 @@ impl MonitorState {
     }
 }
 
-/// The controller's end of one session stream. The response stream drives it, so it needs no task.
+/// The controller's end of a node's heartbeat stream. It runs when gRPC polls for responses, not as its own task.
 pub(crate) struct Session<S> {
     pub requests: S,
     pub quorum: Quorum,
@@ -313,7 +313,7 @@ pub(crate) struct Session<S> {
     pub open: Option<OpenSession>,
 }
 
-/// The state of an opened session. Dropping it sends `Closed`, regardless of how the stream ended.
+/// The state of an open heartbeat stream. Dropping it reports the stream as closed, however the stream ended.
 pub(crate) struct OpenSession {
     info: StreamInfo,
     graceful: bool,

@@ -33,7 +33,7 @@ impl FailoverStats {
     }
 }
 
-/// The broker epoch and time of each node's last heartbeat. Shared by the session task and the decision loop.
+/// The broker epoch and time of each node's last heartbeat. Clones share the data.
 #[derive(Clone, Default)]
 pub(crate) struct LastContacts(Arc<Mutex<BTreeMap<NodeId, (BrokerEpoch, Instant)>>>);
 

@@ -119,8 +119,8 @@ impl Quorum {
         membership.nodes().map(progress_of).collect()
     }
 
-    /// Returns the status of each member, and records in `known_since` when each member was first seen. A member that
-    /// has never responded counts as unreachable since it was first seen.
+    /// Returns the status of each quorum member. If a member has never responded, its downtime is measured from when
+    /// this node first saw it. `known_since` stores those times between calls.
     pub(crate) fn member_statuses(&self, known_since: &mut BTreeMap<RaftId, Instant>) -> Vec<MemberStatus> {
         let progress = self.progress();
         let since = |id| (id, known_since.get(&id).copied().unwrap_or_else(Instant::now));
@@ -153,8 +153,8 @@ impl Quorum {
         while self.levels().iter().any(|(_, level)| level.is_none()) && reports.changed().await.is_ok() {}
     }
 
-    /// Returns the voters to show to operators. During a membership change, returns the old voters, because the quorum
-    /// may need them until the change is fully committed.
+    /// Returns the voters to show to operators. During a membership change these are the old voters, because Raft still
+    /// needs a majority of them until the change is committed.
     pub(crate) fn committed_voters(&self) -> BTreeSet<RaftId> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -206,7 +206,7 @@ impl Quorum {
     }
 }
 
-/// Chooses the next leader: the other voter with the longest log among those that responded recently.
+/// Chooses a successor for this leader. Picks the voter with the longest log among those that responded recently.
 pub(crate) fn transfer_target(me: RaftId, members: &[MemberProgress]) -> Option<RaftId> {
     let is_responsive = |it: &MemberProgress| it.last_contact.is_some_and(|ago| ago < MAX_TRANSFER_TARGET_SILENCE);
     let candidates =

@@ -1,4 +1,4 @@
-//! Changes the Raft membership step by step until it matches the voter policy. Runs on the leader.
+//! Runs on the Raft leader, and changes the membership step by step to the voters that `voter_policy.rs` chooses.
 //!
 //! The inputs are join requests from nodes and each node's `dohle.quorum.member` setting. Operators only declare the
 //! desired state, so a change completes even if the leader changes in between.
@@ -24,7 +24,7 @@ use crate::quorum::raft::types::{Member, RaftId};
 
 const LOST_AFTER: KeyName<i64> = key!("dohle.quorum.lost.after.ms");
 
-/// Applies the voter policy to the Raft membership. Clones share the pending join requests.
+/// Promotes, demotes and removes Raft members to reach the desired voter set. Clones share pending join requests.
 #[derive(Clone)]
 pub(crate) struct VoterReconciler {
     quorum: Quorum,
@@ -33,14 +33,14 @@ pub(crate) struct VoterReconciler {
     state: Arc<Mutex<ReconcilerState>>,
 }
 
-/// The state that is kept between reconciliation steps.
+/// The state that the Raft leader keeps between changes to the quorum's membership.
 #[derive(Default)]
 struct ReconcilerState {
     /// When this controller first saw each member in its current term as leader.
     known_since: BTreeMap<RaftId, Instant>,
     /// The nodes that run Raft and have requested to join.
     join_requests: BTreeMap<RaftId, Member>,
-    /// The time since which some voter has been marked for removal, or `None` if no voter is marked.
+    /// When this leader first noticed a voter that is marked for removal, or `None` if there is no such voter.
     unwanted_since: Option<Instant>,
 }
 
@@ -55,8 +55,8 @@ impl VoterReconciler {
         Self { quorum, image, settings, state: Arc::default() }
     }
 
-    /// Handles a join request, and returns whether the quorum has room for the node as a voter. A node that already
-    /// runs Raft is always added as a learner, so that the replicated log tells it whether it is a voter.
+    /// Handles a join request, and returns whether the quorum has room for another voter. A node that already runs Raft
+    /// is added as a learner even if there is no room. It then receives the log and learns its current role from it.
     pub fn on_join(&self, member: Member, runs_raft: bool) -> bool {
         let node = member.node;
         self.quorum.update_addresses(std::slice::from_ref(&member)); // its address may have changed
@@ -146,8 +146,8 @@ impl VoterReconciler {
         Ok(())
     }
 
-    /// Takes one step towards the voter set `voters`. If this leader is not in `voters`, it transfers leadership to a
-    /// node in that set. If none of them can lead yet, it changes the voter set to `voters` plus itself.
+    /// Takes one step towards the voter set `voters`. If the set excludes this leader, transfers leadership to one of
+    /// `voters`. If no such transfer is possible yet, switches to `voters` but keeps this leader as an extra voter.
     async fn step_towards(&self, before: &BTreeSet<RaftId>, mut voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
         let me = self.quorum.me();
         if !voters.contains(&me) && self.quorum.transfer_leadership_to(|target| voters.contains(&target)).await {

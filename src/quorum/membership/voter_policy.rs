@@ -31,7 +31,7 @@ const LEARNER_EXPIRY_FACTOR: u32 = 10;
 /// The per-node setting that controls whether the node should be a voter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum VoterMode {
-    /// The node becomes a voter if a slot is free.
+    /// The node becomes a voter if the quorum has fewer voters than it should.
     Auto,
     Always,
     Never,
@@ -42,7 +42,7 @@ pub(crate) struct VoterPolicy<'a> {
     pub voter_count: usize,
     /// How long a voter must be unreachable before a learner may replace it.
     pub lost_after: Duration,
-    /// Whether to delay removing a voter whose mode is `VoterMode::Never`, because a replacement may still join.
+    /// Whether a voter that is marked for removal should stay for now, to give a replacement time to join.
     pub awaits_replacement: bool,
     /// How long a member may go without responding before it counts as unresponsive.
     pub unresponsive_after: Duration,

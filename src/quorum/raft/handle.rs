@@ -43,7 +43,7 @@ pub struct Quorum {
     /// The highest feature level that this node advertises.
     pub(crate) max_level: FeatureLevel,
     freshness: Arc<Mutex<Freshness>>,
-    /// Stops the timers when the last clone is dropped. This is `None` in the timer task's own clone.
+    /// Stops the timer task when the last handle is dropped. `None` in that task's own handle, to avoid a cycle.
     _timers: Option<Arc<Task>>,
 }
 
@@ -62,7 +62,7 @@ pub struct RaftTuning {
 }
 
 impl Default for RaftTuning {
-    /// Returns settings for a single data centre. Fast failover comes from crash detection, not short timeouts.
+    /// Returns settings for one data centre. Timeouts can be long, as closed connections reveal a crashed leader.
     fn default() -> Self {
         Self {
             heartbeat_ms: 100,
@@ -201,7 +201,7 @@ impl Quorum {
         }
     }
 
-    /// Waits until this node leads a term after `last`. Used only by the deliberately injected bug `StaleProposal`.
+    /// Waits until this node is the leader in a term after `last`. Only used to inject a bug in tests.
     async fn next_term_as_leader(&self, last: LeaderTerm) -> LeaderTerm {
         let mut leader_term = self.leader_term();
         while !(leader_term.is_leader && leader_term.term > last.term) && self.leader_term_changed(leader_term).await {
@@ -266,8 +266,8 @@ impl Quorum {
         self.leader_term().is_leader && is_confirmed()
     }
 
-    /// Returns whether this node is a leader that a quorum recently acknowledged, or recently heard from the leader.
-    /// Knowing who leads is not enough, because an isolated node remembers its last leader indefinitely.
+    /// Returns whether this node recently heard from the leader or, if it is the leader, from a quorum. Merely knowing
+    /// a leader id is not enough, because an isolated node remembers its last leader indefinitely.
     pub(crate) fn is_participating(&self) -> bool {
         let window = MAX_VOTER_SILENCE + self.slack();
         if self.leader_term().is_leader {
@@ -277,7 +277,7 @@ impl Quorum {
         }
     }
 
-    /// Returns whether the local metadata is at most slightly out of date. Returns `false` if the quorum is lost.
+    /// Returns whether the local metadata was recently confirmed to be up to date. Turns `false` if the quorum is lost.
     pub(crate) fn is_fresh(&self) -> bool {
         let window = MAX_STALENESS + self.slack();
         if self.leader_term().is_leader {
@@ -332,7 +332,7 @@ impl Quorum {
         true
     }
 
-    /// Checks that a request is addressed to this voter, and records the sender's address.
+    /// Checks that this node is the intended recipient of a request, and records the sender's address.
     fn accept_request(
         &self,
         cluster: &[u8],
@@ -424,8 +424,8 @@ impl Quorum {
         Ok(codec::encode_transfer_reply(&reply))
     }
 
-    /// Starts an election to replace the dead leader, without waiting for its lease to expire. Does nothing if this
-    /// node has already seen a later vote.
+    /// Starts an election right after the leader `dead` has crashed, without waiting for the election timeout. Does
+    /// nothing if another election has already begun.
     ///
     /// All voters detect the crash at the same time, so they start their elections in id order to avoid a split vote.
     pub(crate) async fn campaign_against(&self, dead: RaftId) {
@@ -448,7 +448,7 @@ impl Quorum {
         self.transfer_leadership_to(|_| true).await;
     }
 
-    /// Transfers leadership to a voter that `may_lead` accepts. Returns whether there was such a voter.
+    /// Transfers leadership to a voter for which `may_lead` returns true. Returns whether there was such a voter.
     pub(crate) async fn transfer_leadership_to(&self, may_lead: impl Fn(RaftId) -> bool) -> bool {
         let (leader_term, mut members) = (self.leader_term(), self.progress());
         members.retain(|it| may_lead(it.member.raft_id()));
@@ -466,7 +466,7 @@ impl Quorum {
     }
 }
 
-/// openraft's fixed RPC deadline, as a multiple of the configured timeouts. It leaves room for adaptive ones to grow.
+/// openraft's RPC deadline as a multiple of the configured timeout. It is large so timeouts can grow with latency.
 const RPC_DEADLINE_FACTOR: u64 = 7;
 
 /// The number of log entries to purge at a time. Purges are batched because each one costs a disk write.

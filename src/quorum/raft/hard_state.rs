@@ -28,16 +28,16 @@ use super::types::Types;
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::rpc::raft as proto;
 
-/// The name of the hard state file, which is stored next to the metadata store's directory.
+/// The name of the file that holds a second copy of the vote and last log id. It is stored beside the metadata store.
 pub(crate) const HARD_STATE_FILE: &str = "hard_state";
 
 const SLOT_BYTES: usize = 4096;
 const MAGIC: u32 = 0xd041_f100;
-/// The offset at which checksummed data starts in each of the file's two slots, after the magic number and checksum.
+/// The offset of the checksummed data within a stored record. The magic number and the checksum come before it.
 const CHECKSUMMED_OFFSET: usize = 8;
 const HEADER_BYTES: usize = CHECKSUMMED_OFFSET + 12;
 
-/// The minimum interval between writes that only advance the last log id.
+/// The minimum interval between writes of the file, if only the last log id has advanced and the vote is unchanged.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
 /// The vote and log position that a node has acknowledged to the quorum.
@@ -78,7 +78,7 @@ impl HardState {
         Ok(Self { file, acked, sequence, written_at: None })
     }
 
-    /// Fails if the store's vote or log is behind the recorded state.
+    /// Fails if the metadata store has lost data, meaning that its vote or log is older than this file records.
     pub(crate) fn check(&self, store: AckedState) -> io::Result<()> {
         if store.vote >= self.acked.vote && store.last >= self.acked.last {
             return Ok(());
@@ -129,8 +129,8 @@ impl HardState {
     }
 }
 
-/// Moves the hard state file from its old location in the store's directory to `path`. If a crash left both files, the
-/// old file is still up to date, because new state is written to `path` only after the old file is durably removed.
+/// Moves the hard state file from its old location inside the store's directory to `path`. If a crash left a file in
+/// both places, the old one is used. It is not stale, as `path` is only updated after the old file is durably removed.
 fn migrate_file(disk: &dyn Disk, store: &Path, path: &Path) -> io::Result<()> {
     let former = store.join(HARD_STATE_FILE);
     let Some(bytes) = disk.read(&former)? else { return Ok(()) };
@@ -156,7 +156,7 @@ fn encode_slot(sequence: u64, acked: AckedState) -> Vec<u8> {
     slot
 }
 
-/// Decodes one of the file's two slots into a sequence number and state. Returns `None` if it is unwritten or torn.
+/// Decodes one stored copy of the state and its sequence number. Returns `None` if it is blank or partly written.
 fn decode_slot(slot: &[u8]) -> Option<(u64, AckedState)> {
     if slot.len() < SLOT_BYTES {
         return None;

@@ -44,7 +44,7 @@ pub struct RaftLog {
     store: Arc<dyn Store>,
     worker: Arc<dyn Worker>,
     inner: Arc<Mutex<LogInner>>,
-    /// The hard state file. Only jobs that run on `worker` access it.
+    /// The file with a second copy of the vote and last log id. Only jobs that run on `worker` access it.
     hard_state: Arc<Mutex<HardState>>,
 }
 
@@ -95,7 +95,7 @@ impl RaftLog {
         Ok(Self { store, worker, inner: Arc::new(Mutex::new(inner)), hard_state: Arc::new(Mutex::new(hard_state)) })
     }
 
-    /// Returns the index after the last log entry. This node's next entry gets it, unless another leader appends first.
+    /// Returns the index after the last log entry, which is where the next entry will be appended.
     pub(crate) fn end(&self) -> MetadataIndex {
         MetadataIndex(self.lock().last.map_or(0, |last| last.index() + 1))
     }
@@ -179,7 +179,7 @@ impl RaftLog {
         }
     }
 
-    /// Writes and syncs `batch`, then updates the hard state file. A truncation is recorded in that file first.
+    /// Writes and syncs `batch`, then updates `hard_state`. If `batch` truncates the log, rewinds `hard_state` first.
     fn write(
         &self,
         batch: StoreBatch,
@@ -195,7 +195,7 @@ impl RaftLog {
         hard_state.advance(acked)
     }
 
-    /// Reads entries from the store, up to the size limit of an append. The first entry may exceed the limit.
+    /// Reads as many stored entries as fit in one AppendEntries request. The first entry may exceed the size limit.
     async fn read_store_limited(&self, from: u64, until: u64) -> io::Result<Vec<EntryOf<Types>>> {
         let store = Arc::clone(&self.store);
         self.worker
@@ -408,7 +408,7 @@ impl LogTail {
         if self.entries.is_empty() {
             self.end = entry.index();
         }
-        assert!(entry.index() == self.end, "the new entry has index {}, expected {}", entry.index(), self.end);
+        assert_eq!(entry.index(), self.end, "a new entry should directly follow the end of the Raft log");
         self.entries.push_back((entry, bytes));
         self.end += 1;
         self.bytes += bytes;

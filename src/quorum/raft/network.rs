@@ -96,7 +96,7 @@ impl RaftConnections {
         self.addresses.subscribe()
     }
 
-    /// Returns the main connection to a member.
+    /// Returns the connection to a quorum member that carries heartbeats, votes and small appends.
     pub(crate) fn peer(&self, to: RaftId, address: &str) -> Arc<Peer> {
         self.get_or_connect(&self.peers, to, address)
     }
@@ -267,8 +267,8 @@ impl RaftNetworkV2<Types> for MemberClient {
     }
 }
 
-/// Returns a sender for reporting progress, and a future that completes when a snapshot transfer stalls. A transfer
-/// stalls if sending one chunk or installing the complete snapshot takes too long.
+/// Creates a watchdog for a snapshot transfer. Returns a sender for reporting progress, and a future that completes if
+/// sending one chunk or installing the whole snapshot takes too long.
 fn watch_for_stall(bytes: usize) -> (watch::Sender<()>, impl Future<Output = io::Error>) {
     let (progress, mut progress_rx) = watch::channel(());
     let stalled = async move {

@@ -116,7 +116,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, Bytes>, io::Error> {
-        let encode = self.encode.take().ok_or_else(|| io::Error::other("this snapshot was already built"))?;
+        let encode = self.encode.take().ok_or_else(|| io::Error::other("a snapshot builder can only be used once"))?;
         let built = SnapshotOf::<Types, Bytes> { meta: self.meta.clone(), snapshot: encode() };
         self.snapshots.save(built.clone()).await?;
         Ok(built)

@@ -16,10 +16,10 @@ use crate::base::mutants::Mutant;
 /// How long a latency spike extends the timeouts. Its effect fades linearly over this period.
 const LATENCY_MEMORY: Duration = Duration::from_secs(10);
 
-/// Latencies above this value are treated as failures, and do not extend the timeouts any further.
+/// The cap on latency samples. A longer delay indicates a failure, so it must not extend the timeouts further.
 pub(crate) const MAX_LATENCY: Duration = Duration::from_secs(3);
 
-/// The election timeout doubles at most this many times.
+/// The maximum number of times that the election timeout doubles after repeated failed elections.
 const MAX_BACKOFF_STEPS: u32 = 3;
 
 /// The timeouts of one controller, shared between its tasks.
@@ -36,7 +36,7 @@ impl SharedTimeouts {
     }
 }
 
-/// The observations from which timeouts are computed.
+/// Computes a controller's Raft timeouts from configured minimums, recent latency and failed elections.
 pub(crate) struct Timeouts {
     heartbeat_interval: Duration,
     min_election: Duration,
@@ -64,12 +64,12 @@ impl Timeouts {
         2 * peak.mul_f64(remaining.div_duration_f64(LATENCY_MEMORY))
     }
 
-    /// Returns the timeout of a heartbeat or an append.
+    /// Returns how long the Raft leader waits for the response to a heartbeat or an append request.
     pub fn request(&self, now: Instant) -> Duration {
         self.min_request + self.slack(now)
     }
 
-    /// Records a latency sample, capped so that a single pause can at most double the election timeout.
+    /// Records a latency sample. The sample is capped, so that one outlier can at most double the election timeout.
     pub(crate) fn record_latency(&mut self, latency: Duration, now: Instant) {
         let slack = self.slack(now);
         let latency = latency.min(self.min_election / 2 + slack).min(MAX_LATENCY);
@@ -92,7 +92,7 @@ impl Timeouts {
         self.elections += 1;
     }
 
-    /// Returns whether this node was in contact with a leader so recently that it must not vote to replace that leader.
+    /// Returns whether this node heard from a leader recently. If so, it must not vote for another candidate.
     pub(crate) fn has_live_leader(&self, now: Instant) -> bool {
         self.leader_contact.is_some_and(|(_, at)| now - at < (self.min_election + self.slack(now)) * 2 / 3)
     }
@@ -141,7 +141,7 @@ mod tests {
         }
         now = deliver_heartbeats(&mut timeouts, now + LATENCY_MEMORY, ms(100));
         let after_pause = timeouts.election_deadline(ms(1), 0.0, now) - now;
-        assert!(after_pause <= ms(1_200), "one late heartbeat should at most double the election timeout");
+        assert!(after_pause <= ms(1_200), "one late heartbeat raised the 600 ms election timeout above 1200 ms");
         assert_eq!(timeouts.slack(now + LATENCY_MEMORY), Duration::ZERO);
     }
 

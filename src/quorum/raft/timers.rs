@@ -29,11 +29,11 @@ use crate::base::network::Network;
 use crate::quorum::liveness::probes::{PortStatus, probe_port};
 use crate::quorum::membership::raft_members::PeerVoter;
 
-/// A leader steps down if no quorum has acknowledged it for this many minimum election timeouts, plus the extra time
-/// that `slack` allows for recent disk and network latency.
+/// How long a leader keeps its role without hearing from a quorum, as a multiple of the minimum election timeout. An
+/// allowance for recent disk and network latency is added to this time.
 const STEP_DOWN_TIMEOUTS: u32 = 4;
 
-/// Runs the timers until Raft stops.
+/// Runs the heartbeat and election timers until Raft stops.
 pub(crate) async fn run(quorum: Quorum, tuning: RaftTuning, entropy: Arc<dyn Entropy>) {
     let timers = Timers { quorum, tuning, entropy };
     loop {
@@ -113,7 +113,7 @@ impl Timers {
         quorum.campaign().await;
     }
 
-    /// Records how long the current log write has taken so far, so that timeouts grow before a slow write ends.
+    /// Reports an unfinished log write's duration as latency, so that a slow disk extends the timeouts right away.
     fn observe_disk(&self) {
         if let Some(elapsed) = self.quorum.log.pending_write() {
             self.quorum.connections.timeouts.lock().record_latency(elapsed, Instant::now());
@@ -187,7 +187,7 @@ async fn watch_voter(
         // A dying process may still accept connections briefly. In that case, the next iteration probes again.
         if disconnected && probe_port(Arc::clone(network), voter.address.clone()).await == PortStatus::Refused {
             if is_expected(voter.id.node()) {
-                info!(event = "quorum.peer_stopped", voter = %voter.id, "another controller exited, as expected");
+                info!(event = "quorum.peer_stopped", voter = %voter.id, "another controller shut down as planned");
             } else {
                 warn!(event = "quorum.peer_died", voter = %voter.id, "detected that another controller's process died");
             }

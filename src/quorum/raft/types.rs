@@ -11,8 +11,8 @@ use openraft_rt_tokio::TokioRuntime;
 use crate::base::ids::{DirectoryId, NodeId};
 
 openraft::declare_raft_types!(
-    /// The openraft type configuration. It uses a seeded random number generator and openraft's advanced (`adv`) leader
-    /// ids. With these ids, two candidates in the same term do not split the vote, because the greater id wins.
+    /// The openraft type configuration. It selects a seeded random number generator, and an election mode (`adv`) in
+    /// which the candidate with the greater id wins if two compete in the same term. This avoids split votes.
     pub Types:
         D = EncodedRecords,
         R = (),
@@ -33,7 +33,7 @@ pub(crate) type Raft = openraft::Raft<Types, crate::quorum::StateMachine>;
 pub struct RaftId(pub u64);
 
 impl RaftId {
-    /// Derives the Raft id. A node with a new disk has lost its vote and log, so it gets a different id.
+    /// Derives the Raft id. Replacing a node's disk changes the id, because the node has then lost its vote and log.
     pub fn new(node: NodeId, directory: DirectoryId) -> Self {
         let bits = u128::from_be_bytes(directory.0.0);
         let folded = (bits ^ bits >> 32 ^ bits >> 64 ^ bits >> 96) as u32;

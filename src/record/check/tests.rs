@@ -47,7 +47,7 @@ fn corrupt(mutate: impl FnOnce(&mut Vec<u8>)) -> RecordError {
     from_client(fix_crc(bytes), &RULES).expect_err("the corruption must be detected")
 }
 
-/// Corrupts the records of a valid batch and returns the validation error, which must be the same for every codec.
+/// Corrupts a valid batch's records and returns the validation error. Asserts that every codec gives that error.
 fn corrupt_records(mutate: impl FnOnce(&mut Vec<u8>)) -> RecordError {
     let mut bytes = bytes(&valid().build());
     mutate(&mut bytes);
@@ -315,7 +315,7 @@ fn invalid_compressed_data_is_rejected_unless_validation_is_disabled() {
     }
 }
 
-/// The test batch has records of many sizes. Some exceed the amount of data that is decompressed at a time.
+/// Validates a compressed batch with records of many sizes, some of which span several decompression chunks.
 #[test]
 fn large_compressed_batch_is_deferred_and_validated_in_chunks() {
     let mut large = BatchBuilder::new();

@@ -8,7 +8,7 @@ use crate::replica::producers::{BatchCheck, BatchInfo, ProducerStamp, Producers,
 
 const MAX_PRODUCERS: usize = 64;
 
-/// Returns the only batch of a short-lived producer, whose id equals the batch's offset.
+/// Builds a batch at `offset` from a producer that writes nothing else. The producer ID equals the offset.
 fn batch(offset: i64) -> BatchInfo {
     let (id, epoch, first_sequence) = (ProducerId(offset), ProducerEpoch(0), Some(Sequence(0)));
     BatchInfo {

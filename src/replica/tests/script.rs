@@ -228,7 +228,7 @@ impl Harness {
         self.emit_leader_effects(effects);
     }
 
-    /// Updates the assignment from the command's arguments. Brokers register with epoch 100 + id.
+    /// Updates the partition's replica assignment from a script command. Each broker's epoch is 100 plus its id.
     fn assign(&mut self, args: &Args<'_>, replicas: &[NodeId]) {
         let ids = args.nodes("replicas").unwrap_or_else(|| replicas.to_vec());
         let isr = args.nodes("isr");

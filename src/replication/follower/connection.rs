@@ -68,7 +68,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Serves the connection until it is lost, idle or no longer matches the metadata. Returns `true` if it was lost.
+    /// Serves the connection until it is lost, idle, or outdated by a metadata change. Returns `true` if it was lost.
     pub(super) async fn serve(mut self, lane: &mut FollowerLane, target: &ConnectTarget) -> bool {
         loop {
             let next_due = self.open_due(lane);
@@ -104,7 +104,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Moves replicas that have caught up from the catch-up connection to the connection for live traffic.
+    /// Moves each newly added replica that has caught up to the leader connection that in-sync replicas use.
     fn move_synced_replicas(&mut self, lane: &FollowerLane) {
         if lane.route.kind != net::Lane::CatchUp {
             return;
@@ -117,7 +117,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Opens the streams that are due, and returns the time at which the next stream is due.
+    /// Opens the replication streams whose scheduled time has come. Returns when the next one should be opened.
     fn open_due(&mut self, lane: &FollowerLane) -> Option<Instant> {
         let opens_left = MAX_PENDING_STREAM_OPENS.saturating_sub(self.opens_in_flight);
         if opens_left == 0 {

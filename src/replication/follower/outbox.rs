@@ -15,8 +15,8 @@ use crate::replication::frames::{self, StreamHandle};
 use crate::rpc::replication as proto;
 use crate::rpc::replication::follower_frame::Frame as FollowerMessage;
 
-/// The minimum flow control credit, in bytes, that a follower returns in one frame. It is smaller than the leader's
-/// flow control window, so the leader cannot stall while the follower accumulates this amount.
+/// The follower returns flow control credit to the leader only once it has at least this many bytes to return. The
+/// leader's flow control window is larger than this, so the delay cannot stall the leader.
 const MIN_CREDIT_GRANT_BYTES: u32 = REPLICATION_CREDIT_BYTES / 8;
 
 pub(super) struct Outbox {
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
     use crate::base::ids::Offset;
 
-    /// Threads queue acknowledgements after releasing the partition lock, so an older one can follow a newer one.
+    /// Acknowledgements can be queued out of order, because threads queue them after releasing the partition lock.
     #[tokio::test]
     async fn an_older_acknowledgement_does_not_replace_a_newer_one() {
         let (outbox, stream) = (Outbox::new(proto::Hello::default()), StreamId(1));

@@ -41,7 +41,7 @@ pub(super) struct FrameSender {
     /// The queue of partitions that have data to send.
     queue: Arc<SendQueue>,
     cold_reads: FuturesUnordered<BoxFuture<'static, ColdReadResult>>,
-    /// The streams with a disk read in flight. The value is `true` if the stream was asked to send during the read.
+    /// The streams with a disk read in flight. The value is `true` if another send was requested during the read.
     reading: BTreeMap<StreamId, bool>,
     marks: BTreeMap<StreamHandle, Watermarks>,
     marks_due: Option<Instant>,
@@ -289,7 +289,7 @@ impl FrameSender {
         }
     }
 
-    /// Returns a frame with the pending watermark updates, or `None` if Data frames have already carried all of them.
+    /// Returns a frame with the watermark updates that were not sent along with records, or `None` if none remain.
     fn watermarks_frame(&mut self) -> Option<proto::LeaderFrame> {
         let mut rows = std::mem::take(&mut self.marks);
         let next = rows.keys().nth(MAX_PARTITIONS_PER_FRAME).copied();

@@ -120,7 +120,7 @@ pub(crate) fn write_process(disk: &dyn Disk, out: &mut Exposition) {
     }
 }
 
-/// Parses the numbers in a short `/proc` file. Reads into a fixed buffer, because such files report no length.
+/// Parses the numbers in a short `/proc` file. Uses a fixed-size buffer, because `/proc` does not report file sizes.
 fn read_numbers(disk: &dyn Disk, path: &str) -> Option<Vec<u64>> {
     let mut text = [0; 1024];
     let read = disk.open(Path::new(path), OpenMode::Read).ok()?.read_at(&mut text, 0).ok()?;
@@ -263,8 +263,8 @@ pub(crate) fn write_coordinators(
     count_by_key(states).into_iter().for_each(|(state, count)| metric.sample(&[("state", &state)], count));
 }
 
-/// Calls `read` on every active coordinator of type `C` and concatenates the results. Runs on a reactor thread: the
-/// admin port shares its thread with Raft, so waiting there for a busy coordinator would block Raft.
+/// Calls `read` on every active coordinator of type `C` and concatenates the results. Waiting for a busy coordinator
+/// would block the admin port's thread, which also runs Raft, so this runs on a reactor thread instead.
 async fn read_all<C: HostedCoordinator, T: Send + 'static>(broker: &Broker, read: fn(&C) -> Vec<T>) -> Vec<T> {
     let Some(reactor) = broker.reactor() else { return Vec::new() };
     let (shards, (sender, receiver)) = (broker.coordinators::<C>(), oneshot::channel());

@@ -73,7 +73,7 @@ pub struct ClientAccess {
 /// The permission that an API requires: an operation on a type of resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Permission {
-    /// No permission is required. Once authentication exists, even unauthenticated clients may use such an API.
+    /// The API requires no permission.
     Public,
     Required(Operation, ResourceType),
 }
@@ -212,7 +212,7 @@ impl MetadataView {
         self.image.topics().iter_by_name().filter(|topic| self.is_visible(&topic.name))
     }
 
-    /// Returns whether the client may see a topic. If the API requires a cluster permission, only that is checked.
+    /// Returns whether the client may see a topic. For an API that needs a cluster permission, that permission decides.
     fn is_visible(&self, topic: &str) -> bool {
         let is_cluster_api = matches!(self.permission, Permission::Required(_, ResourceType::Cluster));
         self.access

@@ -27,7 +27,7 @@ impl RequestContext {
         ready(self.group_coordinator(group).map(|shard| shard.submit(act))).try_flatten()
     }
 
-    /// Runs `act` on the group's coordinator. Unlike with `call_group`, the coordinator may defer its response.
+    /// Like `call_group`, but the coordinator may respond later, for example when a rebalance completes.
     pub(crate) fn call_group_deferred<F>(
         &self,
         group: &str,

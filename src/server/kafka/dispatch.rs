@@ -103,7 +103,7 @@ pub(crate) struct Dispatcher {
     client: Rc<Client>,
     /// The produce requests collected for execution as one group.
     produces: Vec<(RequestContext, ProduceRequest)>,
-    /// The produce requests being decompressed or verified. The request that arrived after them waits in `next`.
+    /// The task that decompresses and verifies produce requests. Meanwhile, the following request waits in `next`.
     preparing: Option<LocalBoxFuture<'static, ProduceGroup>>,
     next: Option<DecodedRequest>,
     times: ReactorTimes,
@@ -266,7 +266,7 @@ impl StallDetector {
         }
     }
 
-    /// Returns true, once per stall, if the producer has stalled. Call this only while no request is in flight.
+    /// Returns `true` once when the producer's offset commit has taken too long. Call only with no request in flight.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         if matches!(self, Self::AddingOffsets) {
             *self = Self::CommittingOffsets(Box::pin(sleep(STALL_TIMEOUT)));

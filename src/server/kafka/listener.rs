@@ -82,8 +82,8 @@ impl KafkaPort {
         Self { metrics, peer_handler, acceptors, _limits_task: limits_task, open }
     }
 
-    /// Stops accepting connections, and waits briefly so that each open connection can close just after a response. Few
-    /// requests are then left unanswered, which matters because some applications treat those as errors.
+    /// Stops accepting connections, and waits briefly so that each open connection can close right after a response.
+    /// This leaves few requests unanswered; some applications treat an unanswered request as an error.
     pub async fn close(self) {
         drop(self.acceptors);
         self.open.send_replace(());
@@ -145,10 +145,10 @@ impl Acceptor {
         }
     }
 
-    /// Passes a connection to the next reactor. Blocks the accept loop while the connection limits are reached.
+    /// Passes a connection to the next reactor (event loop thread). Waits while a connection limit is reached.
     async fn assign(&mut self, from: SocketAddr, stream: Box<dyn DetachedStream>) {
         let Ok(slot) = self.quota.acquire(from.ip()).await else {
-            return warn!(event = "kafka.too_many_connections", %from, "rejected a connection over {MAX_PER_IP}");
+            return warn!(event = "kafka.too_many_connections", %from, "connection rejected: {MAX_PER_IP} reached");
         };
         let (context, config, closing) = (self.context.clone(), self.config, self.closing.clone());
         self.next = (self.next + 1) % self.reactors.len();
@@ -165,8 +165,8 @@ fn detach(stream: Connection) -> io::Result<(SocketAddr, Box<dyn DetachedStream>
     Ok((stream.peer_addr()?, stream.detach()?))
 }
 
-/// Runs a connection's future and catches its panics. Otherwise a client could crash every broker in turn by retrying a
-/// request that panics. A panic during a partition update still stops the node (`partition/state.rs`).
+/// Runs a connection's future and catches its panics, so that a client cannot crash one broker after another by
+/// retrying a bad request. A panic during a partition update still stops the node (`partition/state.rs`).
 async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
     if AssertUnwindSafe(connection).catch_unwind().await.is_err() {
         error!(event = "kafka.panicked", %from, "closed a connection after its handler panicked; this is a bug");

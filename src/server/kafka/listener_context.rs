@@ -21,9 +21,9 @@ use crate::record::{Batch, RecordError};
 #[derive(Clone)]
 pub struct ListenerContext {
     broker: Broker,
-    /// The listener's name. Clients are given the endpoints that other brokers registered under the same name.
+    /// The listener's name. Metadata responses give each broker's address for the listener with this name.
     pub listener: String,
-    /// Whether the advertised address is a guess. If so, clients are given the address that they connected to.
+    /// Whether the broker had to guess its advertised address. If so, it advertises the address the client dialled.
     pub is_address_guessed: bool,
     pub cold_reads: Arc<dyn Worker>,
     pub decompression: Arc<DecompressionPool>,

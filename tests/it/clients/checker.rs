@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-/// A numbered record and the position at which it was acked or read.
+/// The number that the test producer wrote into a record, and the partition and offset at which the record was
+/// acknowledged or read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record {
     pub number: u64,

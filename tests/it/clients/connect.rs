@@ -1,4 +1,4 @@
-//! Tests with unmodified Kafka Connect, whose workers share connectors using a group protocol opaque to the broker.
+//! Tests with unmodified Kafka Connect. Its workers divide connectors among themselves by joining a Kafka group.
 
 use std::fs::OpenOptions;
 use std::io::Write;

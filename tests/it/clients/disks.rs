@@ -22,7 +22,7 @@ use crate::process::{DOHLE, poll_until};
 /// The size of the file system that the tests fill up. The node's metadata uses part of it.
 const DISK_MIB: usize = 200;
 
-/// Lets a lagging follower stay in the ISR for an hour. The test checks that a full disk still removes it at once.
+/// Lets a lagging follower stay in the ISR for an hour, so that lag cannot explain a removal from the ISR.
 const LAG_TIME_OF_ONE_HOUR: &str = "replica.lag.time.max.ms=3600000";
 
 /// Creates a topic on all nodes and starts a producer and a consumer for it.
@@ -146,8 +146,8 @@ fn partitions_in(dir: &Path) -> Vec<i32> {
     found
 }
 
-/// Waits until node 2 reports that every partition has a leader, and that node 1's replicas are offline for the
-/// partitions in `offline` and in sync for the rest.
+/// Waits until every partition has a leader, as reported by node 2. Node 1's replicas must also be offline for the
+/// partitions in `offline`, and in sync for all other partitions.
 fn wait_for_offline(cluster: &mut Cluster, offline: &[i32]) {
     let admin = cluster.admin(2).to_owned();
     let is_expected = |partition: &Value| {

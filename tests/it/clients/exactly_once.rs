@@ -30,7 +30,8 @@ use crate::process::{Server, TIMEOUT, poll_until, wait_for_count};
 const INPUT: &str = TOPIC;
 const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
 
-/// Records to produce per node kill. Our programs copy one record per ms, so the kill is likely to interrupt them.
+/// The number of input records to produce for each node kill. The clients under test take 1 ms to copy a record to
+/// their output topic, so they are likely to be still copying when the node is killed.
 const INPUTS_PER_KILL: usize = 1_000;
 
 /// The number of warm-up records, which are produced to check that every program under test has started.
@@ -81,7 +82,8 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
     }
 }
 
-/// Runs only if `DOHLE_KILLS` is set, and needs an otherwise idle machine.
+/// Kills nodes while transactional clients copy a steady stream of records. Each record must be copied once, and no
+/// transaction may stay open. Runs only if `DOHLE_KILLS` is set, and needs an otherwise idle machine.
 #[test]
 fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_killed() {
     if std::env::var("DOHLE_KILLS").is_err() {
@@ -124,7 +126,8 @@ fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_kil
     }
 }
 
-/// Waits until both consumers have read `count` records. Returns the time that each consumer took, in milliseconds.
+/// Waits until each of the two `readers` has consumed `count` records. Returns the time that each took, in
+/// milliseconds.
 fn wait_until_copied(readers: &[Reader; 2], count: u64) -> [u128; 2] {
     let (started, mut waited, count) = (Instant::now(), [None; 2], count as usize);
     wait_for_count("the input is copied", 2 * count, || {
@@ -137,13 +140,13 @@ fn wait_until_copied(readers: &[Reader; 2], count: u64) -> [u128; 2] {
     waited.map(Option::unwrap)
 }
 
-/// The running programs and a consumer of their committed output.
+/// The transactional client programs under test, and a consumer that reads their committed output.
 struct Programs {
     running: Vec<Program>,
     reader: BaseConsumer,
     /// The number of output records read, by topic.
     counts: BTreeMap<&'static str, usize>,
-    /// The most recent record number read for each combination of topic, partition and last digit of the number.
+    /// The last number read from the output topics. The key is the topic, the partition and the number's last digit.
     latest: BTreeMap<(String, i32, u64), u64>,
 }
 
@@ -192,7 +195,7 @@ impl Programs {
     }
 }
 
-/// A running program and its output topic, whose name is also the program's group id.
+/// A running transactional client program and its output topic. The topic's name is also the program's group id.
 struct Program {
     output: &'static str,
     command: Command,
@@ -215,7 +218,7 @@ impl Program {
     }
 }
 
-/// Starts a Kafka Streams program that counts input numbers by last digit. Each output depends only on the count.
+/// Starts a Kafka Streams program that counts how many input numbers end in each digit.
 fn start_streams(cluster: &Cluster, state: &Path) -> Program {
     let mut command = Command::new(install_client("kafka-tools.sh"));
     command.arg(client_path("java/Counting.java")).args([&cluster.bootstrap(), INPUT, "counts"]).arg(state);
@@ -233,7 +236,7 @@ fn start_kafka_copier(cluster: &Cluster) -> Program {
     Program::start("kafka", command)
 }
 
-/// Starts one of our programs that copy a topic. `program` holds the launcher script, program name and arguments.
+/// Starts a test client that copies the input topic to `output`. `program` is [launcher, program, arguments...].
 fn start_copier(cluster: &Cluster, output: &'static str, program: &[&str]) -> Program {
     let mut command = Command::new(install_client(program[0]));
     command.args([program[1], &cluster.bootstrap(), INPUT, output]).args(&program[2..]);

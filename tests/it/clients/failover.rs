@@ -34,11 +34,12 @@ pub(super) const TOPIC: &str = "survivor";
 pub(super) const RECORD_BYTES: usize = 1_000;
 const SEGMENT_BYTES: &str = "1048576";
 
-/// The minimum number of acks before the first kill, and between a restart and the next kill.
+/// How many produced records must be acknowledged before the test kills the first node, and between a node's restart
+/// and the next kill.
 const ACKS_PER_KILL: usize = 500;
 
-/// The number of acks between kills when measuring outages, equal to 10 s of load. librdkafka doubles its reconnect
-/// backoff on each attempt and resets it after 10 idle seconds. More frequent kills would measure that backoff.
+/// How many records must be acknowledged between node kills when the test measures outage times. This equals 10 s of
+/// load, which librdkafka needs to reset its reconnect backoff. A growing backoff would inflate the measurements.
 const MEASURED_ACKS_PER_KILL: usize = 5_000;
 
 #[test]

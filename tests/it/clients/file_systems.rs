@@ -1,5 +1,5 @@
-//! Tests that data on disk is served and replicated on tmpfs (`/tmp` on many machines) and on overlayfs (a container
-//! without a volume), just as on a regular file system.
+//! Tests that brokers can serve and replicate records that are stored on tmpfs or overlayfs. Many machines use tmpfs
+//! for `/tmp`, and containers without a volume use overlayfs.
 
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
 use super::load::Load;

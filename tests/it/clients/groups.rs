@@ -32,7 +32,7 @@ const MEMBERS: usize = 3;
 /// The number of offsets by which a group must advance in each partition after a node goes down.
 const ADVANCE: usize = 11;
 
-/// The number of acks between two node shutdowns.
+/// How many produced records must be acknowledged between two node shutdowns.
 const ACKS_PER_KILL: usize = 500;
 
 #[test]
@@ -42,8 +42,9 @@ fn groups_keep_consuming_while_every_node_is_killed() {
     consume_through_failover(&mut cluster, Cluster::kill, "range");
 }
 
-/// Run this test on an idle machine with `DOHLE_KILLS=3 cargo test --test it groups_get_only`, because some clients
-/// time out when other tests run at the same time.
+/// Consumer group members must receive only retriable errors while nodes shut down gracefully. Run this test on an idle
+/// machine with `DOHLE_KILLS=3 cargo test --test it groups_get_only`, because some clients time out when other tests
+/// run at the same time.
 #[test]
 fn groups_get_only_retriable_errors_while_every_node_is_stopped() {
     if std::env::var("DOHLE_KILLS").is_err() {
@@ -114,7 +115,8 @@ fn consume_through_failover(cluster: &mut Cluster, shut_down: fn(&mut Cluster, u
     groups.into_iter().flat_map(finish).collect()
 }
 
-/// The records, commit times and errors of one group member.
+/// What one consumer group member has observed: the records that it read, the times of its offset commits, and its
+/// errors.
 #[derive(Clone, Default)]
 struct MemberLog {
     found: Arc<Mutex<Vec<Record>>>,
@@ -150,7 +152,7 @@ impl MemberLog {
         }
     }
 
-    /// Returns the longest interval between consecutive commits, counting only intervals that end after `from`.
+    /// Returns the longest interval between two consecutive commits, ignoring intervals that ended before `from`.
     fn gap(&self, from: Instant) -> Duration {
         let commits = self.commits.lock().unwrap();
         let gaps = commits.windows(2).filter(|pair| pair[1] > from).map(|pair| pair[1] - pair[0]);

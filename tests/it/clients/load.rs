@@ -198,8 +198,8 @@ impl Acks {
         wait_for_count("more records are acknowledged", count, || self.count());
     }
 
-    /// Waits until every partition has acknowledged a record numbered `number` or higher. A partition that is past
-    /// `number` no longer counts as making progress, so the wait times out if another partition is stuck.
+    /// Waits until, in every partition, a record whose payload number is at least `number` has been acknowledged. Times
+    /// out if one partition is stuck, even while the others make progress.
     #[track_caller]
     pub fn wait_for_every_partition_past(&self, number: u64) {
         let per_partition = number as usize + 1;
@@ -221,7 +221,8 @@ impl Acks {
         self.0.lock().unwrap().failures.clone()
     }
 
-    /// Returns each partition's longest gap between acks that overlaps `from..=to`, in milliseconds.
+    /// Returns, for each partition, the longest time between two acknowledgements, in milliseconds. Only intervals that
+    /// overlap `from..=to` count.
     pub fn gaps(&self, from: Instant, to: Instant) -> Vec<u128> {
         let mut before = BTreeMap::new();
         let mut gaps = BTreeMap::<i32, Duration>::new();

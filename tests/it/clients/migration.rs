@@ -81,14 +81,15 @@ fn mirror_maker_migrates_a_topic_and_its_group_exactly_once() {
     );
 }
 
-/// Waits until `RECORDS_PER_KILL` more records have been mirrored, or until all have.
+/// Waits until MirrorMaker has copied `RECORDS_PER_KILL` more records to the target cluster, or has copied all records.
 fn wait_for_progress(observer: &BaseConsumer) {
     let count = || try_count(Duration::from_secs(1), observer, TOPIC);
     let goal = RECORDS.min(eventually("the topic is counted", count) + RECORDS_PER_KILL);
     wait_for_count("more records are mirrored", goal, || count().unwrap_or(0));
 }
 
-/// Returns the settings shared by both connectors, plus `extra`.
+/// Returns the settings that both MirrorMaker connectors need to copy from cluster `old` to cluster `new`, plus
+/// `extra`.
 fn settings(old: &Cluster, new: &Cluster, extra: &[(&str, &str)]) -> Value {
     let mut settings = json!({
         "source.cluster.alias": "old", "source.cluster.bootstrap.servers": old.bootstrap(),
@@ -101,7 +102,7 @@ fn settings(old: &Cluster, new: &Cluster, extra: &[(&str, &str)]) -> Value {
     settings
 }
 
-/// Returns the settings of the source connector. It reads few records per poll, which causes many transactions.
+/// Returns the settings of MirrorMaker's source connector. Small polls make it commit many transactions.
 fn source_settings(old: &Cluster, new: &Cluster) -> Value {
     let extra = [
         ("topics", TOPIC),
@@ -127,7 +128,8 @@ fn checkpoint_settings(old: &Cluster, new: &Cluster) -> Value {
     settings(old, new, &extra)
 }
 
-/// Returns a consumer in the migrated group. If the group's offsets were lost, it reads from the beginning.
+/// Returns a consumer in the group that the test migrates from Kafka. If the group has no committed offsets, the
+/// consumer reads from the beginning.
 fn member(client: &ClientConfig) -> BaseConsumer {
     let mut config = client.clone();
     config.set("group.id", GROUP).set("auto.offset.reset", "earliest").create().unwrap()
@@ -147,8 +149,8 @@ fn commit_end_offsets(member: &BaseConsumer) {
     eventually("Kafka has loaded the group coordinator", || member.commit(&offsets, CommitMode::Sync));
 }
 
-/// Returns whether the group has consumed everything except the last transaction marker. May fail while leaders and
-/// coordinators move back to a restarted node.
+/// Returns whether the group has committed each partition's end offset, ignoring a final transaction marker. May return
+/// an error while leaders and coordinators are moving after a node restart.
 fn is_caught_up(member: &BaseConsumer) -> KafkaResult<bool> {
     let ends = end_offsets(member)?;
     let mut wanted = TopicPartitionList::new();

@@ -91,7 +91,7 @@ fn flush<C: ProducerContext>(producer: &impl Producer<C>) {
     });
 }
 
-/// Returns a client that never fetches records, so that its queries do not wait half a second behind a fetch.
+/// Returns a client for metadata and offset queries. It never fetches, so no query waits behind a long poll.
 fn observer(client: &ClientConfig) -> BaseConsumer {
     let mut config = client.clone();
     config.set("enable.sparse.connections", "false").set("reconnect.backoff.max.ms", "200").create().unwrap()

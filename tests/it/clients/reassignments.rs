@@ -144,8 +144,8 @@ fn follower_throttle_limits_the_total_rate_from_two_leaders() {
     assert_throttled(&[1, 2], "follower.replication.throttled.rate", "3");
 }
 
-/// Asserts that moving 8 MB at 4 MB/s takes about 2 s or more. A slow machine can take longer, so the upper bound on
-/// the time is left to the unit tests of `ReassignmentThrottle`, which use a paused clock.
+/// Asserts that moving 8 MB of partition data with a 4 MB/s throttle takes roughly 2 s or longer. There is no upper
+/// bound, because the machine may be slow. The unit tests of `ReassignmentThrottle` check the upper bound.
 fn assert_throttled(leaders: &[i32], key: &'static str, node: &'static str) {
     let seconds = seconds_to_move(leaders, key, node);
     // The bound is below 2 s because each leader sends its first megabyte without delay.

@@ -90,7 +90,7 @@ fn fill(producer: &BaseProducer, per_partition: usize) {
     flush(producer);
 }
 
-/// Returns the total size and the number of the topic's segments.
+/// Returns the total size in bytes of the test topic's segment files in `dir`, and the number of those files.
 fn log_files(dir: &Path) -> (usize, usize) {
     let partitions = (0..PARTITIONS).map(|partition| dir.join(format!("{TOPIC}-{partition}")));
     let files = partitions.flat_map(|dir| std::fs::read_dir(dir).unwrap()).map(Result::unwrap);

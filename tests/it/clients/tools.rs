@@ -175,7 +175,7 @@ fn check_log_level(cluster: &Cluster) {
     assert!(done.contains("Completed updating config for broker-logger 1."), "{done}");
 }
 
-/// Sets and deletes a config key of a group without members. To delete it, the tool first reads the group's config.
+/// Checks that `kafka-configs` can set and delete a config key of a consumer group that has no members.
 fn check_group_configs(cluster: &Cluster) {
     for change in
         [["--add-config", "consumer.session.timeout.ms=50000"], ["--delete-config", "consumer.session.timeout.ms"]]
@@ -315,8 +315,8 @@ fn grpcurl_discovers_and_calls_the_admin_services() {
     assert_eq!(found["partitions"].as_array().map(Vec::len), Some(3), "{found}");
 }
 
-/// Returns true if one of `programs` is missing, so the test should be skipped. Panics instead if `CI=true`. If
-/// `programs` includes Java, also waits for a permit to run a JVM.
+/// Returns whether to skip the test because one of `programs` is not installed. Panics instead if `CI=true`. If the
+/// test needs Java, also waits until the limit on concurrent JVM tests allows it to run.
 pub(super) fn is_missing(programs: &[&str]) -> bool {
     let missing: Vec<_> = programs.iter().filter(|program| !on_path(program)).collect();
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");

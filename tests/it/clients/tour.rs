@@ -12,7 +12,8 @@ use crate::cluster::loopback_host;
 use crate::harness::{self, print_log_line};
 use crate::process::{DOHLE, with_timeout};
 
-/// Stops the script at the first failure. On exit, kills the remaining nodes and copies their logs to stderr.
+/// Shell code that runs before the commands of a documentation page. It makes the script stop at the first failure. On
+/// exit, it kills the remaining nodes and copies their logs to stderr.
 const PRELUDE: &str = r#"set -eo pipefail
 trap 'status=$?; set +e; trap - ERR; kill -9 $(jobs -p) 2>/dev/null; wait; cat *.log >&2 2>/dev/null; exit $status' EXIT
 trap 'echo "failed command: $BASH_COMMAND" >&2' ERR
@@ -29,7 +30,8 @@ fn getting_started_reads_all_records_and_resumes_its_group_after_the_kill() {
     run_page("docs/getting-started.md", 12, &[1000, 1000, 1200, 200]);
 }
 
-/// Runs the commands in `page`. Checks that the documented and the actual results of `wc -l` both equal `counts`.
+/// Runs the shell commands of a Markdown page. The page counts consumed records with `wc -l`. Both the counts printed
+/// on the page and the actual counts must equal `counts`.
 ///
 /// `localhost:9xxx` becomes port `<port_prefix>xxx` on this process's own loopback address. These ports are free if
 /// each page has a different prefix below 20, because other tests allocate ports from 20,000.

@@ -28,11 +28,12 @@ const INPUT: &str = "orders";
 const OUTPUT: &str = "bills";
 const PARTITIONS: i32 = 3;
 
-/// The number of input records produced for each node shutdown, and the maximum number in one transaction.
+/// The number of records that the failover test writes to its input topic before each node shutdown.
 const INPUTS: usize = 6_600;
 const MAX_TXN_RECORDS: usize = 50;
 
-/// How many records must be copied after one node shutdown before the next shutdown begins.
+/// How many records the transactional client must copy from the input topic to the output topic before each node
+/// shutdown.
 const COPIES_PER_KILL: usize = 2_000;
 
 type TxnProducer = ThreadedProducer<DefaultProducerContext>;
@@ -371,7 +372,7 @@ fn copy(client: &ClientConfig, copied: &Mutex<usize>, stop: &AtomicBool) -> Kafk
     Ok(())
 }
 
-/// Polls for one record. Connection errors are ignored, because librdkafka reports them only as notifications.
+/// Polls for one record. Ignores connection errors, because librdkafka reconnects automatically.
 fn poll(consumer: &BaseConsumer<DefaultConsumerContext>, wait: Duration) -> KafkaResult<Option<BorrowedMessage<'_>>> {
     match consumer.poll(wait) {
         Some(Err(KafkaError::MessageConsumption(error))) if is_transient(error) => Ok(None),

@@ -83,7 +83,7 @@ fn upgrade_is_finalized_by_kafka_features() {
     assert_eq!((output.trim(), level(&cluster)), ("dohle.version was upgraded to 2.", 2.into()));
 }
 
-/// The archived data directories are created by `tests/releases/record.sh`.
+/// Opens an archived data directory from each release. `tests/releases/record.sh` creates the archives.
 #[test]
 fn data_directories_of_all_releases_stay_readable() {
     for release in FeatureLevel::FIRST.0..=FeatureLevel::MAX.0 {

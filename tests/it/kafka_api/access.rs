@@ -125,8 +125,8 @@ fn regex_subscription_does_not_grant_topic_access() {
     assert_eq!([assigned(&closed), assigned(&open)], [Some(0), Some(1)]);
 }
 
-/// Starts a node with resources named `SECRET`. Returns a guard that keeps the node running, and two addresses: the
-/// first allows every request, and the second uses `authorizer`.
+/// Starts a node that has a topic, a group and a transactional id named `SECRET`. Returns a guard that keeps the node
+/// running, and two Kafka addresses. The first allows every request, and the second uses `authorizer`.
 fn node_with_secrets(authorizer: impl Authorizer) -> (impl Sized, [String; 2]) {
     let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
     let data = TempDir::new().unwrap();

@@ -56,7 +56,7 @@ fn describe_configs_returns_every_kafka_key() {
     assert_eq!(node_id.value.as_deref(), Some("1"), "an automatically assigned node id should be described");
 }
 
-/// Returns the groups that have their own configuration.
+/// Returns the ids of the consumer groups that have group-level configs, according to ListConfigResources.
 fn groups(wire: &mut WireClient) -> Vec<String> {
     let request = ListConfigResourcesRequest { resource_types: vec![GROUP], ..Default::default() };
     let listed = wire.call_latest(&request).config_resources;
@@ -145,7 +145,7 @@ fn min_isr_added_to_config_files_applies_after_a_rolling_restart() {
     });
 }
 
-/// If the code never reads a declared config key, users can set the key but it silently has no effect.
+/// Every config key must be read by the code or listed as ignored, so that no setting silently has no effect.
 #[test]
 fn every_key_is_read_or_documented_as_ignored() {
     let is_read = |key: &&Key| {

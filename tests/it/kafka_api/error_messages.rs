@@ -58,7 +58,8 @@ fn error_messages_start_with_kafkas_wording() {
     assert_eq!(rows.len(), known.len(), "every row of sentences.tsv should be tested");
 }
 
-/// Returns whether the error `row` matches `known`, a row of `sentences.tsv`. Dohle may append text to the message.
+/// Returns whether the error that the server returned (`row`) matches the expected error from `sentences.tsv`
+/// (`known`). Kafka's message must match exactly. Dohle's message may have extra text at the end.
 fn matches_row(known: &str, row: &str, is_kafka: bool) -> bool {
     match (known.split_once('~'), is_kafka) {
         (Some((code, _)), true) => row == format!("{code}(nothing)"),

@@ -13,7 +13,8 @@ use super::wire::WireClient;
 use crate::cluster::Cluster;
 use crate::wire_frames::{format_response, recorded_frame};
 
-/// The file names of the recordings in replay order, grouped under labels for failure messages.
+/// The names of the files that hold requests and responses recorded against Apache Kafka, in replay order. Each group
+/// of files has a label for failure messages.
 const RECORDINGS: &[(&str, &[&str])] = &[
     ("cluster metadata", &["03-v13-1", "03-v4-2", "03-v5-1", "60-v2-1"]),
     ("topic creation", &["19-v7-1", "19-v7-2", "03-v13-2", "75-v0-1", "32-v4-1", "32-v4-4"]),
@@ -93,7 +94,7 @@ fn normalize(text: &str) -> String {
     sort_configs(&text)
 }
 
-/// Replaces the values of a field.
+/// Replaces each value of `field` in a formatted response with the result of `replacement`.
 fn mask_field(text: &str, field: &str, replacement: impl Fn(&str) -> &'static str) -> String {
     let mut masked = String::with_capacity(text.len());
     let mut rest = text;

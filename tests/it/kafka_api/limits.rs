@@ -41,12 +41,12 @@ fn memory(process: u32, field: &str) -> usize {
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
 }
 
-/// Waits until the server has read everything sent so far, by completing a request on every reactor.
+/// Lets the server catch up on earlier input, by completing a request on each of its network threads.
 fn settle(cluster: &Cluster) {
     drop(connect_to_all(cluster));
 }
 
-/// Opens enough connections to reach every reactor, and completes a request on each.
+/// Opens enough connections to reach every network thread of the server, and completes a request on each.
 fn connect_to_all(cluster: &Cluster) -> Vec<WireClient> {
     const MAX_REACTORS: usize = 64;
     let mut wires: Vec<_> = (0..MAX_REACTORS).map(|_| WireClient::connect(&cluster.bootstrap())).collect();
@@ -104,7 +104,8 @@ fn idle_connection_is_closed() {
     assert_eq!(unused.receive(), None);
 }
 
-/// Sends recorded requests with one to three mutations each. The server must not crash or leak memory.
+/// Sends randomly corrupted copies of requests that were recorded from real clients. The server must not crash or leak
+/// memory.
 #[test]
 fn mutated_frames_do_not_crash_the_server_or_leak_memory() {
     const FRAMES: usize = 20_000;
@@ -239,7 +240,7 @@ fn decompression_bombs_use_little_memory_and_block_no_other_client() {
     wire.produce(topic_id, 0, b"and goes on");
 }
 
-/// Returns a zstd batch that expands to about `bytes` bytes. Data within the decompression limit is valid records.
+/// Returns a zstd batch that expands to about `bytes` bytes: 130 MiB of valid records, followed by zeros.
 fn zstd_bomb(bytes: usize) -> Bytes {
     const RECORDS: usize = 130;
     const FRAME: usize = 64 * MIB;

@@ -101,7 +101,7 @@ fn partition_metrics_are_not_collected_on_the_raft_thread() {
     assert!(by_raft < total / 2, "{by_raft} of {total} ticks");
 }
 
-/// Abandoned scrapes must not pile up in a queue, because each would hold a copy of all committed offsets.
+/// The node must skip scrapes whose client has disconnected. Otherwise they would pile up and use memory.
 #[test]
 fn abandoned_scrapes_are_not_collected() {
     const ABANDONED: u64 = 200;

@@ -43,7 +43,7 @@ impl Burst {
     }
 }
 
-/// Returns a request for the log end offset of partition 0, which the broker handles without waiting.
+/// Builds an OffsetForLeaderEpoch request that asks for the log end offset of partition 0.
 fn end_request() -> OffsetForLeaderEpochRequest {
     let partition = OffsetForLeaderPartition { current_leader_epoch: -1, ..Default::default() };
     let topic = OffsetForLeaderTopic { topic: TOPIC.into(), partitions: vec![partition], ..Default::default() };
@@ -84,7 +84,7 @@ fn request_between_two_appends_sees_only_the_first() {
     assert_eq!(end_offset(&read_response::<OffsetForLeaderEpochRequest>(&mut wire, 7)), 3);
 }
 
-/// Returns an idempotent batch with one large, highly compressible record, which must be decompressed on a worker.
+/// Returns an idempotent batch with one record so large that the broker decompresses it on a worker thread.
 fn large_batch(producer: i64, sequence: i32) -> Bytes {
     idempotent_batch(producer, sequence, &b"the jackdaw is the bird on the sign ".repeat(100_000))
 }
@@ -149,7 +149,8 @@ fn requests_before_a_malformed_request_take_effect() {
     }
 }
 
-/// Produces a batch as producer 7, addressing the topic by name.
+/// Produces a one-record idempotent batch with the given sequence number, and returns the error code. The request
+/// identifies the topic by name.
 fn send(wire: &mut WireClient, sequence: i32) -> ErrorCode {
     let mut request = produce_request(Uuid::ZERO, 0, idempotent_batch(7, sequence, b"small"));
     request.topic_data[0].name = TOPIC.into();

@@ -24,7 +24,8 @@ fn create(wire: &mut WireClient, name: &str, num_partitions: i32) -> Uuid {
     created.topics[0].topic_id
 }
 
-/// Builds a Fetch request that does not wait. `session` is the session id and epoch.
+/// Builds a Fetch request that the broker answers immediately. `session` is the fetch session's id and epoch. `wanted`
+/// lists the partitions and their fetch offsets.
 fn fetch(session: (i32, i32), topic_id: Uuid, wanted: &[(i32, i64)]) -> FetchRequest {
     let partition = |(partition, fetch_offset): &(i32, i64)| FetchPartition {
         partition: *partition,

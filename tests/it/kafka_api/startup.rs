@@ -14,7 +14,8 @@ use super::admin::{create, topic};
 use super::wire::WireClient;
 use crate::cluster::Cluster;
 
-/// The default number of node starts. Half use an empty data directory, and half are restarts after SIGKILL.
+/// How many times the test starts a node by default. Half of the starts use an empty data directory, and half are
+/// restarts after SIGKILL.
 const STARTS: usize = 24;
 
 #[test]

@@ -300,7 +300,7 @@ impl Broker {
         self.partition(index).produce(vec![batch], Acks::Leader).unwrap();
     }
 
-    /// Runs one compaction pass on a partition, which must have a dirty range.
+    /// Runs one compaction pass on a partition. Panics if the partition has no records that are ready for compaction.
     pub fn compact(&self, index: i32) {
         let partition = self.partition(index);
         let dirty = partition.dirty_range().unwrap().expect("the log has no dirty range");
@@ -322,12 +322,12 @@ impl Broker {
         }
     }
 
-    /// Waits for a partition's result, and panics if it is an error.
+    /// Waits for an asynchronous partition operation to finish. Panics if it fails or times out.
     pub fn wait_for(&self, receiver: Receiver<Result<(), PartitionError>>) {
         self.wait_for_result(receiver).unwrap();
     }
 
-    /// Waits for a partition's result, and returns it.
+    /// Waits for an asynchronous partition operation to finish, and returns its result. Panics on a timeout.
     pub fn wait_for_result(&self, receiver: Receiver<Result<(), PartitionError>>) -> Result<(), PartitionError> {
         let waited = block_on(async { timeout(TIMEOUT, receiver).await });
         waited.expect("timed out waiting for the result").expect("the partition dropped the sender")
@@ -343,7 +343,8 @@ pub fn batch(index: i32, records: usize, bytes: usize) -> Batch {
     builder.build()
 }
 
-/// Waits until a queued batch is appended or rejected, and returns its base offset or the error.
+/// Waits for the result of a batch that was queued until its broker becomes the leader. Returns the batch's base
+/// offset, or the error if it was rejected.
 pub fn outcome(mut parked: ParkedAppend) -> Result<Offset, PartitionError> {
     let outcome = block_on(async { timeout(TIMEOUT, parked.outcome()).await });
     outcome.expect("the batch is still parked").map(|produced| produced.base)
@@ -376,7 +377,8 @@ impl BrokerParts {
         (Arc::new(parts), address)
     }
 
-    /// Performs an action that a partition requested, as a real broker would, but accepts every ISR change.
+    /// Performs work that a partition requested from its broker, such as a flush, a truncation or an ISR change. ISR
+    /// changes succeed at once, because these tests have no controller.
     fn run(self: &Arc<Self>, effect: PartitionEffect) {
         match effect {
             PartitionEffect::Open(partition, after_ms) => {
@@ -416,7 +418,8 @@ impl BrokerParts {
 }
 
 impl BrokerParts {
-    /// Waits until a flush is queued, then unblocks the disk and runs the queued flushes. Returns their number.
+    /// Ends a simulated disk stall. Waits until at least one log flush has been held back, then runs all such flushes
+    /// and returns their number.
     pub fn resume_disk(&self) -> usize {
         wait_until("a flush is queued", || !self.queued_flushes.lock().unwrap().is_empty());
         self.is_disk_blocked.store(false, Ordering::Relaxed);

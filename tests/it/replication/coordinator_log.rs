@@ -112,7 +112,8 @@ fn a_standby_is_notified_of_commits_and_replays_them_in_chunks() {
     }
 }
 
-/// Replays a range one batch at a time, and returns the base offsets of the batches.
+/// Reads a partition's log from `from` to `until` one batch at a time, as a coordinator does when it loads its state.
+/// Returns the base offsets of the batches.
 fn replay_offsets(partition: &Partition, mut from: Offset, until: Offset) -> Vec<i64> {
     let mut bases = Vec::new();
     while from < until {

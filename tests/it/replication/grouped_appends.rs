@@ -74,8 +74,8 @@ fn outcome(produced: Result<AppendResult, PartitionError>) -> Outcome {
     produced.map(|produced| (produced.base, produced.committed.is_some()))
 }
 
-/// Appends the batches one at a time. Once a producer has received `NoSpace`, any later `OutOfOrderSequence` error for
-/// that producer is also reported as `NoSpace`.
+/// Appends the batches one at a time and returns their results. A batch that fails with `NoSpace` leaves a gap in its
+/// producer's sequence, so the resulting `OutOfOrderSequence` errors are mapped to `NoSpace` too.
 fn append_separately(leader: &TestLeader, batches: &[Batch], acks: Acks) -> Vec<Outcome> {
     let mut failed_producers = Vec::new();
     let append = |batch: &Batch| {

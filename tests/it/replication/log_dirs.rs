@@ -49,7 +49,7 @@ impl TestDirs {
         self.root.path().join(dir)
     }
 
-    /// Opens both log directories, as a node does at startup.
+    /// Opens the test's two log directories, as a node does at startup.
     fn start(&self) -> Result<LogDirs, LogError> {
         let directory = DirectoryId(Uuid([1; 16]));
         let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory, bootstrap: Default::default() };
@@ -62,7 +62,8 @@ impl TestDirs {
         log_dirs.open_partition(&self.context, (TOPIC, NAME.into(), PartitionIndex(index)), settings())
     }
 
-    /// Drains the effect queue, and returns the storage effects of `partition`.
+    /// Returns the flushes, truncations, log resets and maintenance runs that `partition` has requested. Discards all
+    /// other queued requests, including those of other partitions.
     fn take_effects(&self, partition: &Arc<Partition>) -> Vec<PartitionEffect> {
         let effects = self.context.effects.next().now_or_never().expect("no effects are queued");
         let is_ours = |effect: &PartitionEffect| match effect {
@@ -268,7 +269,7 @@ fn a_failed_dir_is_no_longer_used() {
     assert!(dirs.open(&log_dirs, 2).is_err());
 }
 
-/// Covers a checkpoint that is written between preparing a truncation and executing it.
+/// A checkpoint written while a truncation is pending must not count the records to be truncated as flushed.
 #[test]
 fn the_recovery_point_excludes_records_that_are_about_to_be_truncated() {
     let dirs = TestDirs::new();
@@ -359,7 +360,7 @@ async fn retention_is_enforced_only_at_the_check_interval() {
     }
 }
 
-/// The follower recovers its producer state from the log when the partition is opened.
+/// A follower that recovers producer state from its log must schedule maintenance, even if it gets no appends.
 #[test]
 fn an_idle_follower_with_producer_state_schedules_maintenance() {
     let dirs = TestDirs::new();
@@ -380,7 +381,8 @@ fn an_idle_follower_with_producer_state_schedules_maintenance() {
     assert!(matches!(dirs.take_effects(&partition)[..], [PartitionEffect::Maintenance(_)]));
 }
 
-/// If the checkpoint stayed high, a later truncation would seem to remove committed records and would stop the replica.
+/// Truncation after an unclean leader election may remove committed records. The offset saved in the checkpoint file
+/// must then be lowered too.
 #[test]
 fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
     let dirs = TestDirs::new();
@@ -409,8 +411,8 @@ fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
     assert_eq!(written(), "orders 0 1");
 }
 
-/// Compaction may have removed a key's old record in favour of a newer record above the truncation offset. Truncating
-/// the newer record would lose the key permanently.
+/// After an unclean election, a follower must copy a compacted log again instead of truncating it. Truncation could
+/// remove a key's newest record after compaction has removed the older ones, which would lose the key.
 #[test]
 fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
     let dirs = TestDirs::new();
@@ -515,7 +517,8 @@ fn startup_fails_without_a_usable_dir() {
     assert!(matches!(dirs.start(), Err(LogError::Io { path, .. }) if path == dirs.path("a")));
 }
 
-/// Uses a simulated disk, so that the test can set the free space.
+/// A replica that cannot be created on a full disk must be created once space is available. The test uses a simulated
+/// disk, so that it can set the free space.
 #[test]
 fn a_replica_is_created_once_the_full_disk_has_space() {
     let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
@@ -545,7 +548,8 @@ fn a_replica_is_created_once_the_full_disk_has_space() {
     assert_eq!((partitions.failed_replicas(), partitions.no_space_replicas()), (vec![], vec![]));
 }
 
-/// Appends must not take freed space that checkpoints need. Deleting records requires writing a checkpoint.
+/// After a disk fills up, a partition must reject appends until it is notified of free space. The broker needs any
+/// freed space for its checkpoint files first.
 #[test]
 fn a_full_partition_rejects_appends_until_it_is_notified_of_free_space() {
     let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
@@ -609,7 +613,7 @@ fn too_many_open_files_is_not_a_disk_failure() {
     produce().unwrap();
 }
 
-/// To free space on a full disk, the broker deletes segments. It must first checkpoint the new log start offset.
+/// Checkpoints must work on a full disk, because segments are deleted only after the new log start is saved.
 #[test]
 fn checkpoints_are_written_on_a_full_disk() {
     if !mounts::enter_namespace("replication::log_dirs::checkpoints_are_written_on_a_full_disk") {
@@ -629,7 +633,7 @@ fn checkpoints_are_written_on_a_full_disk() {
     }
 }
 
-/// In a container, overlayfs cannot rename a directory that is part of the image.
+/// In a container, overlayfs cannot rename a directory that came from the container image.
 #[test]
 fn a_partition_is_deleted_even_if_its_directory_cannot_be_renamed() {
     let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
@@ -670,7 +674,7 @@ pub fn sole_replica() -> LeaderAssignment {
     }
 }
 
-/// Returns an image with one partition, whose only replica is on node 1.
+/// Returns cluster metadata with one partition, whose only replica is on node 1.
 fn led_by_node_1() -> Image {
     let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NodeId(1)), ..Default::default() };
     let partitions = vec![Assigned { replicas: [NodeId(1)].into(), state }];

@@ -230,7 +230,7 @@ fn led_by_broker_2(reason: NotLeaderReason) -> PartitionError {
     PartitionError::NotLeader { leader: Some((NodeId(2), LeaderEpoch(1))), reason }
 }
 
-/// Returns a cluster that hosts `__consumer_offsets`, and in which broker 1 holds a valid controller lease.
+/// Returns a cluster whose topic is `__consumer_offsets`. Broker 1 acts as if its controller session never expires.
 fn offsets_cluster(brokers: i32) -> Cluster {
     let mut cluster = Cluster::new(brokers);
     cluster.topic_name = "__consumer_offsets";

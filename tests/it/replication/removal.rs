@@ -378,8 +378,8 @@ fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back()
     }
 }
 
-/// A replica must persist a leader epoch even if the leader only commits records from earlier epochs. Otherwise, a
-/// replica that missed the epoch could appear more up to date than the replicas that committed those records.
+/// Replicas must persist a new leader epoch even if no record is written in it. Otherwise, after a crash, a replica
+/// that lacks records committed during that epoch could look more up to date than the replicas that have them.
 #[test]
 fn an_epoch_that_commits_older_records_survives_a_crash() {
     for leader in [NodeId(1), NodeId(2)] {
@@ -419,7 +419,8 @@ fn an_epoch_that_commits_older_records_survives_a_crash() {
     }
 }
 
-/// Returns an image in which topic `OLD` has `node` as its only replica and its leader, in leader epoch 1.
+/// Adds a single-partition topic to the cluster metadata `image`, and returns the result. `node` is the partition's
+/// only replica, and its leader in epoch 1.
 fn adopted_by(node: NodeId, mut image: Image) -> Image {
     let (isr, leader_epoch) = (ReplicaSet::first(1), LeaderEpoch(1));
     let state = PartitionState { isr, leader: Some(node), leader_epoch, ..Default::default() };

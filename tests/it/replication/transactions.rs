@@ -26,7 +26,8 @@ fn marker(producer: ProducerId, is_commit: bool) -> TransactionMarker {
     TransactionMarker { producer, epoch: EPOCH, coordinator_epoch: 0, is_commit, version: 1 }
 }
 
-/// Appends a transactional batch, first marking the transaction as verified if necessary.
+/// Appends a transactional batch. If the partition first requires the coordinator to confirm the transaction, simulates
+/// that confirmation.
 fn append(leader: &Arc<Partition>, producer: ProducerId, sequence: i32) -> Result<Offset, PartitionError> {
     if let Some(guard) = leader.begin_verification(producer, EPOCH, None) {
         leader.mark_verified(guard);

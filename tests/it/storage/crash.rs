@@ -12,7 +12,7 @@ use crate::world::disk::{DiskOp, SimDisk};
 const FILE: &str = "/folder/file";
 const PAGE: usize = 4096;
 
-/// Returns a machine and its disk, on which the parent directory of `FILE` is already durable.
+/// Returns a simulated machine and its disk. The directory for the test's file already exists and survives a crash.
 fn setup(seed: u64) -> (crate::world::Machine, SimDisk) {
     let machine = machine(seed);
     let disk = machine.disk.new_process_handle();

@@ -1,4 +1,4 @@
-//! Tests that the `hard_state` file detects a lost or rolled-back metadata store, and accepts an intact one.
+//! Tests that the file with Raft's persistent state (`hard_state`) reveals a lost or rolled-back metadata store.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::world::disk::DiskOp;
 
 const STORE_DIR: &str = "/data/metadata";
 const HARD_STATE: &str = "/data/hard_state";
-/// The location of the hard state in older releases.
+/// The path of the `hard_state` file in older releases.
 const LEGACY_HARD_STATE: &str = "/data/metadata/hard_state";
 const SLOT_BYTES: u64 = 4096;
 
@@ -26,7 +26,7 @@ fn open(world: &World) -> std::io::Result<RaftLog> {
     open_storage(world, Path::new(STORE_DIR)).map(|(log, _)| log)
 }
 
-/// Returns the error from opening a store that has lost data.
+/// Opens a metadata store that has lost data, and returns the error message. Panics if the store opens.
 fn open_error(world: &World) -> String {
     open(world).err().expect("the data loss should be detected").to_string()
 }

@@ -20,8 +20,7 @@ fn machine(seed: u64) -> Machine {
     Machine::new("machine", &SharedRng::new(seed), &Trace::default())
 }
 
-/// Runs a test in a temporary directory on the real disk, then on a plain and a layered simulated disk.
-/// `file_systems.rs` reruns some of these tests on tmpfs and overlayfs.
+/// Runs a test three times: on the real disk, on a simulated disk, and on a simulated disk that acts like overlayfs.
 fn on_each_disk(test: impl Fn(Arc<dyn Disk>, &std::path::Path)) {
     let dir = TempDir::new().unwrap();
     test(dohle::host::world().disk, dir.path());
@@ -35,7 +34,7 @@ fn on_each_disk(test: impl Fn(Arc<dyn Disk>, &std::path::Path)) {
     }
 }
 
-/// Runs a test on RocksDB and on the simulator's journal.
+/// Runs a test on both metadata stores: RocksDB and the simulator's implementation.
 fn on_each_store(test: impl Fn(&dyn StoreFactory, &std::path::Path)) {
     let dir = TempDir::new().unwrap();
     test(&*dohle::host::world().stores, dir.path());

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::machine;
 
-/// A state machine that does nothing, because the suite writes no metadata records.
+/// A Raft state machine that does nothing, because openraft's storage tests write no metadata records.
 struct NoopState;
 
 impl ReplicatedState for NoopState {

@@ -1,4 +1,4 @@
-//! Operator accidents, disasters and slow hardware.
+//! Simulates a cluster under operator mistakes, lost disks, power loss and slow hardware, and checks that it recovers.
 //!
 //! A seed selects a scenario and its details: the cluster size, the victims, and the order in which nodes return.
 //! Every scenario ends by reading back each acknowledged record.
@@ -84,7 +84,8 @@ fn topic_id(image: &Image, name: &str) -> Outcome<TopicId> {
     Ok(image.topics().named(name).ok_or_else(|| format!("topic {name} does not exist"))?.id)
 }
 
-/// Two voters lose their disks while the other brokers keep running. Empty nodes then take their places.
+/// Two of the three quorum voters lose their disks. The operator runs `quorum recover` on the third, and the two wiped
+/// nodes must rejoin as voters.
 fn majority_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.size += cluster.random_below(3);
     start_and_fill(cluster, 3)?;
@@ -204,7 +205,7 @@ fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId) -> Outcome {
     cluster.wait_until_healthy()
 }
 
-/// Checks that no epoch or producer id from before a recovery is used again.
+/// Checks that broker epochs, leader epochs and producer ids are all higher after a metadata recovery than before it.
 fn check_counters(before: &Image, after: &Image) -> Outcome {
     let broker_epochs = |image: &Image| Vec::from_iter(image.nodes().iter().map(|node| node.epoch.0));
     let leader_epochs = |image: &Image| Vec::from_iter(partitions(image).map(|it| i64::from(it.state.leader_epoch.0)));
@@ -222,7 +223,7 @@ fn check_counters(before: &Image, after: &Image) -> Outcome {
     Ok(())
 }
 
-/// All nodes lose their metadata and bootstrap again with the same cluster id. The operator then adopts the topic.
+/// All nodes lose their metadata and form a new cluster. The operator recovers the topic from its log files.
 fn all_metadata_is_lost(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, cluster.rng.between(1, 3) as i16)?;
     let topic = topic_id(&cluster.image(), TOPIC)?;
@@ -234,7 +235,8 @@ fn all_metadata_is_lost(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// The seed node restarts empty while its peers are down, and bootstraps a second cluster with the same cluster id.
+/// Wipes the only node listed in `--seeds` and restarts it while its peers are down, so that it forms a second cluster
+/// with the same cluster id. That cluster must stop when the peers return.
 fn only_seed_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
     // Require two in-sync replicas. If the seed node were the only one, wiping it would force an unclean election.
     (cluster.seeds, cluster.min_insync_replicas) = ("n1:9093", 2);
@@ -279,7 +281,8 @@ fn hardware_is_slow(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// A leader freezes and is replaced. A client then asks it for an offset that only the new leader has.
+/// Pauses a partition leader until it is replaced. When it resumes, a fetch beyond the end of its log must fail with
+/// `NOT_LEADER_OR_FOLLOWER`.
 fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let image = cluster.image();
@@ -309,7 +312,8 @@ fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
     }
 }
 
-/// Hung topic creations and deletions must not delay a failover, and must complete once the disk responds again.
+/// Makes the creation and deletion of partition directories hang. Leader failover must still work, and the blocked
+/// operations must complete once the hang ends.
 fn directory_operations_hang(cluster: &mut TestCluster<'_>) -> Outcome {
     const NAME: &str = "again";
     cluster.min_insync_replicas = 2;
@@ -356,7 +360,7 @@ fn many_topics_are_created_on_a_slow_disk(cluster: &mut TestCluster<'_>) -> Outc
     cluster.wait_until_healthy()
 }
 
-/// Creates a topic with one partition on these nodes, and writes to it.
+/// Creates a topic with one partition whose replicas are on `nodes`, and writes records to it.
 fn fill_partition_on(cluster: &mut TestCluster<'_>, nodes: &[usize], durability: &str) -> Outcome {
     let assignments = vec![(PartitionIndex(0), nodes.iter().copied().map(node_at).collect())];
     let (name, configs) = (TOPIC.to_owned(), vec![("durability".to_owned(), durability.to_owned())]);
@@ -366,7 +370,8 @@ fn fill_partition_on(cluster: &mut TestCluster<'_>, nodes: &[usize], durability:
     cluster.write(TOPIC, 1)
 }
 
-/// Restores the voters from copies taken before a reassignment. They first start without `quorum recover`.
+/// Rolls the voters' metadata back to copies taken before a partition reassignment. The broker that received the
+/// partition must detect the rollback and stop. `quorum recover` must then repair the cluster.
 fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome {
     (cluster.size, cluster.snapshot_entries) = (VOTERS + 1, 10_000);
     cluster.start_all(0..cluster.size)?;
@@ -400,7 +405,8 @@ fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome
     cluster.wait_until_healthy()
 }
 
-/// A broker restored from an old copy starts first, while the metadata still lists it as an eligible leader.
+/// Stops both replicas of a partition, restores one from an old copy of its files, and starts that one first. No
+/// acknowledged record may be lost, although the metadata still lists the restored broker as an eligible leader.
 fn broker_is_restored_from_an_old_copy(cluster: &mut TestCluster<'_>) -> Outcome {
     let (restored, other) = (VOTERS, VOTERS + 1);
     (cluster.size, cluster.min_insync_replicas) = (VOTERS + 2, 2);
@@ -425,7 +431,7 @@ fn broker_is_restored_from_an_old_copy(cluster: &mut TestCluster<'_>) -> Outcome
     cluster.wait_until_healthy()
 }
 
-/// A wiped voter rejoins over slow links, after the other voters have run over fast links for a while.
+/// A voter loses its disk, and must become a voter again although its network latency has risen to 150 ms.
 fn wiped_voter_returns_over_a_slow_link(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let victim = cluster.random_below(VOTERS);

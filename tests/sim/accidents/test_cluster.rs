@@ -37,7 +37,7 @@ pub type Outcome<T = ()> = Result<T, String>;
 /// Acknowledged records by topic, partition and offset.
 pub type Records = BTreeMap<(&'static str, PartitionIndex), BTreeMap<Offset, Bytes>>;
 
-/// An operator's copy of some files of a node.
+/// A backup of selected files from a node's data directory.
 pub struct FileCopy {
     index: usize,
     names: &'static [&'static str],
@@ -53,7 +53,7 @@ pub struct TestCluster<'a> {
     pub min_insync_replicas: u8,
     pub acknowledged: Records,
     pub written: u64,
-    /// The other voters that `quorum recover` waits for.
+    /// The ids of the voters that the `quorum recover` command waits for, besides the node on which it runs.
     pub wait_for: Vec<NodeId>,
     pub snapshot_entries: u64,
     trace: Trace,
@@ -94,7 +94,7 @@ impl TestCluster<'_> {
         self.hosts.start(index, &flags);
     }
 
-    /// Starts these nodes in a random order and with random pauses.
+    /// Starts the nodes with the given indexes in random order, with a random pause after each.
     pub fn start_all(&mut self, nodes: impl IntoIterator<Item = usize>) -> Outcome {
         let mut nodes = Vec::from_iter(nodes);
         while !nodes.is_empty() {
@@ -120,7 +120,7 @@ impl TestCluster<'_> {
         }
     }
 
-    /// Copies these files and directories from a node's data directory.
+    /// Copies the named files and directories from a node's data directory, so that they can be restored later.
     pub fn copy(&self, index: usize, names: &'static [&'static str]) -> FileCopy {
         let mut files = Vec::new();
         for path in names.iter().map(|name| Path::new(DATA_DIR).join(name)) {
@@ -155,7 +155,7 @@ impl TestCluster<'_> {
         })
     }
 
-    /// Waits until all nodes serve and every replica is in sync.
+    /// Waits until every node is running and active in the cluster, and every replica is in sync.
     pub fn wait_until_healthy(&mut self) -> Outcome {
         let nodes: Vec<_> = (0..self.size).zip(1..).collect();
         self.hosts.wait_until("all nodes serve", |all| are_serving(all, &nodes))?;
@@ -263,8 +263,8 @@ impl TestCluster<'_> {
         is_found
     }
 
-    /// Runs `metadata restore` on a stopped node, or `quorum recover` if there is no backup. Half of the time, the
-    /// command is killed at a random point and then run again.
+    /// Runs `metadata restore` on a stopped node if `backup` is given, and `quorum recover` otherwise. Half of the
+    /// time, the command is killed at a random point and then run again.
     pub fn recover(&mut self, index: usize, backup: Option<&Backup>) -> Outcome {
         if self.rng.chance(50) {
             drop(self.run_recovery(index, backup.cloned(), self.rng.between(1, 40))?);

@@ -19,7 +19,8 @@ use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, recreate
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
 
-/// The names of two readers. The first consumes during the faults, the second rereads everything at the end.
+/// The names of the two consumers. The first reads while faults are injected. The second rereads every record at the
+/// end of the run.
 pub const LIVE_READER: &str = "live-reader";
 pub const FINAL_READER: &str = "final-reader";
 
@@ -39,7 +40,7 @@ fn start_offsets() -> impl Iterator<Item = (TopicPartition, Offset)> {
     (0..PARTITIONS).map(partition).map(|partition| (partition, Offset(0)))
 }
 
-/// Creates the topics, then produces to them until the recovery phase ends.
+/// Creates the test topics and produces to them while faults are injected, and for a while after they are repaired.
 pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
     let client = client(&machine, "writer");
     if let Err(error) = create_topics(&cluster, &client).await {
@@ -148,7 +149,7 @@ pub async fn read(cluster: Arc<Cluster>, machine: Machine) -> turmoil::Result {
     Ok(())
 }
 
-/// Consumes and checks records until the reader reaches the final end offsets or the run ends.
+/// Consumes and checks records until the producers have stopped and all their records are read, or the run ends.
 async fn run_reader(cluster: &Cluster, mut consumer: Consumer, reader: &'static str) {
     let trace = cluster.trace.with_source(reader);
     loop {

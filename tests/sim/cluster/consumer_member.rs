@@ -21,7 +21,7 @@ const LEAVE_EPOCH: i32 = -1;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum HeartbeatFields {
     Minimal,
-    /// The partitions that the member owns.
+    /// Includes the partitions that the member owns.
     Owned,
     /// Includes the member's partitions, its subscription and its rebalance timeout.
     All,
@@ -83,7 +83,8 @@ impl Member<'_> {
         Ok(())
     }
 
-    /// Reports the member's assignment to the group checker. `sent` is when the heartbeat was sent.
+    /// Records which partitions this member owns, and checks that no other member owns them. `sent` is the send time of
+    /// the last heartbeat, from which the session timeout is counted.
     fn record_assignment(&self, session: &GroupSession, owned: &BTreeSet<PartitionIndex>, sent: Instant) {
         let owned: Vec<_> = owned.iter().copied().collect();
         let result =

@@ -8,8 +8,8 @@ use super::monitor::{Monitor, host_of};
 use super::node::NAMES;
 use crate::world::rng::SharedRng;
 
-/// Delays a leader's request to add a follower to the ISR (KIP-903). During the delay the follower's machine crashes,
-/// and the follower restarts as a new incarnation with a shorter log.
+/// Delays a leader's request to add a follower to the ISR (KIP-903). Meanwhile the follower's machine crashes and loses
+/// its unsynced records, so the request is stale when it arrives.
 pub fn late_proposal(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     let Some(active) = active_controller(monitor) else { return Schedule::new() };
     let leaders = monitor.partitions().filter_map(|(_, partition)| partition.state.leader.map(host_of));
@@ -30,7 +30,7 @@ pub fn late_proposal(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     ]
 }
 
-/// Delays a follower's acknowledgements until they are stale. This tests replication rule R6.
+/// Delays a follower's acknowledgements until a later leader epoch, in which the leader must ignore them.
 ///
 /// During the delay, a replica with a shorter log becomes leader, and the follower truncates its log. The first leader
 /// is then re-elected, without the follower learning of it, and receives the stale acknowledgements.
@@ -71,8 +71,8 @@ pub fn late_acks(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     ]
 }
 
-/// Like `late_acks`, but no log is truncated. Leadership moves away and back without the follower learning of it, so
-/// nothing is committed during the delay. The script ends before the follower is fenced.
+/// Delays a follower's acknowledgements while leadership moves to another node and back. The follower does not learn of
+/// the leader changes, so it does not truncate its log.
 fn late_acks_without_truncation(rng: &SharedRng, [leader, next, follower]: [usize; 3]) -> Schedule {
     let (acks, to_next) = ((NAMES[follower], NAMES[leader]), (NAMES[follower], NAMES[next]));
     let step = rng.between(60, 120);
@@ -89,7 +89,7 @@ fn late_acks_without_truncation(rng: &SharedRng, [leader, next, follower]: [usiz
     ]
 }
 
-/// Forces an unclean leader election. This tests replication rule R3.
+/// Forces an unclean leader election, the only case in which a follower may truncate committed records.
 ///
 /// One follower's disk fails and the other follower is killed, so the leader commits alone. Then the leader stops, and
 /// a replica without those records is elected. It gains a follower before the old leader returns with the records.
@@ -127,8 +127,8 @@ pub fn lost_leader(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     ]
 }
 
-/// Moves one of a partition's two replicas to a new node while that node or the other replica's node is down. Then
-/// sends a cancellation, which may arrive before the node restarts or after the move has finished.
+/// Reassigns a partition from node `removed` to node `added` while one of the target replicas is down. Then cancels the
+/// reassignment, which by then may be either still in progress or complete.
 pub fn swapped_replica(rng: &SharedRng, added: usize, removed: usize) -> Schedule {
     let partition = rng.below(PARTITIONS as u64) as usize;
     let down = *rng.pick(&[added, third_host(added, removed)]);

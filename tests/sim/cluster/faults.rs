@@ -50,7 +50,7 @@ pub enum Action {
     Cut(Link),
     CutOneWay(Link),
     Repair(Link),
-    /// Queues the messages on the link until the link is released.
+    /// Withholds the messages between two hosts until a later `Release` action delivers them.
     Hold(Link),
     HoldOneWay(Link),
     Release(Link),
@@ -63,7 +63,7 @@ pub enum Action {
     SetClock(usize, i64),
     /// Moves all partition leaders off the node.
     Drain(usize),
-    /// Lets a drained node lead partitions again, and elects the preferred leaders.
+    /// Lets the node lead partitions again, and elects the preferred leaders.
     Undrain(usize),
     /// Removes the node from the voters of the controller quorum.
     RemoveVoter(usize),
@@ -173,10 +173,11 @@ pub struct FaultInjector {
     weights: Vec<(u64, FaultKind)>,
     pending: Vec<(Duration, Action)>,
     next: Duration,
-    /// The hosts that lost data, each with its broker epoch at the time of the loss. A host has recovered all committed
-    /// records once its broker has registered with a newer epoch and is in sync.
+    /// The hosts that may be missing committed records after a crash or disk fault, each with its broker epoch at that
+    /// time. A host is removed once its broker has registered with a newer epoch and is in sync.
     lossy: BTreeMap<usize, Option<BrokerEpoch>>,
-    /// The links that queue messages in one direction only.
+    /// The host pairs `(from, to)` for which the simulated network withholds messages from `from` to `to` until the
+    /// fault ends. Messages in the opposite direction are still delivered.
     held_one_way: Vec<Link>,
     /// The active faults on each link, regardless of direction.
     link_faults: BTreeSet<(Link, LinkFault)>,
@@ -428,7 +429,8 @@ impl FaultInjector {
         !self.link_faults.iter().any(|(link, _)| *link == undirected((one, other)))
     }
 
-    /// Queues a link's messages in both directions, even if the link was blocked in only one direction before.
+    /// Makes the simulated network withhold all messages between two hosts, in both directions. This replaces any
+    /// fault that withheld them in only one direction.
     fn hold(&mut self, sim: &Sim<'_>, (from, to): Link) {
         self.held_one_way.retain(|held| *held != (from, to) && *held != (to, from));
         sim.hold(from, to);
@@ -498,7 +500,7 @@ impl FaultInjector {
         monitor.durable_partitions().all(|it| it.isr().chain(it.elr()).any(is_complete))
     }
 
-    /// Emulates one-way blocking. Turmoil blocks both directions of a link, so this delivers the reverse traffic.
+    /// Delivers the messages in the open direction of links blocked one way. Turmoil can only block both directions.
     fn deliver_reverse_traffic(&self, sim: &Sim<'_>) {
         if self.held_one_way.is_empty() {
             return;
@@ -600,7 +602,8 @@ pub fn all_nodes_vote(cluster: &Cluster, monitor: &Monitor) -> bool {
     })
 }
 
-/// Returns whether a host's broker has registered with an epoch newer than `before` and is in every ISR.
+/// Returns whether a host's broker has registered with an epoch newer than `before`, and is in the ISR of every
+/// partition that must not lose records.
 fn has_recovered(monitor: &Monitor, host: usize, before: Option<BrokerEpoch>) -> bool {
     let is_in = |partition: &Partition| partition.isr().any(|node| host_of(node) == host);
     monitor.broker_epoch(host) > before && monitor.durable_partitions().all(is_in)

@@ -31,9 +31,9 @@ pub struct GroupChecker {
     /// The offset up to which each partition was delivered to any member.
     delivered: Positions,
     owners: BTreeMap<(i32, PartitionIndex), Text>,
-    /// For each partition, the slot of the owning member and the earliest time at which its session can expire.
+    /// For each partition, the index of the member that owns it, and the earliest time that its session can expire.
     leases: BTreeMap<PartitionIndex, (usize, Instant)>,
-    /// The generation of each active member slot, or `None` until the member has an assignment.
+    /// The generation of each running member, by member index. `None` until the member has an assignment.
     members: BTreeMap<usize, Option<i32>>,
     pub commits: u64,
     /// Whether an empty group may switch protocols, which restarts its generation numbers, as in Kafka.
@@ -51,7 +51,7 @@ impl GroupChecker {
         self.leases.retain(|_, (holder, _)| *holder != slot);
     }
 
-    /// Records that no member will use this slot again.
+    /// Records that a group member has exited and that no new member will replace it. `slot` is the member's index.
     pub fn on_slot_closed(&mut self, slot: usize) {
         self.members.remove(&slot);
     }
@@ -130,17 +130,18 @@ impl GroupChecker {
         positions.iter().for_each(|(index, offset)| advance(&mut self.committed, *index, *offset));
     }
 
-    /// Returns the latest generation that had an assignment.
+    /// Returns the latest group generation in which a member was assigned a partition.
     pub fn generation(&self) -> Option<i32> {
         self.owners.keys().next_back().map(|(generation, _)| *generation)
     }
 
-    /// Returns the number of generations that had an assignment.
+    /// Returns the number of group generations in which a member was assigned a partition.
     pub fn generations(&self) -> usize {
         self.owners.keys().map(|(generation, _)| *generation).collect::<BTreeSet<_>>().len()
     }
 
-    /// Returns why the group has not converged, or `None` if it is in one generation and has committed all end offsets.
+    /// Returns `None` if all members are in the same generation and the group has committed the offsets in `ends`.
+    /// Otherwise returns a message that says which of the two is not true yet.
     pub fn convergence_blocker(&self, ends: &Positions) -> Option<String> {
         let generations: BTreeSet<_> = self.members.values().copied().collect();
         if generations.len() != 1 || generations.contains(&None) {

@@ -15,7 +15,7 @@ use dohle::base::ids::{Offset, PartitionIndex};
 pub struct RecordId {
     pub writer: u16,
     pub partition: PartitionIndex,
-    /// The position of this record among those sent by its writer.
+    /// The position of this record among those sent by its producer.
     pub sequence: u32,
 }
 
@@ -56,17 +56,17 @@ type Location = (PartitionIndex, Offset);
 #[derive(Default)]
 pub struct History {
     acknowledged: BTreeMap<RecordId, Offset>,
-    /// The records acknowledged since the last check of the nodes.
+    /// The partition and offset of each acknowledged record whose number of replicas has not been checked yet.
     pub unchecked: Vec<Location>,
     failed_sends: usize,
     pub in_flight: usize,
-    /// The first record observed at each location.
+    /// The first record that a client saw at each partition and offset.
     records: BTreeMap<Location, RecordId>,
     offsets: BTreeMap<RecordId, Offset>,
     readers: BTreeMap<&'static str, ReaderProgress>,
 }
 
-/// The progress of one reader.
+/// How far one consumer has read in each partition, and the last record it saw there from each producer.
 #[derive(Default)]
 struct ReaderProgress {
     next: BTreeMap<PartitionIndex, Offset>,

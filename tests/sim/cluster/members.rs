@@ -30,7 +30,7 @@ use crate::world::rng::SharedRng;
 
 pub(super) const GROUP: Text = Text::from_static("group");
 
-/// The maximum number of concurrent members. Each slot runs one member at a time.
+/// The maximum number of consumer group members that run at the same time.
 const SLOTS: usize = 3;
 /// The session timeout. KIP-848 members do not send a timeout, so the nodes are also configured with this value.
 pub(super) const SESSION_MS: i32 = 2_000;
@@ -52,13 +52,14 @@ pub async fn consume(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) ->
     Ok(())
 }
 
-/// Runs all member slots concurrently until the group has consumed every record.
+/// Runs up to `SLOTS` group members concurrently until the group has consumed every record.
 pub async fn run_group(cluster: &Cluster, client: &Client, rng: &SharedRng) {
     let slots = (0..SLOTS).map(|slot| run_slot(cluster, client, slot, rng.fork()));
     slots.collect::<FuturesUnordered<_>>().collect::<Vec<()>>().await;
 }
 
-/// Runs group members one after another. Any `slot` except the first may stop starting new members at random.
+/// Runs a consumer group member and starts a new one whenever it exits. `slot` numbers the concurrent calls of this
+/// function. All but number 0 may stop early at random, which shrinks the group.
 async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: SharedRng) {
     while cluster.phase() <= Phase::Draining {
         cluster.group().on_unassigned(slot);
@@ -94,7 +95,7 @@ pub(super) struct Member<'a> {
     is_classic: bool,
     /// The member id, which is empty until the member has joined.
     pub id: Text,
-    /// The member's transactional writer, in the transactional workload only.
+    /// The member's transactional producer. `None` if this simulation run does not test transactions.
     writer: Option<TxnWriter<'a>>,
 }
 
@@ -121,13 +122,14 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Returns whether this member should now exit without telling the coordinator, so that only a session timeout can
-    /// free its partitions. The member in the last slot does this during `Phase::Draining`.
+    /// Returns whether this member should now exit without leaving the group, to test the session timeout. One member
+    /// does this at the end of the run, after the producers have stopped.
     fn exits_silently(&self) -> bool {
         self.slot == SLOTS - 1 && self.cluster.phase() == Phase::Draining
     }
 
-    /// Returns whether the member should exit. Random exits happen only during the fault phase.
+    /// Returns whether the member should stop consuming. It stops at the end of the run, or at a random time while
+    /// faults are being injected.
     fn should_exit(&self) -> bool {
         let phase = self.cluster.phase();
         phase > Phase::Draining || self.exits_silently() || phase <= Phase::Faults && self.exit_at <= Instant::now()
@@ -146,8 +148,9 @@ impl<'a> Member<'a> {
         self.consume(session).await
     }
 
-    /// Starts a transactional producer. Half of the time it reuses the previous member's transactional id, which aborts
-    /// any open transaction at once. Otherwise it takes a new id, and the open transaction must time out.
+    /// Starts a transactional producer for this group member. At random, it uses either a transactional id shared with
+    /// the members that it replaces, or a new one. The shared id aborts a transaction left open under it. With a new
+    /// id, that transaction must time out.
     async fn init_writer(&self) -> Result<TxnWriter<'a>, ClientError> {
         let mut id = format!("seat-{}", self.slot);
         if self.rng.chance(50) {
@@ -314,7 +317,8 @@ impl<'a> Member<'a> {
         partitions.try_for_each(|partition| check_code("OffsetCommit", partition.error_code))
     }
 
-    /// Processes the records delivered since the last commit, retrying until the transaction commits.
+    /// Writes an output record for each record consumed since the last offset commit, and commits the new offsets in
+    /// the same transaction. Retries if the transaction is aborted.
     async fn process(&mut self, session: &GroupSession, committed: &Positions) -> Result<(), ClientError> {
         let span = |(input, next): (&PartitionIndex, &Offset)| {
             let from = committed.get(input).copied().filter(|from| from < next)?;

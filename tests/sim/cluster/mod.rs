@@ -64,14 +64,15 @@ const MAX_LATENCY: Duration = Duration::from_millis(5);
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 const FAULT_DURATION: Duration = Duration::from_secs(28);
-/// If no partition leader has changed this long after the fault phase began, the simulation crashes a leader.
+/// How long after fault injection starts the simulation crashes a partition leader, if no leader has changed yet.
 const LEADER_CRASH_AT: Duration = Duration::from_secs(22);
-/// This far into the fault phase, the simulation kills the next recipient of a transaction marker. No fault follows,
-/// because a new coordinator would resend the marker and so hide a failure to retry.
+/// From this long after fault injection starts, the next node that is sent a transaction marker is killed. This forces
+/// the coordinator to retry the marker. It is the last fault, because a coordinator failover would resend the marker
+/// anyway.
 const MARKER_CRASH_AT: Duration = Duration::from_secs(27);
-/// The minimum length of the recovery phase. It lasts longer if the clients have not done enough work yet.
+/// The minimum time for which clients keep producing after all injected faults are repaired.
 const MIN_RECOVERY: Duration = Duration::from_secs(3);
-/// The counters that keep growing while clients use a healthy cluster.
+/// The names of the counters that measure the clients' progress.
 const WORKLOAD_COUNTERS: [&str; 3] = ["acknowledged", "offset commits", "committed transactions"];
 /// The longest time for which clients may make no progress after the faults have healed.
 const MAX_STALL: Duration = Duration::from_secs(15);
@@ -105,9 +106,9 @@ pub struct Cluster {
     recreated: Mutex<RecreatedTopic>,
     group: Mutex<GroupChecker>,
     outcomes: Mutex<TxnChecker>,
-    /// The final end offset of each partition of the main topic.
+    /// The end offset of each partition of `TOPIC`, taken after producers have stopped and replicas have caught up.
     ends: Mutex<Positions>,
-    /// The final end offset of each partition of the transactional output topic.
+    /// The end offset of each partition of the topic that transactions write to, taken after they have all ended.
     output_ends: Mutex<Positions>,
     violations: Mutex<Vec<String>>,
 }
@@ -136,7 +137,7 @@ impl Cluster {
         self.phase.lock().expect("lock poisoned").0
     }
 
-    /// Returns the time at which the current phase began.
+    /// Returns the simulated time at which the run entered its current `Phase`.
     fn phase_start(&self) -> Duration {
         self.phase.lock().expect("lock poisoned").1
     }
@@ -181,7 +182,8 @@ impl Cluster {
         self.violations.lock().expect("lock poisoned").clone()
     }
 
-    /// Records the result of a send in the history.
+    /// Records whether a produced record was acknowledged. Reports a violation if its offset contradicts an earlier
+    /// acknowledgement or read.
     pub fn on_send_result(&self, id: RecordId, result: Result<Offset, ClientError>) {
         let mut history = self.history();
         history.in_flight -= 1;
@@ -202,7 +204,8 @@ impl Cluster {
         self.phase() >= Phase::FinalRead && ends.iter().all(|(index, end)| history.next(reader, *index) >= *end)
     }
 
-    /// Returns whether a reader has reached the final end offset of a partition of the output topic.
+    /// Returns whether all transactions have ended and the named consumer has read this partition of their output topic
+    /// to the end.
     pub fn has_read_output(&self, reader: &'static str, index: PartitionIndex) -> bool {
         let end = self.output_ends.lock().expect("lock poisoned").get(&index).copied();
         self.phase() >= Phase::FinalRead && end.is_none_or(|end| self.outcomes().next(reader, index) >= end)
@@ -303,7 +306,8 @@ struct Driver {
     rng: SharedRng,
     next_log_check: Duration,
     is_marker_crash_done: bool,
-    /// A description of the clients' remaining work in the recovery phase, and the time at which it last changed.
+    /// Detects clients that stall after the faults are repaired. Holds a message that says which client counter is
+    /// still below its required minimum, and the time at which that message last changed.
     progress: Option<(String, Duration)>,
 }
 
@@ -351,8 +355,8 @@ impl Driver {
         }
     }
 
-    /// Ends the recovery phase once the clients have done the minimum work for a run, or fails the run if they stall.
-    /// Overlapping faults can keep the cluster unavailable for most of the fault phase.
+    /// Tells the producers to stop once the clients have reached the required numbers of acknowledged records and
+    /// commits. Fails the run if the clients stall before that.
     fn finish_workload(&mut self, sim: &Sim<'_>) {
         let coverage = match self.cluster.workload {
             Workload::Records => COVERAGE,
@@ -386,7 +390,7 @@ impl Driver {
         !moved.is_empty() && elapsed <= CONVERGENCE_TIMEOUT
     }
 
-    /// Once per second, asks to make every node a voter, including wiped nodes. Returns whether to keep waiting.
+    /// Once per second, asks to add every node to the Raft voters. Returns true until all are voters or time is up.
     fn restore_voters(&self, elapsed: Duration) -> bool {
         let all_vote = faults::all_nodes_vote(&self.cluster, &self.monitor);
         if !all_vote && elapsed.as_millis().is_multiple_of(1_000) {

@@ -30,7 +30,7 @@ use super::transactions::OUTPUT;
 use super::{MIN_INSYNC, PARTITIONS, STEP, TOPIC, UNCLEAN};
 use crate::world::trace::Trace;
 
-/// The most times a broker may be fenced within `FENCING_WINDOW`. More fencings mean that it is unfenced too early.
+/// How often a broker may be fenced within `FENCING_WINDOW` before the monitor reports it as flapping.
 const MAX_FENCINGS: usize = 5;
 const FENCING_WINDOW: Duration = Duration::from_secs(1);
 
@@ -45,7 +45,7 @@ pub struct Monitor {
     newest: Arc<Image>,
     /// The voter sets of each Raft membership change, as first observed on any node.
     voters: Vec<VoterSets>,
-    /// The latest controller id on each host, and the ids of the controllers whose votes were lost in a disk wipe.
+    /// The Raft id of the controller that ran most recently on each host.
     controllers: BTreeMap<usize, RaftId>,
     wiped_controllers: BTreeSet<RaftId>,
     leaders: BTreeMap<(PartitionIndex, LeaderEpoch), usize>,
@@ -54,15 +54,16 @@ pub struct Monitor {
     removals: BTreeSet<(usize, PartitionIndex, MetadataIndex)>,
     /// A lower bound on the leader's log end offset at the start of each leader epoch.
     epoch_starts: BTreeMap<(PartitionIndex, LeaderEpoch), Offset>,
-    /// The hosts that joined an ISR in this step, with the partition and leader epoch.
+    /// The replicas that joined an ISR in the current simulation step, as (partition, leader epoch, host).
     joined: Vec<(PartitionIndex, LeaderEpoch, usize)>,
-    /// The leaders that advanced a high watermark in this step, with the partition and leader epoch.
+    /// The leaders that advanced a high watermark in the current simulation step, as (partition, leader epoch, host).
     committing: Vec<(PartitionIndex, LeaderEpoch, usize)>,
     is_fsync: bool,
     is_compacted: bool,
     /// The hosts that may have lost data, each as (broker epoch at the time of the loss, whether the disk was wiped).
     losses: BTreeMap<usize, (Option<BrokerEpoch>, bool)>,
-    /// For each host, the last time at which it may have been missing data without the cluster being able to tell.
+    /// For each host, the last time at which it may have been missing records without the cluster knowing, for example
+    /// between a machine crash and the broker's next registration.
     undetected_at: BTreeMap<usize, Duration>,
     /// The highest high watermark ever observed for each partition.
     committed: BTreeMap<PartitionIndex, Offset>,
@@ -87,8 +88,8 @@ pub struct ReplicaState {
     known_epoch: Option<LeaderEpoch>,
     /// Whether the ISR was large enough to commit records, according to this node's metadata or the newest metadata.
     may_commit: bool,
-    /// Whether this replica may start copying the leader's log from scratch. This is allowed if a reassignment is
-    /// adding the replica and the replica's log has not changed since the process started.
+    /// Whether this replica may discard its log and copy the leader's from the start. This is allowed only if a
+    /// reassignment is adding the replica, and its log is unchanged since the process started.
     may_start_over: bool,
 }
 
@@ -102,12 +103,13 @@ impl Monitor {
         &self.newest
     }
 
-    /// Returns the partitions of the main topic, from the newest metadata.
+    /// Returns the partitions of the test topic `TOPIC`, from the newest metadata that any node has applied.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionIndex, &PartitionInfo)> {
         self.newest.topics().named(TOPIC).into_iter().flat_map(Topic::partitions)
     }
 
-    /// Returns all partitions that must not lose committed records: those of the main, output and internal topics.
+    /// Returns the partitions that must not lose committed records. These belong to the test topics `TOPIC` and
+    /// `OUTPUT`, to `__consumer_offsets` and to `__transaction_state`.
     pub fn durable_partitions(&self) -> impl Iterator<Item = &PartitionInfo> {
         let names = [TOPIC, OUTPUT, CONSUMER_OFFSETS.name, TRANSACTION_STATE.name];
         let topics = names.into_iter().filter_map(|name| self.newest.topics().named(name));
@@ -128,7 +130,8 @@ impl Monitor {
         self.leaders.len().saturating_sub(PARTITIONS as usize)
     }
 
-    /// Discards the observed replicas of a host after a machine crash or disk wipe, and records the possible data loss.
+    /// Records that a host may have lost data in a machine crash or disk wipe. Forgets the last seen state of its
+    /// replicas, because their offsets may now go backwards.
     pub fn on_data_loss(&mut self, host: usize, is_wiped: bool) {
         self.replicas.retain(|(other, _), _| *other != host);
         self.wiped_controllers.extend(self.controllers.get(&host).filter(|_| is_wiped));
@@ -141,7 +144,7 @@ impl Monitor {
         self.newest.nodes().iter().find(|node| host_of(node.id) == host).map(|node| node.epoch)
     }
 
-    /// Returns whether a host may have lost data that the cluster cannot detect until the broker registers again.
+    /// Returns whether a host may have lost data and its broker has not registered with the controller since.
     pub fn has_undetected_loss(&self, host: usize) -> bool {
         self.losses.get(&host).is_some_and(|(before, _)| self.broker_epoch(host) <= *before)
     }
@@ -373,8 +376,8 @@ impl Monitor {
         }
     }
 
-    /// Checks that a leader commits records only when they were acknowledged in its current epoch. Reports a violation
-    /// if the leader commits before every ISR member has learned of that epoch.
+    /// Reports a violation if a leader advanced its high watermark while an ISR member was still in an older leader
+    /// epoch. Only acknowledgements from the current epoch may commit records.
     fn check_committing(&mut self, nodes: &[(usize, NodeHandle)]) {
         for (index, epoch, leader) in std::mem::take(&mut self.committing) {
             let Some(node) = nodes.iter().find(|(host, _)| *host == leader).map(|(_, node)| node) else { continue };
@@ -414,7 +417,8 @@ impl Monitor {
         violations.into_iter().for_each(|message| self.report_violation(message));
     }
 
-    /// Returns a replica's state if it was observed in this step. A replica whose disk has failed returns `None`.
+    /// Returns a replica's state if it was read in the current simulation step. Returns `None` if its node is down or
+    /// its disk has failed.
     fn live_replica(&self, nodes: &[(usize, NodeHandle)], host: usize, index: PartitionIndex) -> Option<ReplicaState> {
         let node = nodes.iter().find(|(i, _)| *i == host).map(|(_, node)| node)?;
         self.replica(host, index)

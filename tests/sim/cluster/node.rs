@@ -64,7 +64,7 @@ pub enum AdminOp {
     Drain { node: NodeId, draining: bool },
     /// Removes a node from the quorum voters, or lets it vote again if the quorum needs another voter.
     Vote { node: NodeId, votes: bool },
-    /// Reassigns a partition of the main topic to these replicas. `None` cancels its reassignment.
+    /// Reassigns a partition of the test topic `TOPIC` to these replicas. `None` cancels its reassignment.
     Reassign { partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
 }
 

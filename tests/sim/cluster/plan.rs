@@ -33,7 +33,7 @@ pub struct Plan {
     /// record.
     pub is_compacted: bool,
     pub group_protocol: GroupProtocol,
-    /// Whether a consumer group processes the transactional input, instead of one standalone processor per partition.
+    /// Whether the consume-transform-produce clients join a consumer group. If not, each has a fixed input partition.
     pub uses_group: bool,
     /// The number of metadata entries between two Raft snapshots.
     pub snapshot_entries: u64,

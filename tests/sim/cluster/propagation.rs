@@ -18,8 +18,8 @@ const MAX_CONTROLLER_LAG: Duration = Duration::from_secs(1);
 pub struct PropagationChecker {
     /// The recent history of the highest metadata index in the cluster, as (time first seen, index).
     known: VecDeque<(Duration, MetadataIndex)>,
-    /// Maps (broker host, controller host) to the incarnations of both processes, and the time since which the
-    /// controller has been up to date and reachable from the broker.
+    /// Tracks since when each broker has been able to reach each up-to-date controller. The key is (broker host,
+    /// controller host). The value also has both hosts' process start counts, so that a restart resets the time.
     sources: BTreeMap<(usize, usize), (u64, u64, Duration)>,
 }
 

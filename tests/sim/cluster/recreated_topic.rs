@@ -30,13 +30,13 @@ const NAME: &str = "again";
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The number of distinct record keys. Some seeds shrink the log cleaner's buffer so that not all keys fit.
 const KEYS: u64 = 80;
-/// Tombstones are kept for a year, longer than any clock jump, so that a replica that was offline still gets them.
+/// Keeps tombstones for a year, so that no simulated clock jump expires them before every replica has them.
 const DELETE_RETENTION_MS: &str = "31536000000";
 
 /// The expected state of the topic that is repeatedly deleted and recreated.
 #[derive(Default)]
 pub struct RecreatedTopic {
-    /// Maps each iteration of the create-and-delete loop to the id of the topic in which its keys were first seen.
+    /// The topic id that the topic got each time it was created, keyed by the number of the creation attempt.
     topics: BTreeMap<u32, TopicId>,
     /// The expected contents of the current topic, or `None` while they are unknown.
     expected: Option<ExpectedContents>,
@@ -51,7 +51,7 @@ struct ExpectedContents {
     values: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-/// Creates the topic, writes several rounds of records and deletes it, in a loop until the fault phase ends.
+/// Repeatedly creates a compacted topic, writes records to it and deletes it, for as long as faults are injected.
 pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: SharedRng) {
     for generation in 0.. {
         if cluster.phase() > Phase::Faults {

@@ -116,7 +116,7 @@ fn merge_committed<'a>(
     None
 }
 
-/// Checks that all replicas hold the same bytes. Call this only after the cluster has converged.
+/// Checks that all replicas of a partition hold the same bytes. Call this only after all followers have caught up.
 pub fn check_identical(hosts: &[NodeHost]) -> Result<(), String> {
     for (topic, partitions) in [(TOPIC, PARTITIONS), (UNCLEAN, 1)] {
         let logs: Vec<_> = hosts.iter().map(|host| logs_of(topic, &host.machine.disk)).collect();
@@ -157,8 +157,8 @@ pub fn count_compacted(hosts: &[NodeHost]) -> usize {
     compacted
 }
 
-/// The contents of each partition's segment files, by path. A compaction swap file holds the same batches as the
-/// segments that it replaces. Its path sorts directly after the path of the first replaced segment.
+/// The contents of each partition's segment files, by path. During compaction this includes the swap file, which
+/// repeats the batches of the segments that it will replace, and sorts directly after the first of them.
 type Logs = BTreeMap<PartitionIndex, BTreeMap<PathBuf, Vec<u8>>>;
 
 fn logs_on(disk: &SimDisk) -> Logs {

@@ -25,7 +25,7 @@ const PAGE_BYTES: usize = 4096;
 /// The Linux error number for "too many open files".
 const EMFILE: i32 = 24;
 
-/// One process's handle to the disk. It stops working when the next process gets a handle.
+/// A simulated process's handle to the disk. The handle stops working when a new process starts on the machine.
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -49,7 +49,7 @@ struct State {
     process: u64,
     capacity: u64,
     is_overlay: bool,
-    /// The operations whose next call fails.
+    /// The kinds of disk operation that will return an injected error the next time they are called.
     failing_ops: BTreeSet<DiskOp>,
     /// How many more disk calls the current process may make before it is treated as killed.
     calls_left: Option<u64>,
@@ -105,7 +105,8 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)), process: 0 }
     }
 
-    /// Returns the handle for a new process. The machine has not crashed, so all earlier writes remain visible.
+    /// Returns a disk handle for a newly started process, and invalidates older handles. Unsynced writes remain
+    /// visible.
     pub fn new_process_handle(&self) -> Self {
         let mut state = self.lock();
         state.process += 1;
@@ -152,7 +153,8 @@ impl SimDisk {
         state.files.clear();
     }
 
-    /// Sets whether the disk acts like a container's overlay file system.
+    /// Sets whether the disk acts like a container's overlay file system, where directory renames and cache-only reads
+    /// fail.
     #[allow(dead_code, reason = "the simulator derives this setting from the seed")]
     pub fn set_overlay(&self, is_overlay: bool) {
         self.lock().is_overlay = is_overlay;

@@ -1,4 +1,4 @@
-//! Captures the logs of the code under test as trace events.
+//! Copies the broker's log messages into the simulation's event trace.
 //!
 //! This helps to debug a failed run, and makes the logs part of the determinism check. Error logs and panics are also
 //! collected separately, because they would need an operator's attention.
@@ -88,7 +88,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for TraceLayer {
     }
 }
 
-/// The formatted fields of an event: its message (or a span's name) in `value`, and all other fields in `rest`.
+/// The fields of a `tracing` event or span, formatted as text. `value` holds the message or name, and `rest` holds all
+/// other fields.
 #[derive(Default)]
 struct LogLine {
     value: String,

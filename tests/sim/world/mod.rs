@@ -1,4 +1,4 @@
-//! Simulated implementations of the `World` traits, which run on one thread and are driven by a seed.
+//! Simulated disks, networks, clocks and executors for the broker. They run on one thread and are driven by a seed.
 //!
 //! A [`Machine`] outlives the processes that run on it. Its disk keeps their writes, and the kind of crash determines
 //! how many of those the next process sees. [`Machine::boot_process`] creates the `World` for each process.
@@ -26,9 +26,9 @@ use trace::Trace;
 /// A simulated host, with its own disk, clock and random number generator.
 pub struct Machine {
     pub disk: SimDisk,
-    /// While this gate is closed, the machine's process is paused.
+    /// A switch that pauses the machine's process while it is closed, like SIGSTOP.
     pub gate: Gate,
-    /// While this gate is closed, any attempt to create or remove a partition directory hangs.
+    /// A switch that, while closed, makes every attempt to create or remove a partition directory hang.
     pub directory_gate: Gate,
     clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,
@@ -77,7 +77,8 @@ impl Machine {
         self.clock_offset_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
-    /// Returns the `World` for a new process on this machine. The previous process loses access to the disk.
+    /// Creates the simulated disk handle, network, clock and executor for a new process on this machine. The previous
+    /// process loses access to the disk.
     pub fn boot_process(&self) -> World {
         let disk = Arc::new(self.disk.new_process_handle());
         self.gate.open();

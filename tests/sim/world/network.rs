@@ -19,7 +19,7 @@ use super::pause::Gate;
 use super::trace::Trace;
 
 pub struct SimNetwork {
-    /// The name of the machine.
+    /// The host name of the simulated machine that uses this network handle.
     pub host: String,
     pub trace: Trace,
     /// The bandwidth of each connection, or `None` for unlimited.
@@ -80,7 +80,7 @@ struct Throttle {
 }
 
 impl Throttle {
-    /// Waits until earlier writes have been transmitted, unless at most one timer tick (1 ms) of delay remains.
+    /// Waits until earlier writes have been transmitted. Skips waits of 1 ms or less, the timer's resolution.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.idle_at <= Instant::now() + Duration::from_millis(1) {
             return Poll::Ready(());

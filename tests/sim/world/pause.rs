@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 
-/// A switch that pauses the tasks of a process while it is closed.
+/// Pauses and resumes the tasks of a simulated process: `close` acts like SIGSTOP, and `open` like SIGCONT.
 #[derive(Clone, Default)]
 pub struct Gate(Arc<Mutex<GateState>>);
 
@@ -36,7 +36,7 @@ impl Gate {
         self.lock().is_closed
     }
 
-    /// Returns `Pending` while the gate is closed, and wakes the task when it opens.
+    /// Returns `Pending` while the simulated process is paused, and wakes the task when the process resumes.
     pub fn poll_open(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.lock();
         if state.is_closed {
@@ -46,7 +46,7 @@ impl Gate {
         Poll::Ready(())
     }
 
-    /// Wraps `task` so that it runs only while the gate is open.
+    /// Wraps `task` so that it makes no progress while the simulated process is paused.
     pub fn wrap<F: Future<Output = ()> + ?Sized>(&self, task: Pin<Box<F>>) -> Gated<F> {
         Gated { gate: self.clone(), task }
     }

@@ -49,8 +49,8 @@ impl Executor for SimExecutor {
         1
     }
 
-    /// Creates a reactor on the simulated host's only thread. Call this from the host's main future, which runs in a
-    /// `LocalSet`. Code outside the `LocalSet` cannot spawn tasks on it, so the reactor receives tasks over a channel.
+    /// Creates a single-threaded executor on the simulated host. Must be called inside the host's `LocalSet`. The
+    /// executor receives tasks over a channel, so that code outside the `LocalSet` can also spawn them.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
         let (tasks, mut receiver) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
         let (gate, failure) = (self.gate.clone(), self.failure.clone());

@@ -29,10 +29,10 @@ pub(crate) struct Dir {
     pub disk_bytes: u64,
     /// Set when `entries` has changes that have not been written to the checkpoint files.
     is_dirty: AtomicBool,
-    /// Whether the next checkpoint must also write the shortened topic ids (fingerprints).
+    /// Whether the next checkpoint must also rewrite the record of which topic id each partition belongs to.
     are_topics_dirty: AtomicBool,
     write_lock: Mutex<()>,
-    /// The contents of `last-run.json`, if they have changed since the file was written.
+    /// The new contents of `last-run.json` that are waiting to be written, if any.
     unwritten_run: Mutex<Option<String>>,
     /// The latest checkpoint entry of each partition in this directory.
     entries: Mutex<BTreeMap<DirName, CheckpointEntry>>,
@@ -52,14 +52,14 @@ pub(crate) struct CheckpointEntry {
     pub recovery_point: Offset,
     pub log_start: Offset,
     pub cleaned_to: Offset,
-    /// A short form of the topic id, used to detect entries that a deleted topic left behind on a full disk.
+    /// A shortened topic id. It reveals whether this entry belongs to a deleted topic that had the same name.
     pub topic_fingerprint: Option<Offset>,
-    /// Whether the replica was restored after being set aside, and may still need crash recovery. Not stored on disk.
+    /// Whether the replica was restored from the directory of unassigned replicas, and so may need crash recovery.
     pub is_restored: bool,
 }
 
 impl CheckpointEntry {
-    /// Returns whether the checkpoint shows durable records, which must therefore still be on disk.
+    /// Returns whether the checkpoint shows that the log has flushed records. Even a crash cannot lose those.
     pub(crate) fn has_durable_records(&self) -> bool {
         self.recovery_point > self.log_start
     }
@@ -76,7 +76,7 @@ fn fingerprint(topic: TopicId) -> Offset {
 }
 
 impl Dir {
-    /// Opens a log directory of the node that `meta` identifies, or formats it with a new directory id.
+    /// Opens a log directory that belongs to the node named in `meta`. An unformatted directory is formatted first.
     pub fn open(world: &World, path: &Path, meta: &DirMeta) -> Result<Self, LogError> {
         let dir = LogDir::open(Arc::clone(&world.disk), path)?;
         let found = dir.read_meta()?;
@@ -117,7 +117,7 @@ impl Dir {
         Ok(dir)
     }
 
-    /// Restores the set-aside replicas that belong to the cluster identified by `bootstrap`.
+    /// Restores the replicas that were moved aside as unassigned and belong to the cluster identified by `bootstrap`.
     fn restore_strays_of(&self, bootstrap: BootstrapId) -> Result<(), LogError> {
         let topics = self.files.stray_topics()?;
         if topics.is_empty() {
@@ -137,8 +137,8 @@ impl Dir {
         Ok(())
     }
 
-    /// Moves a replica and its checkpointed offsets to the directory for set-aside (stray) replicas. If `bootstrap` is
-    /// given, the replica is restored when this log directory rejoins the cluster with that bootstrap id.
+    /// Sets a replica aside: moves its files and checkpointed offsets to the directory that holds unassigned replicas.
+    /// `bootstrap` identifies the replica's cluster. If given, the replica is moved back on rejoining that cluster.
     pub fn set_aside(
         &self,
         topic: TopicId,
@@ -152,7 +152,7 @@ impl Dir {
         let path = self.files.set_aside(topic, name, index, StrayOffsets { log_start, recovery_point }, origin)?;
         self.forget(name, index);
         let path = path.display();
-        info!(event = "partition.set_aside", %path, "moved a replica that may be the only copy to the stray directory");
+        info!(event = "partition.set_aside", %path, "kept a replica as a stray because it may be the only copy");
         Ok(())
     }
 
@@ -232,7 +232,7 @@ impl Dir {
         self.entries().entry((name.to_owned(), index)).or_default();
     }
 
-    /// Like [`Self::track`], but also records the partition's topic id.
+    /// Records that a partition is in this log directory, and which topic id it belongs to.
     pub fn track_topic(&self, topic: TopicId, name: &str, index: PartitionIndex) {
         let mut all = self.entries();
         let known = &mut all.entry((name.to_owned(), index)).or_default().topic_fingerprint;
@@ -302,7 +302,7 @@ impl Dir {
         self.unwritten_run.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `write`. If the disk is full, frees the directory's reserved space and retries `write`.
+    /// Runs `write`. If the disk is full, frees the space that was reserved for this case and retries `write`.
     fn write_with_spare(&self, write: impl Fn() -> Result<(), LogError>) -> Result<(), LogError> {
         match write() {
             Err(LogError::NoSpace { .. }) if self.files.release_spare() => {

@@ -1,4 +1,4 @@
-//! Detects a log directory, or the cluster's metadata, that was restored from an old copy.
+//! Detects whether a log directory or the cluster metadata has been replaced with an older copy.
 //!
 //! Each log directory records the last broker run that used it, and how far that run had read the metadata log. The
 //! directory is outdated if the node knows of a later run. The metadata is outdated if it does not continue from the
@@ -17,9 +17,9 @@ use crate::metadata::{Image, StateHash};
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct LastRun {
-    /// The cluster id and bootstrap id. Broker epochs are comparable only while both stay the same.
+    /// The cluster's identity, as text. Broker epochs from different clusters cannot be compared.
     cluster: String,
-    /// The id of the last metadata recovery. A later recovery may roll metadata back and invalidate `metadata_index`.
+    /// Identifies the last disaster recovery of the metadata. After a newer recovery, `metadata_index` is invalid.
     recovery: u64,
     broker_epoch: i64,
     stopped_cleanly: bool,
@@ -52,7 +52,7 @@ impl LogDirs {
             }
             if Some((BrokerEpoch(found.broker_epoch), found.stopped_cleanly)) < expected {
                 let dir = dir.files.path().display();
-                warn!(event = "log_dir.outdated", %dir, "found an outdated log directory that may lack records");
+                warn!(event = "log_dir.outdated", %dir, "a log directory is out of date and may be missing records");
                 is_outdated = true;
             }
             if found.recovery == current.recovery && found.metadata_index > current.metadata_index {
@@ -73,7 +73,7 @@ impl LogDirs {
         (run.metadata_index > 0).then(|| (MetadataIndex(run.metadata_index), StateHash(run.metadata_hash)))
     }
 
-    /// Sets what the next checkpoint writes to `last-run.json`. `image` must contain this process's registration.
+    /// Prepares `last-run.json` for the next checkpoint. This broker must already be registered in `image`.
     pub fn record_run(&self, epoch: BrokerEpoch, image: Option<&Image>, stopped_cleanly: bool) {
         let mut current = self.last_run();
         let mut new = LastRun { broker_epoch: epoch.0, ..current.clone() };

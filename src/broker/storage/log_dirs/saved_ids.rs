@@ -21,7 +21,7 @@ const FILE: &str = "log_dirs.toml";
 /// The id of each log directory, by path.
 pub(crate) type DirectoryIds = BTreeMap<PathBuf, DirectoryId>;
 
-/// Reads the saved log directory ids. Skips unreadable entries, which at worst makes a disk appear to be lost.
+/// Reads the saved log directory ids, skipping unreadable entries. At worst, a disk is then reported as lost.
 pub(crate) fn read(disk: &dyn Disk, data_dir: &Path) -> DirectoryIds {
     let bytes = disk.read(&data_dir.join(FILE)).ok().flatten().unwrap_or_default();
     let table = toml::from_slice::<BTreeMap<PathBuf, String>>(&bytes).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Sets aside, restores and deletes replicas that the metadata does not assign to this broker.
+//! Handles stray replicas: logs that are on this broker's disks although the metadata does not assign them to it.
 //!
 //! A replica is deleted only on evidence in the metadata: a tombstone for its topic id, or an assignment of its
 //! partition that excludes this broker. Any other replica may be the only copy of its records, for example because the
@@ -22,8 +22,8 @@ use crate::metadata::partitions::{Partition, PartitionState};
 use crate::partition::PartitionError;
 
 impl LogDirs {
-    /// Deletes or sets aside every replica that `image` does not assign to node `me`. Directories for which `is_in_use`
-    /// returns true are skipped.
+    /// Deletes each replica that the metadata does not assign to broker `me`, unless `is_in_use` returns true for it.
+    /// A replica that may hold the only copy of some records is moved to the directory for stray replicas instead.
     pub(crate) fn remove_unassigned(
         &self,
         image: &Image,
@@ -90,7 +90,7 @@ impl LogDirs {
         Ok(dir.set_aside(topic, name, index, None)?)
     }
 
-    /// Moves a stray replica back if the metadata now assigns it to this broker.
+    /// Moves a log back from the directory for stray replicas when its partition is assigned to this broker again.
     ///
     /// A replica whose log has reached `leader_epoch` is newer than the metadata. It stays where it is, because
     /// replication could truncate it.
@@ -117,7 +117,7 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Returns the path of a non-empty set-aside (stray) replica, if this broker has no other log for the partition.
+    /// Finds the partition's non-empty log in the directory for stray replicas, unless it also has a regular log.
     pub(crate) fn find_stray_instead_of_log(
         &self,
         (topic, name, index): (TopicId, &str, PartitionIndex),
@@ -133,13 +133,13 @@ impl LogDirs {
         Ok(None)
     }
 
-    /// Returns whether [`Self::review_strays`] must run. Each change is reported once, so the caller must run it.
+    /// Returns whether the unassigned replicas on disk need a rescan. A change is reported only once, so act on `true`.
     pub(crate) fn take_stray_review(&self, image: &Image) -> bool {
         let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
         self.are_strays_changed.swap(false, Ordering::Relaxed) || self.strays.borrow().as_ref().is_some_and(is_purged)
     }
 
-    /// Publishes the list of set-aside (stray) replicas, then deletes those of deleted topics. This can be slow.
+    /// Publishes the list of unassigned (stray) replicas on disk, and deletes any whose topic was deleted. May be slow.
     pub fn review_strays(&self, image: &Image) {
         let (mut strays, mut deleted) = (Strays::new(), Vec::new());
         for dir in self.usable() {
@@ -174,7 +174,7 @@ impl LogDirs {
         }
     }
 
-    /// Subscribes to the list of set-aside (stray) replicas, which is `None` until the first scan.
+    /// Subscribes to the list of replicas that are on disk but not assigned to this broker. `None` until first scanned.
     pub fn watch_strays(&self) -> watch::Receiver<Option<Arc<Strays>>> {
         self.strays.subscribe()
     }

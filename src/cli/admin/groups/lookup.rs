@@ -32,11 +32,8 @@ pub(super) fn ensure_inactive(group: &GroupView) -> Result<(), CliError> {
     if let Some(more) = group.members.len().checked_sub(MAX_LISTED).filter(|more| *more > 0) {
         members.push(format!("{more} more"));
     }
-    let message = format!(
-        "group {} has active members: {}\nhint: stop these consumers, then try again",
-        group.id,
-        members.join(", ")
-    );
+    let (id, members) = (&group.id, members.join(", "));
+    let message = format!("group {id} has active members: {members}\nhint: stop these consumers, then try again");
     Err(CliError { exit: Exit::Unsafe, message })
 }
 

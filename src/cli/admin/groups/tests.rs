@@ -28,7 +28,7 @@ fn member(number: i32, assigned: &[i32]) -> MemberView {
     }
 }
 
-/// Returns a group with one idle member and one that owns partitions 0 and 1. Partitions 0 and 2 have commits.
+/// Builds a group with two members, one owning partitions 0 and 1. Partitions 0 and 2 have committed offsets.
 fn billing() -> GroupView {
     let committed = [(0, 90), (2, 5)].map(|(index, offset)| (orders(index), Offset(offset)));
     GroupView {

@@ -84,7 +84,7 @@ fn partition_range(topic: TopicId, indexes: std::ops::Range<usize>) -> impl Iter
     indexes.map(move |index| TopicIdPartition { topic, partition: PartitionIndex(index as i32) })
 }
 
-/// Groups the topics that belong to the same subscriptions. Each key lists the indexes of those subscriptions.
+/// Groups topics by which subscriptions include them. Each map key is a list of indexes into `spec.subscriptions`.
 fn topics_by_subscriptions(spec: &GroupSpec<'_>) -> BTreeMap<Vec<usize>, Vec<(TopicId, usize)>> {
     let mut subscriptions: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (index, topics) in spec.subscriptions.iter().enumerate() {

@@ -40,8 +40,8 @@ fn previous_owners(spec: &GroupSpec<'_>) -> BTreeMap<TopicIdPartition, usize> {
     owners
 }
 
-/// The assignment being built for one [`TopicPool`]. In its methods, `loads` holds each member's partition count across
-/// all pools.
+/// The assignment being built for one pool (a set of topics with the same subscribers). The `loads` argument of its
+/// methods holds each member's partition count across all pools.
 struct PoolBuilder<'a> {
     members: &'a [usize],
     assigned: BTreeMap<usize, Vec<TopicIdPartition>>,

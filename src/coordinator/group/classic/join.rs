@@ -16,7 +16,7 @@ use crate::wire::{ErrorCode, Text};
 /// leaves no member behind (KIP-394).
 const MEMBER_ID_REQUIRED_VERSION: i16 = 4;
 
-/// The first JoinGroup version whose response has `skip_assignment` for a returning static leader (KIP-814).
+/// The first JoinGroup version that can tell a restarted static group leader to skip the assignment step (KIP-814).
 const SKIP_ASSIGNMENT_VERSION: i16 = 9;
 
 /// A JoinGroup request with its version and the client that sent it.
@@ -67,7 +67,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Checks that the memory budget has room for the member data in a JoinGroup request.
+    /// Checks that storing the member from a JoinGroup request would not exceed the memory limit for group members.
     fn check_memory(&self, env: &Env<'_>, join: &JoinContext<'_>) -> Result<(), AppendError> {
         let (request, instance) = (join.request, join.request.group_instance_id.as_ref());
         let protocols = protocol_bytes(&request.protocols);
@@ -224,9 +224,9 @@ impl ClassicGroup {
         self.members.insert(id, Box::new(member));
     }
 
-    /// Sends the current generation to a static member that rejoined under a new id. A rejoining leader must not
-    /// compute an assignment, so the response sets `skip_assignment` or, in versions without that field, names the old
-    /// leader id.
+    /// Responds to a static member that rejoined under a new id. If it leads the group, it must not compute a new
+    /// assignment. Newer JoinGroup versions say so with `skip_assignment`. In older versions, the response names the
+    /// old id as the leader, so that the member acts as a follower.
     fn respond_to_replacement(&self, env: &mut Env<'_>, join: &JoinContext<'_>, id: &Text, old_leader: Option<Text>) {
         let mut response = self.join_response(id);
         if join.version >= SKIP_ASSIGNMENT_VERSION {

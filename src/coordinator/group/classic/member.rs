@@ -1,4 +1,4 @@
-//! A classic group member: its protocols, its session and the request that it is waiting on.
+//! A member of a classic group, with its supported protocols, session timeout and any unanswered request.
 
 use bytes::Bytes;
 
@@ -150,8 +150,8 @@ impl ClassicMember {
         can_expire.then_some(self.session_deadline)
     }
 
-    /// Holds `request` until the rebalance advances. An earlier request is rejected, as its connection is presumed
-    /// lost.
+    /// Holds a JoinGroup or SyncGroup request until the rebalance advances. Rejects any request that was already held,
+    /// because the client has presumably lost that connection.
     pub(crate) fn park(&mut self, request: ParkedRequest, responses: &mut Vec<DelayedGroupReply>) {
         self.reject_parked(ErrorCode::RebalanceInProgress, responses);
         self.parked = Some(request);

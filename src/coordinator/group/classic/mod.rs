@@ -81,7 +81,7 @@ struct InitialDelay {
     interval_ms: u64,
     /// The time at which the join phase ends even if members are still joining.
     max_deadline: Millis,
-    /// Whether a new member has joined during the current interval.
+    /// Whether a new member has joined during the current wait of `interval_ms`.
     member_added: bool,
 }
 

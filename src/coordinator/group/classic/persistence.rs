@@ -44,8 +44,8 @@ impl ClassicGroup {
         }
     }
 
-    /// Writes the record that starts the next generation with no members. This small record (group id and protocol
-    /// type) is exempt from the batch size limit, so that the last member can always be removed.
+    /// Writes a group metadata record with the next generation and no members. The record is small, and it bypasses the
+    /// batch size limit so that removing the last member never fails on that limit.
     pub(super) fn write_empty(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let generation = self.next_generation();
         let value = self.to_record(env.wall, Vec::new());

@@ -145,7 +145,7 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// Returns the next time at which `tick` has work to do. A heartbeat never makes this time earlier.
+    /// Returns the earliest rebalance or session deadline, when `tick` must next run. Heartbeats can only postpone it.
     pub fn next_deadline(&self) -> Option<Millis> {
         let phase = match self.state {
             ClassicState::PreparingRebalance { deadline: ends, .. } => Some(ends),

@@ -224,7 +224,7 @@ impl ClassicMetadata {
     }
 }
 
-/// Builds a member's metadata from its JoinGroup request. The server-side assignor is copied from `old`.
+/// Builds a member's metadata from its JoinGroup request. Keeps the server-side assignor from its `old` metadata.
 fn info_from_join(
     old: MemberInfo,
     client: ClientInfo<'_>,

@@ -151,7 +151,7 @@ fn encode_epochs(partitions: &BTreeMap<TopicIdPartition, i32>) -> Vec<TopicParti
     topics.collect()
 }
 
-/// Maps each partition to the epoch in which it was assigned. Uses `member_epoch` for records before Kafka 4.3.
+/// Maps each partition to the epoch in which it was assigned. Records from before Kafka 4.3 default to `member_epoch`.
 fn decode_epochs(topics: &[TopicPartitions], member_epoch: i32) -> BTreeMap<TopicIdPartition, i32> {
     let partitions = topics.iter().flat_map(|topic| {
         let epochs = topic.assignment_epochs.as_deref().unwrap_or_default();

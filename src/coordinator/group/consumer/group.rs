@@ -24,11 +24,11 @@ pub struct ConsumerGroup {
     pub(super) sessions: MemberSessions,
     /// The log offset of the group's latest record.
     pub(super) written_at: Option<Offset>,
-    /// Whether topics may have changed since the group last resolved its subscriptions.
+    /// Whether topics may have changed since the group's subscriptions were last matched against the existing topics.
     pub(super) topics_changed: bool,
-    /// Whether a member has subscribed to a pattern that has not been resolved yet.
+    /// Whether a member has subscribed to a regex that has not been matched against the existing topics yet.
     pub(super) has_new_pattern: bool,
-    /// The time at which this broker last resolved the group's subscriptions, if ever.
+    /// When this broker last matched the group's subscriptions against the existing topics, if ever.
     pub(super) resolved_at: Option<Millis>,
     /// The error and time of the last attempt to write a new target assignment, if that attempt failed.
     pub(super) update_error: Option<(AppendError, Millis)>,
@@ -114,8 +114,8 @@ impl ConsumerGroup {
         self.state.index.bytes()
     }
 
-    /// Returns when an offset's retention period starts. This is normally the commit time, `committed`. An empty group
-    /// uses the time of its last target assignment (written when the last member left) if that is later.
+    /// Returns when the retention period of an offset committed at `committed` starts. For an empty group, this is the
+    /// later of `committed` and the time when the last member left. Otherwise, it is `committed`.
     pub(crate) fn retention_start(&self, committed: WallMillis) -> WallMillis {
         if self.is_empty() { committed.max(self.state.assignment.timestamp) } else { committed }
     }
@@ -205,7 +205,7 @@ impl ConsumerGroup {
     }
 }
 
-/// The desired total heartbeats per second for a group. Determines the heartbeat interval unless it is configured.
+/// The target heartbeat rate of a whole group. Used to derive the heartbeat interval if none is configured.
 const HEARTBEATS_PER_SECOND: u64 = 250;
 /// The shortest automatic heartbeat interval. Short intervals speed up rebalances, which wait for heartbeats.
 const MIN_HEARTBEAT_INTERVAL_MS: u64 = 200;

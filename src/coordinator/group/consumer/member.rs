@@ -12,7 +12,7 @@ use crate::wire::Text;
 /// The epoch of a static member that has left and may return.
 pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// A member of a consumer group. Each field has its own log record. The records can be replayed in any order.
+/// A member of a consumer group. Each field is stored in a separate log record, and these can be replayed in any order.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ConsumerMember {
     pub info: MemberInfo,

@@ -1,4 +1,4 @@
-//! Adds, updates, reconciles and removes consumer group members of either protocol.
+//! Adds, updates and removes a consumer group's members, and moves each one towards its target assignment.
 //!
 //! A request writes in up to three steps, and the group is consistent after each: the member's metadata with the group
 //! epoch, then the target assignment, then the member's current assignment.
@@ -91,7 +91,7 @@ impl ConsumerGroup {
         Ok(resubscribed)
     }
 
-    /// Checks that the memory budget covers replacing the `old` member with the `new` one.
+    /// Checks that replacing the `old` member with the `new` one stays within the memory limit for group members.
     fn check_memory(
         &self,
         env: &Env<'_>,

@@ -16,7 +16,7 @@ use crate::wire::Text;
 use crate::wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
 
 impl ConsumerGroup {
-    /// Returns the records that upgrade a classic group. Members keep the partitions that the leader assigned.
+    /// Returns the log records that convert a classic group to a consumer group. Members keep their partitions.
     ///
     /// # Errors
     /// Returns Kafka's explanation of why the group cannot be upgraded.
@@ -110,7 +110,7 @@ impl ConsumerGroup {
 /// A classic group member, converted for use in a consumer group.
 struct UpgradedMember {
     info: MemberInfo,
-    /// The partitions that the classic leader assigned to the member.
+    /// The partitions that the classic group's leader assigned to the member.
     assigned: BTreeSet<TopicIdPartition>,
     /// The partitions that the member owned when it last joined.
     owned: Vec<TopicIdPartition>,
@@ -118,17 +118,15 @@ struct UpgradedMember {
 
 impl UpgradedMember {
     fn from_classic(member: &ClassicMember, image: &Image) -> Result<Self, String> {
-        let malformed = "because the embedded consumer protocol is malformed";
+        let malformed = "the embedded consumer protocol is malformed";
         // A consumer sends the same subscription with each of its protocols, so read the first one.
         let metadata = member.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
         let subscription = ConsumerSubscription::decode(metadata).map_err(|_| malformed)?;
         let assignment = ConsumerAssignment::decode(member.assignment.clone()).map_err(|_| malformed)?;
         if !assignment.user_data.is_empty() {
-            return Err(
-                "because an unsupported custom assignor is in use. Please refer to the documentation or switch \
+            return Err("an unsupported custom assignor is in use. Please refer to the documentation or switch \
                         to a default assignor before re-attempting the upgrade"
-                    .to_owned(),
-            );
+                .to_owned());
         }
         let partitions = |named: &NamedPartitions| {
             let partitions = named.iter().flat_map(|(topic, indexes)| resolve_partitions(image, topic, indexes));

@@ -65,8 +65,8 @@ impl AssignmentBuilder<'_> {
         self.transition(state, self.target_epoch, assigned, BTreeMap::new())
     }
 
-    /// Revokes the partitions of unsubscribed topics without waiting for a new target assignment. Otherwise the client
-    /// could be assigned a topic that it has just unsubscribed from.
+    /// Revokes the member's partitions of topics that it no longer subscribes to. This does not wait for a new target
+    /// assignment, so that the client is never assigned a topic that it has just unsubscribed from.
     fn revoke_unsubscribed(&self) -> CurrentAssignment {
         let current = self.current;
         let (assigned, unsubscribed) = split(&current.assigned, |partition| (self.is_subscribed)(partition.topic));
@@ -82,7 +82,7 @@ impl AssignmentBuilder<'_> {
         }
     }
 
-    /// Returns whether the member still owns any of `partitions`, assuming so if it did not report what it owns.
+    /// Returns whether the member still owns any of `partitions`. If it reported nothing, it is assumed to own them.
     fn owns_any(&self, partitions: &BTreeMap<TopicIdPartition, i32>) -> bool {
         match self.owned {
             Some(owned) => partitions.keys().any(|partition| owned.contains(partition)),

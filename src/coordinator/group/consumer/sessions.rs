@@ -11,7 +11,7 @@ use crate::wire::Text;
 #[derive(Default)]
 pub(crate) struct MemberSessions {
     members: BTreeMap<Text, MemberSession>,
-    /// A time no later than any member's deadline. It may be too early, because heartbeats do not recompute it.
+    /// A lower bound on all members' deadlines. Heartbeats extend deadlines without updating this bound.
     earliest: Option<Millis>,
 }
 
@@ -19,7 +19,7 @@ pub(crate) struct MemberSessions {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MemberSession {
     expires_at: Option<Millis>,
-    /// The time by which the member must revoke partitions or, with the classic protocol, join or sync.
+    /// The deadline for revoking partitions or, for a classic member, for sending JoinGroup or SyncGroup.
     rebalance_deadline: Option<Millis>,
     /// The log offset of the member's latest record.
     written_at: Option<Offset>,
@@ -65,7 +65,7 @@ impl MemberSessions {
         missed.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Recomputes the earliest deadline, which heartbeats may have postponed.
+    /// Recomputes the earliest deadline of any member. Heartbeats may have made the cached value out of date.
     pub fn update_earliest(&mut self) {
         self.earliest = self.members.values().filter_map(MemberSession::deadline).min();
     }

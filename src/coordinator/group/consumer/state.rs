@@ -52,8 +52,8 @@ impl GroupState {
         }
     }
 
-    /// Rebuilds the index. This is needed after replaying a partly compacted log, in which a partition can temporarily
-    /// appear to have two owners.
+    /// Rebuilds the lookup tables from the group's members. Call this after replaying a partly compacted log, because a
+    /// partition can appear to have two owners during such a replay.
     pub fn reindex(&mut self) {
         self.index = MemberIndex::default();
         for (id, member) in &self.members {
@@ -62,7 +62,7 @@ impl GroupState {
         }
     }
 
-    /// Returns the member, creating it if needed. A compacted log may hold a member's records in any order.
+    /// Returns the member, creating it if needed: after compaction, any of its records may be replayed first.
     fn get_or_insert(&mut self, id: &Text) -> &mut ConsumerMember {
         self.members.entry(id.clone()).or_insert_with(|| {
             let member = ConsumerMember::default();
@@ -112,7 +112,7 @@ impl MemberIndex {
         self.bytes
     }
 
-    /// Returns an equal subscription that is already stored, if any, so that members share one copy.
+    /// Deduplicates `subscription`: returns the stored copy if a member already has an equal subscription.
     pub fn intern(&self, subscription: Arc<Subscription>) -> Arc<Subscription> {
         self.subscriptions.get_key_value(&subscription).map_or(subscription, |(shared, _)| shared.clone())
     }

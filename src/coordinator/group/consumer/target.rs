@@ -29,8 +29,8 @@ impl ConsumerGroup {
         result
     }
 
-    /// Computes and writes the target assignment. The write need not be atomic: the assignment epoch is written last,
-    /// and a member never receives a partition until its previous owner has released it.
+    /// Computes and writes the target assignment. A partial write is safe: the assignment stays out of date until its
+    /// epoch is written last, and no member receives a partition before the previous owner releases it.
     fn update_target(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         if self.state.assignment.epoch >= self.state.group.epoch || !self.is_assignment_due(env) {
             return Ok(());
@@ -44,9 +44,9 @@ impl ConsumerGroup {
         write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
     }
 
-    /// Returns whether a new assignment may be computed now. The first is never delayed. Later ones wait until all
-    /// patterns are resolved and, because members often join in bursts, for the assignment interval (unless the group
-    /// has only one member). The elapsed time is an absolute value, in case the wall clock was set back.
+    /// Returns whether a new target assignment may be computed now. A group's first assignment is never delayed. Later
+    /// assignments wait until all regex subscriptions are resolved to topics. In a group with several members, they
+    /// also wait for the assignment interval, because members often join in bursts.
     fn is_assignment_due(&self, env: &Env<'_>) -> bool {
         let last = self.state.assignment.timestamp;
         let interval_elapsed = || env.wall.abs_diff(last).as_millis() as u64 >= self.assignment_interval_ms(env);

@@ -17,7 +17,7 @@ use crate::coordinator::pattern::compile;
 use crate::metadata::Image;
 use crate::wire::{ErrorCode, Text};
 
-/// A group waits (topic count / this value) ms between regex scans, which limits them to about 1% of a CPU core.
+/// Throttles regex matching to about 1% of a core: between scans, a group waits 1 ms per this many topics.
 const TOPICS_MATCHED_PER_MS: usize = 10;
 
 impl ConsumerGroup {
@@ -84,7 +84,7 @@ impl ConsumerGroup {
         env.now.ms_since(resolved_at) >= interval_ms
     }
 
-    /// Matches topics against subscribed regexes and adds updates to `changes`. Returns the hash of subscribed topics.
+    /// Adds each subscribed regex's matching topics to `changes` as needed. Returns a hash of all subscribed topics.
     fn resolve_patterns(&self, env: &Env<'_>, changes: &mut Vec<Change>) -> i64 {
         let subscriptions = self.state.index.subscriptions().keys();
         let patterns: BTreeSet<&Text> = subscriptions.clone().filter_map(|it| it.pattern.as_ref()).collect();
@@ -145,8 +145,8 @@ impl ConsumerGroup {
         names.filter_map(|name| image.topics().named(name)).map(|topic| topic.id).collect()
     }
 
-    /// Returns whether the subscription includes `topic`. An unresolved pattern matches every topic, so that the member
-    /// revokes nothing before the pattern is resolved.
+    /// Returns whether the subscription includes `topic`. A regex that has not been matched against the topic list yet
+    /// counts as including every topic, so that the member does not revoke partitions prematurely.
     pub(super) fn is_subscribed(&self, subscription: &Subscription, topic: &str) -> bool {
         let may_match =
             |pattern| self.state.patterns.get(pattern).is_none_or(|resolved| resolved.topics.contains(topic));
@@ -154,8 +154,8 @@ impl ConsumerGroup {
     }
 }
 
-/// Finds the topics that match `pattern`. An invalid pattern matches nothing: requests are validated, but the log may
-/// have been written by another implementation.
+/// Finds the topics that match `pattern`. An invalid pattern matches nothing. Such a pattern can only come from a log
+/// written by another Kafka implementation, because this broker rejects invalid patterns in requests.
 fn resolve_pattern(pattern: &Text, env: &Env<'_>) -> ResolvedRegex {
     let regex = compile(pattern);
     let is_match = |name: &str| regex.as_ref().is_ok_and(|regex| regex.is_match(name.as_bytes()));
@@ -164,8 +164,8 @@ fn resolve_pattern(pattern: &Text, env: &Env<'_>) -> ResolvedRegex {
     ResolvedRegex { topics, version: env.image.applied().0 as i64, timestamp: env.wall }
 }
 
-/// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics. The
-/// hash need not match Kafka's: a hash in a log written by Kafka only causes one extra group epoch bump.
+/// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics.
+/// Kafka uses a different hash. Loading a group that Kafka wrote therefore causes one harmless group epoch bump.
 fn hash_topics<'a>(names: impl IntoIterator<Item = &'a Text>, image: &Image) -> i64 {
     let topics = names.into_iter().filter_map(|name| image.topics().named(name));
     let bytes = topics.flat_map(|topic| topic.id.0.0.into_iter().chain((topic.partition_count() as u32).to_be_bytes()));

@@ -10,7 +10,7 @@ use crate::wire::{ErrorCode, Text};
 /// The first ConsumerGroupHeartbeat version in which clients generate their own member ids.
 const CLIENT_MEMBER_ID_VERSION: i16 = 1;
 
-/// The member epoch that a heartbeat carries to join a group. `LEAVE_EPOCH` is used to leave.
+/// The member epoch that a consumer sends in its heartbeat to join a group.
 pub(crate) const JOIN_EPOCH: i32 = 0;
 pub(crate) const LEAVE_EPOCH: i32 = -1;
 

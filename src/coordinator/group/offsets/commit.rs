@@ -52,7 +52,7 @@ impl GroupCoordinatorShard {
         Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.is_enabled()) }
     }
 
-    /// Checks whether the client may commit. A commit with a negative generation may create an empty group.
+    /// Checks whether the client may commit offsets. If the group does not exist, the generation must be negative.
     fn validate_commit(
         &mut self,
         now: Millis,
@@ -144,7 +144,7 @@ impl CommitContext<'_> {
         Ok(())
     }
 
-    /// Builds the value of an offset record. The topic ID is omitted if the client set its own retention time.
+    /// Builds the value of an offset commit record. The topic ID is zero if the request specifies a retention time.
     fn build_value(
         &self,
         env: &Env<'_>,

@@ -31,7 +31,7 @@ impl GroupCoordinatorShard {
         Reply { response, after: self.deleted_at }
     }
 
-    /// Deletes a group and its offsets. The group is deleted last, so that a retry after a failure still finds it.
+    /// Deletes a group's offsets and then the group. This order lets a retry find the group after a partial failure.
     pub(in crate::coordinator::group) fn delete_group(
         &mut self,
         env: &mut Env<'_>,
@@ -86,8 +86,8 @@ impl GroupCoordinatorShard {
         if group.has_known_subscriptions() { Ok(group.topics_in_use()) } else { Err(ErrorCode::NonEmptyGroup) }
     }
 
-    /// Deletes all offsets of deleted topics. If writing the tombstones fails, the offsets stay until they expire.
-    /// Those that carry a topic ID are never returned for a new topic with the same name.
+    /// Deletes the committed offsets of deleted topics. If writing the tombstones fails, the offsets stay until they
+    /// expire. A leftover offset that has a topic ID is never returned for a new topic with the same name.
     pub(crate) fn on_topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
         let is_deleted = |name: &str, committed: &OffsetCommitValue| {
             topics.iter().any(|(id, deleted)| *deleted == name && !has_stale_topic_id(committed, id.0))
@@ -100,7 +100,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Returns the partitions whose committed or pending offset matches `predicate`. A tombstone deletes both kinds.
+    /// Returns the partitions that have an offset matching `predicate`, either committed or in an open transaction.
     pub(super) fn select_partitions(
         &self,
         id: &Text,

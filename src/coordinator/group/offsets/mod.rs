@@ -19,11 +19,11 @@ use crate::wire::Text;
 /// The offsets of one group.
 #[derive(Default)]
 pub(crate) struct GroupOffsets {
-    /// The committed offsets. B-tree nodes are often partly empty, so boxing the values saves memory.
+    /// The committed offsets by topic and partition. They are boxed to keep unused B-tree slots small.
     by_topic: BTreeMap<Text, BTreeMap<i32, Box<CommittedOffset>>>,
     /// The offsets that take effect if their producer's transaction commits.
     pending: BTreeMap<(Text, i32), BTreeMap<ProducerId, CommittedOffset>>,
-    /// The log offset of the latest record that changed the group's committed or pending offsets.
+    /// The log offset of the latest record that changed the group's offsets, including those in open transactions.
     written_at: Option<Offset>,
 }
 
@@ -37,12 +37,12 @@ struct CommittedOffset {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum TopicsInUse {
     Only(BTreeSet<Text>),
-    /// Any topic may be in use, because a subscription could not be decoded or its pattern is not resolved yet.
+    /// Any topic may be in use: a subscription is undecodable, or has a regex not yet matched against the topics.
     All,
 }
 
 impl GroupOffsets {
-    /// Applies an offset commit record. A tombstone (no value) also deletes the partition's pending offsets.
+    /// Applies an offset commit record. A tombstone also deletes the partition's offsets in open transactions.
     pub fn apply(&mut self, log_offset: Offset, topic: Text, partition: i32, value: Option<OffsetCommitValue>) {
         self.written_at = Some(log_offset);
         if let Some(value) = value {
@@ -65,7 +65,7 @@ impl GroupOffsets {
         }
     }
 
-    /// Returns whether there are no committed or pending offsets.
+    /// Returns whether the group has no offsets, either committed or in an open transaction.
     pub fn is_empty(&self) -> bool {
         self.by_topic.is_empty() && self.pending.is_empty()
     }
@@ -91,7 +91,7 @@ impl TopicsInUse {
     }
 }
 
-/// Returns whether the offset is for a deleted topic of the same name. Returns false if either topic ID is zero.
+/// Returns whether the offset was committed for a topic ID other than `topic`. False if either ID is unset (zero).
 fn has_stale_topic_id(committed: &OffsetCommitValue, topic: Uuid) -> bool {
     !committed.topic_id.is_zero() && !topic.is_zero() && committed.topic_id != topic
 }

@@ -20,7 +20,7 @@ use crate::wire::messages::txn_offset_commit::{
 use crate::wire::{DecodeError, ErrorCode, Text};
 
 impl GroupCoordinatorShard {
-    /// Handles TxnOffsetCommit. The caller has checked that the transaction includes this coordinator's partition.
+    /// Handles TxnOffsetCommit. The caller has verified that this `__consumer_offsets` partition is in the transaction.
     pub(crate) fn commit_txn_offsets(
         &mut self,
         env: &mut Env<'_>,
@@ -45,8 +45,8 @@ impl GroupCoordinatorShard {
         Reply { response, after: written.ok() }
     }
 
-    /// Checks whether the producer may commit offsets. Old clients send no member ID. Committing during a rebalance is
-    /// safe: a partition's next owner fetches offsets with `require_stable`, so it waits for the transaction.
+    /// Checks whether the producer may commit offsets. Commits are allowed during a rebalance: a partition's next owner
+    /// fetches offsets with `require_stable`, and so waits until the transaction ends.
     fn validate_txn_commit(
         &self,
         version: i16,

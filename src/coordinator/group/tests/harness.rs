@@ -41,7 +41,7 @@ pub struct JoinParams {
     pub member: Text,
     pub instance_id: Option<Text>,
     pub protocols: Vec<&'static str>,
-    /// The partitions of `orders` that the member still owns.
+    /// The partitions of the test topic `orders` that the member still owns.
     pub owned: Vec<i32>,
     pub version: i16,
 }
@@ -57,7 +57,7 @@ pub(crate) fn static_member(name: &str) -> JoinParams {
 }
 
 impl TestShard {
-    /// Creates a harness in which each topic has three partitions.
+    /// Creates a group coordinator for tests. Each of its topics has three partitions.
     pub fn new() -> Self {
         Self::with_partitions(3)
     }
@@ -171,7 +171,7 @@ impl TestShard {
         (member, id)
     }
 
-    /// Sends SyncGroup. If sent by the leader, it gives each member a dummy assignment that holds its member ID.
+    /// Sends SyncGroup. The leader's request uses each member's ID as that member's dummy assignment.
     pub fn sync(&mut self, joined: &JoinGroupResponse) -> RequestId {
         let assignments = joined.members.iter().map(|member| SyncGroupRequestAssignment {
             member_id: member.member_id.clone(),
@@ -247,7 +247,7 @@ impl TestShard {
         response.members.first().map_or(response.error_code, |member| member.error_code)
     }
 
-    /// Commits an offset of the first partition of `orders`.
+    /// Commits an offset for partition 0 of the test topic `orders`.
     pub fn commit(&mut self, member: Option<&JoinGroupResponse>, offset: i64) -> ErrorCode {
         let request = commit_request(member, ORDERS, 0, offset);
         let response = self.with(|groups, env| groups.commit_offsets(env, 10, &request)).response;
@@ -272,7 +272,7 @@ impl TestShard {
         reply.response.topics[0].partitions[0].clone()
     }
 
-    /// Commits an offset of the first partition of `orders`, in the transaction of a producer.
+    /// Commits an offset for partition 0 of the test topic `orders`, as part of a producer's transaction.
     pub fn commit_in_transaction(
         &mut self,
         producer: ProducerId,

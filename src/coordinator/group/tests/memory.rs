@@ -19,7 +19,7 @@ fn large_member() -> JoinParams {
     JoinParams { owned: vec![0; 50_000], version: 3, ..consumer() }
 }
 
-/// Returns the error of a join that is rejected at once.
+/// Returns the error code of a JoinGroup request that is expected to fail immediately.
 fn rejection(shard: &mut TestShard, params: &JoinParams) -> Option<ErrorCode> {
     let join = shard.join(params);
     shard.join_response(join).map(|response| response.error_code).filter(|code| code.is_error())

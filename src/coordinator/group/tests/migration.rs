@@ -18,7 +18,7 @@ fn classic_group(shard: &mut TestShard, size: i32) -> Vec<JoinGroupResponse> {
     classic_group_with(shard, (0..size).map(|partition| (consumer(), vec![partition])).collect())
 }
 
-/// Creates a stable classic group from pairs of a member and its assigned partitions of `orders`.
+/// Creates a stable classic group with the given members, each assigned the given partitions of topic `orders`.
 fn classic_group_with(shard: &mut TestShard, members: Vec<(JoinParams, Vec<i32>)>) -> Vec<JoinGroupResponse> {
     let joins: Vec<_> = members.iter().map(|(params, _)| shard.join_with_id(params).1).collect();
     shard.advance(3_000);

@@ -152,8 +152,8 @@ impl TestConsumer {
     }
 }
 
-/// Spreads the partitions evenly, as a group leader would. A partition is not assigned while another member still owns
-/// it. Assignment starts with the newest member, so that partitions move whenever a member joins.
+/// Spreads the partitions evenly, as a group leader would, but withholds any partition that another member still owns.
+/// The newest member is served first, so that partitions move whenever a member joins.
 fn assign(joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
     let owned = |metadata| ConsumerSubscription::decode(metadata).unwrap().owned.into_iter().flat_map(|(_, it)| it);
     let owned: Vec<BTreeSet<i32>> = joined.members.iter().map(|it| owned(it.metadata.clone()).collect()).collect();

@@ -26,9 +26,9 @@ struct World {
     shard: TestShard,
     clients: Vec<TestClient>,
     rng: Rng,
-    /// The expected committed offset, as a pair of the commit's sequence number and the offset.
+    /// The offset commit that the coordinator should return, as (commit number, offset). Commits are numbered from 1.
     committed: (u64, i64),
-    /// The sequence number and offset of each producer's pending transactional commit.
+    /// The offset commit in each producer's open transaction, as (commit number, offset). Commits are numbered from 1.
     pending: BTreeMap<ProducerId, (u64, i64)>,
     commits: u64,
     /// The leader of each generation since the last failover.
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// Commits an offset in a transaction, or ends the transaction. The offset that was sent last takes precedence.
+    /// Randomly either sends a transactional offset commit for client `index`, or ends that client's transaction.
     fn step_transaction(&mut self, index: usize) {
         let (producer, offset) = (ProducerId(index as i64), self.random_below(1_000) as i64);
         let member = self.clients[index].joined.clone().filter(|_| index.is_multiple_of(2));

@@ -128,7 +128,7 @@ impl TestShard {
         after.is_none_or(|after| self.committed.is_none_or(|committed| after < committed))
     }
 
-    /// Takes the markers whose Prepare record is committed.
+    /// Takes the requested transaction markers whose PrepareCommit or PrepareAbort record is committed in the log.
     pub fn ready_markers(&mut self) -> Vec<MarkerRequest> {
         let (ready, pending) =
             std::mem::take(&mut self.markers).into_iter().partition(|it| self.is_committed(it.after));
@@ -136,7 +136,7 @@ impl TestShard {
         ready
     }
 
-    /// Takes the markers from `ready_markers`, tells the coordinator that they were written, and returns them.
+    /// Tells the coordinator that the markers of all durably decided transactions were written, and returns them.
     pub fn write_markers(&mut self) -> Vec<MarkerRequest> {
         let ready = self.ready_markers();
         for MarkerRequest { transactional_id, marker, partitions, .. } in &ready {
@@ -163,7 +163,7 @@ impl TestShard {
         self.send(|transactions, env, request_id| transactions.init_producer_id(env, version, &request, request_id))
     }
 
-    /// Sends AddPartitionsToTxn for partitions of `orders`. With `verify`, the partitions are only verified.
+    /// Sends AddPartitionsToTxn for partitions of topic `orders`. With `verify`, the request is verify-only.
     pub fn send_add(
         &mut self,
         version: i16,
@@ -207,7 +207,7 @@ impl TestShard {
         self.send(|transactions, env, request_id| transactions.end_txn(env, version, &request, request_id))
     }
 
-    /// Takes a result once its records are committed. For AddPartitionsToTxn, it is an error if any partition failed.
+    /// Takes a request's result if its log records are committed. An error in any partition fails the whole result.
     pub fn result(&mut self, request_id: RequestId) -> Option<TxnResult> {
         let after = self.replies.get(&request_id)?.after;
         if !self.is_committed(after) {
@@ -242,13 +242,13 @@ impl TestShard {
         self.init(None).unwrap().expect("the response should contain a producer ID")
     }
 
-    /// Adds partitions for a client of transaction version 2.
+    /// Adds partitions to the transaction, using version 2 of the transaction protocol (KIP-890).
     pub fn add(&mut self, sender: ProducerIdAndEpoch, indexes: &[i32]) -> TxnResult {
         let request_id = self.send_add(5, ID, sender, indexes, false);
         self.result_now(request_id)
     }
 
-    /// Ends the transaction for a client of transaction version 2.
+    /// Ends the transaction, using version 2 of the transaction protocol (KIP-890).
     pub fn end(&mut self, sender: ProducerIdAndEpoch, is_commit: bool) -> TxnResult {
         let request_id = self.send_end(5, ID, sender, is_commit);
         self.result_now(request_id)

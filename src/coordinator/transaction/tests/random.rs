@@ -22,7 +22,7 @@ use crate::wire::{ErrorCode, Text, Writer};
 const SEEDS: u64 = 150;
 const STEPS: usize = 500;
 
-/// A transactional ID whose producer has almost exhausted its epochs.
+/// A transactional ID whose producer epoch is close to the maximum value.
 const HIGH_EPOCH_ID: &str = "worn";
 
 #[test]
@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    /// Fails over, losing a random part of the uncommitted log tail and all unsent responses.
+    /// Replaces the coordinator, losing a random part of its uncommitted log tail and all its unsent responses.
     fn fail_over(&mut self) {
         let committed = self.shard.committed.map_or(0, |end| end.0);
         let lost = self.shard.log.end().0 - committed;
@@ -227,7 +227,7 @@ impl World {
         (partition.epoch, partition.open) = (current.epoch.0, Some(transaction));
     }
 
-    /// Writes each marker from `ready_markers` to a random subset of its partitions. The rest are written later.
+    /// Writes each pending transaction marker to a random subset of its partitions, leaving the others for later.
     fn write_markers(&mut self) {
         for mut ready in self.shard.ready_markers() {
             let (now, later) = ready.partitions.into_iter().partition(|_| self.rng.below(3) > 0);

@@ -243,7 +243,7 @@ impl World {
         self.run_follower_effects(id, effects);
     }
 
-    /// Fences or restarts the broker if it is down, and unfences it if it is up.
+    /// Unfences a running broker. Restarts a crashed broker, or, on a coin flip, fences it if it is still unfenced.
     pub(super) fn check_liveness(&mut self, id: usize) {
         let node = NodeId(id as i32);
         let active = self.controller.latest().statuses[id].active;

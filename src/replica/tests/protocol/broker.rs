@@ -9,7 +9,7 @@ use crate::replica::producers::{ProducerRow, Producers, Rollback};
 use crate::replica::waiters::ProduceWaiters;
 use crate::replica::{EpochEnd, EpochLookup, LogOffsets, StreamId};
 
-/// The state that survives a process crash.
+/// The part of a mock broker's state that survives a process crash.
 #[derive(Clone, Default)]
 pub(super) struct Log {
     pub(super) entries: Vec<Entry>,

@@ -52,12 +52,12 @@ pub(super) struct Client {
     id: ProducerId,
     epoch: ProducerEpoch,
     next_sequence: Sequence,
-    /// The unacknowledged sequences, in order. The first `sent` are in flight on the current connection.
+    /// The sequence numbers of the unacknowledged records, in order. The first `sent` of them are in flight.
     pending: VecDeque<Sequence>,
     sent: usize,
     pub(super) connection: u32,
     pub(super) broker: NodeId,
-    /// Whether any record was acknowledged. Until then only one is sent, as brokers accept any first sequence number.
+    /// Whether any record was acknowledged. Until then the client sends one at a time, so none can overtake the first.
     has_acked: bool,
     pub(super) stopping: bool,
     is_transactional: bool,
@@ -113,7 +113,7 @@ impl Client {
         self.broker = broker;
     }
 
-    /// Completes the oldest pending record, and returns its identity for comparison with the committed log.
+    /// Marks the oldest unacknowledged record as acknowledged, and returns its producer ID, epoch and sequence.
     pub(super) fn on_acknowledged(&mut self, sequence: Sequence) -> (ProducerId, ProducerEpoch, Sequence) {
         assert_eq!(self.pending.pop_front(), Some(sequence), "responses must arrive in request order");
         self.sent -= 1;

@@ -5,7 +5,7 @@ use crate::replica::Durability;
 use crate::replica::isr::{BrokerStatus, IsrPolicy, IsrProposal, ProposalOutcome, ReplicaInfo};
 use crate::replica::leader::LeaderAssignment;
 
-/// The initial `min.insync.replicas`.
+/// The value of `min.insync.replicas` at the start of a test run.
 const MIN_ISR: usize = 2;
 
 /// One version of the metadata. Brokers apply versions in order, with a delay.
@@ -171,7 +171,7 @@ fn set_isr(next: &mut Metadata, isr: Vec<NodeId>, unclean: Option<NodeId>) {
     prune_elr_and_flushed(next);
 }
 
-/// Clears the ELR if the ISR meets min ISR. Keeps only ELR members and, with `fsync`, ISR members in `flushed`.
+/// Clears the ELR once the ISR is large enough. Only ELR members, and ISR members with `fsync`, stay marked as flushed.
 fn prune_elr_and_flushed(next: &mut Metadata) {
     if next.isr.len() >= next.min_isr {
         next.elr.clear();

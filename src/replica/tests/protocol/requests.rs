@@ -23,7 +23,7 @@ pub(super) struct SentProposal {
     pub(super) timed_out: bool,
 }
 
-/// The outcome of a proposed ISR change, with the number of metadata versions that existed when it was decided.
+/// The controller's answer to a proposed ISR change, with the length of its metadata history at that time.
 pub(super) struct DecidedProposal {
     sent: SentProposal,
     outcome: ProposalOutcome,

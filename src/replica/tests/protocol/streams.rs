@@ -1,4 +1,4 @@
-//! Replication streams between mock brokers. They can delay messages, break, and outlive their receiver.
+//! Replication streams between mock brokers. A stream can delay messages, break, or outlive the receiving process.
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,7 @@ pub(super) struct MockStream {
     pub(super) to_follower: VecDeque<ToFollower>,
     /// The leader epoch in which the stream was opened, and the next offset that the leader sends.
     pub(super) sending: Option<(LeaderEpoch, Offset)>,
-    /// One in this many delivery attempts succeeds. A slow stream may still deliver after its broker re-registers.
+    /// How slow the stream is: on average, one in `slowness` attempts to deliver a message succeeds.
     pub(super) slowness: usize,
 }
 

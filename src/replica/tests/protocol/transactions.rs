@@ -11,7 +11,7 @@ use crate::record::{TransactionMarker, TxnOutcome};
 use crate::replica::leader::Acks;
 use crate::replica::producers::Sequence;
 
-/// The final outcome of a transaction.
+/// The decision to commit or abort a producer's transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Decision {
     pub(super) producer: ProducerId,
@@ -63,8 +63,8 @@ impl World {
 }
 
 impl Broker {
-    /// Computes the expected last stable offset from the log alone. Transaction markers covered by the producer
-    /// snapshot count as below the high watermark, because the snapshot does not record which of them were.
+    /// Computes the expected last stable offset from the log alone. Transaction markers before the producer snapshot's
+    /// offset are treated as committed, because the snapshot does not record whether they were.
     pub(super) fn expected_lso(&self) -> Offset {
         let high_watermark = self.high_watermark();
         let settled = high_watermark.max(self.log.rebuilt_from());

@@ -16,11 +16,11 @@ use crate::replica::{Durability, StreamId};
 
 const BROKERS: usize = 3;
 pub(super) const CLIENTS: usize = 3;
-/// The number of fault kinds. Each seed enables a weighted subset, so that each kind also occurs in isolation.
+/// The number of fault kinds. Each random seed enables only some of them, so that each kind is also tested alone.
 const FAULT_KINDS: usize = 9;
 const HEALING_STEPS: usize = 20_000;
 
-/// Event counts, used to check that a run exercised the protocol.
+/// Counts of events, such as crashes, used to check that a random test run exercised the replication protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct RunStats {
     pub(super) steps: u64,
@@ -52,7 +52,7 @@ impl AddAssign for RunStats {
 
 pub(super) struct World {
     rng: Rng,
-    /// The seed plus the number of random draws so far. Used to vary how far the clock advances without another draw.
+    /// A counter that varies how far the clock advances in a step, without consuming a random number.
     jitter: u64,
     /// The enabled fault kinds, each repeated according to its weight.
     pub(super) faults: Vec<usize>,

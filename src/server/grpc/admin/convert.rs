@@ -108,7 +108,7 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
     }
 }
 
-/// Counts the partitions with a replica on a removed node, and how many are offline or below the minimum ISR size.
+/// Counts a removed node's partitions: in total, those that are offline, and those below the minimum ISR size.
 pub(super) fn removal_impact(image: &Image, id: NodeId) -> proto::RemovedNode {
     let mut removed = proto::RemovedNode { node_id: id.0, ..Default::default() };
     for (topic, _, partition) in image.topics().hosted_by(id) {

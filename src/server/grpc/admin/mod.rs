@@ -64,11 +64,11 @@ use proto::topics_server::TopicsServer;
 pub struct NodeServices {
     pub cluster: ClusterIdentity,
     pub node: NodeId,
-    /// The node's current metadata. On a controller-only node, this is the controller's applied image.
+    /// The node's current metadata. A node without a broker gets it from its controller.
     pub images: watch::Receiver<Arc<Image>>,
     /// This node's broker, or `None` on a controller-only node.
     pub broker: Option<Broker>,
-    /// This node's controller. On a broker-only node, the cell stays empty.
+    /// This node's controller. Never set on a broker-only node.
     pub controller: SetOnce<Controller>,
     /// The Kafka port's metrics, if the node has that port.
     pub kafka: Option<PortMetrics>,
@@ -76,7 +76,7 @@ pub struct NodeServices {
 }
 
 impl NodeServices {
-    /// Returns the last known voters.
+    /// Returns the last known voters of the controller quorum.
     fn voters(&self) -> Vec<Member> {
         match self.controller.get() {
             Ok(controller) => controller.voters(),

@@ -1,4 +1,4 @@
-//! The `Partitions` and `Strays` services, which list and reassign partitions, and adopt or purge stray replicas.
+//! The admin services for partitions and for strays (replicas on disk that the metadata does not assign to the node).
 
 use std::sync::Arc;
 

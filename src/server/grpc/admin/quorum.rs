@@ -45,7 +45,7 @@ fn set_vote(node: i32, vote: &str) -> ConfigAlteration {
     ConfigAlteration { target: ConfigTarget::Node(NodeId(node)), operations, replace_all: false }
 }
 
-/// Rejects a quorum change that could never be applied.
+/// Rejects a change to the voters that cannot succeed, such as adding a node without the controller role.
 fn validate_change(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumStatus) -> Result<(), Status> {
     if quorum.leader.is_none() {
         return Err(Status::unavailable("cannot change the quorum because no controller is active"));

@@ -65,7 +65,7 @@ fn healthy_image() -> Image {
     apply_records(Image::default(), records)
 }
 
-/// Returns the metadata after node 3 is fenced, partition 1 loses a second ISR member and partition 2 loses its leader.
+/// Returns the metadata after failures: node 3 is fenced, partition 1 has lost two ISR members, and 2 is leaderless.
 fn degraded_image() -> Image {
     let state = |isr, elr, leader: Option<i32>, leader_epoch| PartitionState {
         isr: ReplicaSet(isr),

@@ -83,7 +83,7 @@ fn add(
     Either::Right(async move { added.await.unwrap_or_else(|code| build_result(&original, |_, _| code)) })
 }
 
-/// Returns an error result if the client lacks any required permission, in which case no partition is added.
+/// Checks the client's permissions. If any is missing, returns an error result, and no partition may be added.
 fn check_access(context: &RequestContext, txn: &AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
     let id = Resource::TransactionalId(&txn.transactional_id);
     if let Err(error) = context.authorize_one_with(TXN_WRITE, id) {

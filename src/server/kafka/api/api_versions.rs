@@ -55,7 +55,7 @@ pub(crate) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     }
 }
 
-/// Returns the Kafka feature flags and the one that versions Dohle itself, each with its finalized level.
+/// Returns Kafka's features and this broker's own `DOHLE_VERSION` feature, each with its finalized level.
 fn list_features(cluster: &Cluster, max_level: FeatureLevel) -> Vec<(Feature, i16)> {
     let to_i16 = |level: FeatureLevel| i16::try_from(level.0).unwrap_or(i16::MAX);
     let dohle = Feature { name: DOHLE_VERSION, lowest: to_i16(FeatureLevel::FIRST), highest: to_i16(max_level) };

@@ -73,8 +73,8 @@ fn hide_denied_topics(
     response
 }
 
-/// Validates the heartbeat. While the coordinator is loading, a request to join or leave waits. A regular heartbeat
-/// fails immediately, because the member will soon send another.
+/// Validates the heartbeat. A regular heartbeat is rejected while the coordinator is loading, because the member will
+/// soon send another. Requests to join or leave are let through, and wait for loading to finish.
 fn validate(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Result<(), ErrorCode> {
     if !is_enabled(context) {
         return Err(ErrorCode::UnsupportedVersion);

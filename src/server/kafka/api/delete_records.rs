@@ -28,7 +28,7 @@ use crate::wire::messages::delete_records::{
 
 const HIGH_WATERMARK: i64 = -1;
 
-/// A partition index with either its deletion in progress or the error that prevented it.
+/// A partition's index, paired with its pending record deletion or with the error that rejected the deletion.
 type PendingDelete = (i32, Result<(Arc<Partition>, DeleteResult), ErrorCode>);
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Delete);

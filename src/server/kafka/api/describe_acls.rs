@@ -1,5 +1,5 @@
-//! DescribeAcls (29), versions 1-3. Always fails, like Kafka without an authorizer, because Dohle has none yet.
-//! Errors: CLUSTER_AUTHORIZATION_FAILED if the client is not authorized, and otherwise SECURITY_DISABLED.
+//! DescribeAcls (29), versions 1-3. ACLs are not supported yet, so this always fails, as in Kafka without an
+//! authorizer. The error is SECURITY_DISABLED, or CLUSTER_AUTHORIZATION_FAILED for an unauthorized client.
 
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;

@@ -123,7 +123,7 @@ impl ConfigDescriber<'_> {
             CLIENT_METRICS => Ok(Vec::new()),
             other => Err(ApiError::new(
                 ErrorCode::InvalidRequest,
-                format!("{} {name:?} has no configuration", type_name(other)),
+                format!("the {kind} resource {name:?} has no configuration", kind = type_name(other)),
             )),
         }
     }

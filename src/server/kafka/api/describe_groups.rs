@@ -42,7 +42,7 @@ pub(crate) fn handle_consumer(
         .map(|groups| ConsumerGroupDescribeResponse { groups, ..Default::default() })
 }
 
-/// An accessor for the error code, id and authorized operations of `G`, the group entry in either API's response.
+/// Accesses the error code, id and authorized operations of a group in a DescribeGroups or ConsumerGroupDescribe reply.
 type Fields<G> = fn(&mut G) -> (ErrorCode, &Text, &mut i32);
 
 /// Describes each group once, and adds the client's authorized operations if `include_operations` is set.

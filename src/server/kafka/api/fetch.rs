@@ -79,13 +79,13 @@ struct PendingFetch {
     params: FetchParams,
     min_bytes: usize,
     deadline: Instant,
-    /// The number of FindCoordinator requests that the connection had received when this request arrived.
+    /// The connection's FindCoordinator request count when this fetch arrived. The fetch stops waiting if it grows.
     coordinator_lookups: u64,
 }
 
-/// Whether a request's fetch session is temporary, new or taken from the cache.
+/// Whether a request uses no fetch session (KIP-227), creates one, or continues a cached one.
 enum SessionMode {
-    /// The session is discarded after this request.
+    /// The client asked for no session, so nothing is cached after this request.
     Transient,
     /// The session is new, and the client wants it cached for later requests.
     New,
@@ -118,7 +118,7 @@ impl PendingFetch {
         })
     }
 
-    /// Reads the partitions once. Only cached sessions watch for changes; other sessions reread every partition.
+    /// Reads the partitions once, without waiting. A cached fetch session also subscribes to their later changes.
     fn read(&mut self, context: &RequestContext) -> FetchPass {
         let watches = matches!(self.mode, SessionMode::Cached(_));
         self.session.read_due(context, &self.params, watches)
@@ -132,8 +132,8 @@ impl PendingFetch {
             || self.deadline <= Instant::now()
     }
 
-    /// Reads again whenever a partition changes, until there is enough data or the deadline passes. Partial results are
-    /// dropped while waiting to save memory, because a client may have many pending requests.
+    /// Rereads partitions as they change, until there is enough data or the deadline passes. Results that are too small
+    /// are not kept while waiting, because a client with many pending requests would use too much memory.
     async fn wait(&mut self, context: &RequestContext, pass: FetchPass) -> FetchPass {
         if self.has_enough(&pass) {
             return pass;
@@ -155,8 +155,8 @@ impl PendingFetch {
         }
     }
 
-    /// Confirms an OFFSET_OUT_OF_RANGE error by updating this broker's metadata and reading again. A broker that has
-    /// lost leadership must never return this error, because it makes the consumer reset its position.
+    /// Updates this broker's metadata and reads again, to confirm an OFFSET_OUT_OF_RANGE error. This error makes the
+    /// consumer reset its position, so a broker that has lost leadership must never return it.
     async fn confirm_out_of_range(&mut self, context: &RequestContext) -> FetchPass {
         let is_current = context.sync_metadata().await;
         let mut pass = self.read(context);

@@ -72,7 +72,7 @@ fn describe_all(view: &MetadataView) -> Vec<MetadataResponseTopic> {
     view.topics().map(|topic| describe_topic(view, topic)).collect()
 }
 
-/// Describes each requested topic once. The name is ignored where an id is given.
+/// Describes each requested topic once. If the request gives both a topic's id and its name, the id is used.
 fn find_all(view: &MetadataView, version: i16, requested: Vec<MetadataRequestTopic>) -> Vec<MetadataResponseTopic> {
     let key = |topic: &MetadataRequestTopic| (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id.is_zero()));
     dedup(requested, key).map(|topic| find(view, version, &topic)).collect()
@@ -125,7 +125,7 @@ fn to_broker(endpoint: Endpoint) -> MetadataResponseBroker {
     MetadataResponseBroker { node_id: node.0, host, port, rack, ..Default::default() }
 }
 
-/// Creates missing internal topics with their own settings, as the topic defaults could lose coordinator state.
+/// Creates requested internal topics that are missing. Uses special settings, as the defaults could lose their data.
 async fn create_internal(context: &RequestContext, topics: &[MetadataResponseTopic]) {
     let missing = topics.iter().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition);
     for topic in missing {

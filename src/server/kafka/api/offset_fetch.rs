@@ -62,7 +62,7 @@ fn fetch(
     }
 }
 
-/// Removes the topics that the client may not describe. Fails if the request explicitly listed a removed topic.
+/// Filters out the topics that the client may not describe. Fails instead if the request names such a topic.
 fn filter_topics(
     context: &RequestContext,
     mut group: OffsetFetchResponseGroup,
@@ -73,7 +73,7 @@ fn filter_topics(
     if is_explicit && group.topics.len() < count { Err(ErrorCode::TopicAuthorizationFailed) } else { Ok(group) }
 }
 
-/// Builds a topic entry without offsets for a failed group, because v1 can report the error only per partition.
+/// Builds a topic entry that repeats the group's error for each partition, because v1 has no group-level error.
 fn empty_topic(topic: OffsetFetchRequestTopics) -> OffsetFetchResponseTopics {
     let partition = |partition_index| OffsetFetchResponsePartitions {
         partition_index,

@@ -117,7 +117,7 @@ struct ResponseSlot {
 }
 
 impl PendingProduce {
-    /// Validates a request and adds its batches to `appends`. Lists those that need a transaction check in
+    /// Validates a request and adds its batches to `appends`. Batches of unverified transactions also go in
     /// `unverified`.
     fn new(
         context: RequestContext,
@@ -354,7 +354,7 @@ async fn await_appends(
     response
 }
 
-/// Writes each outcome to its slot in the response.
+/// Writes the outcome of each append to its partition's entry in the response.
 fn write_outcomes(
     context: &RequestContext,
     view: &MetadataView,

@@ -29,8 +29,8 @@ pub(crate) enum ConfigSource {
 /// A configuration value together with the source that sets it.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct SourcedValue {
-    /// The name under which the value was set. A topic can inherit a value from a server key with a different name.
-    /// `None` for a default that does not come from a server key.
+    /// The key under which the value was set. This differs from the requested key if a topic inherits a broker setting.
+    /// `None` for a default that has no corresponding broker setting.
     pub name: Option<Cow<'static, str>>,
     pub value: Value,
     pub source: ConfigSource,
@@ -44,18 +44,18 @@ pub(crate) struct ConfigLookup<'a> {
 }
 
 impl ConfigLookup<'_> {
-    /// Returns every entry for a topic key, in order of precedence. The last one is the default.
+    /// Returns a topic setting's value from each source that sets it, in order of precedence. The default is last.
     pub fn for_topic(&self, topic: Option<TopicId>, key: &'static Key) -> Vec<SourcedValue> {
         let own = topic.and_then(|topic| self.dynamic(&ConfigScope::Topic(topic), key, key.name, ConfigSource::Topic));
         self.with_inherited(own, key)
     }
 
-    /// Returns every entry for a group key, in order of precedence.
+    /// Returns a group setting's value from each source that sets it, in order of precedence.
     pub fn for_group(&self, group: &ConfigScope, key: &'static Key) -> Vec<SourcedValue> {
         self.with_inherited(self.dynamic(group, key, key.name, ConfigSource::Group), key)
     }
 
-    /// Returns a topic's or group's own entry, followed by the entries that it inherits from server keys.
+    /// Returns the value set on a topic or group itself, followed by the values that it inherits from broker settings.
     fn with_inherited(&self, own: Option<SourcedValue>, key: &'static Key) -> Vec<SourcedValue> {
         let servers = key.synonyms.iter().filter_map(|synonym| table::server_key(synonym.name));
         let dynamic = servers.flat_map(|from| self.broker_entries(key, from.name));
@@ -81,17 +81,17 @@ impl ConfigLookup<'_> {
         (first.value, first.source)
     }
 
-    /// Returns every entry for a server key, in order of precedence. The last one is the default.
+    /// Returns a broker setting's value from each source that sets it, in order of precedence. The default is last.
     pub fn for_server(&self, key: &'static Key) -> Vec<SourcedValue> {
         self.broker_entries(key, key.name).chain(self.static_entry(key.name)).chain([default_entry(key)]).collect()
     }
 
-    /// Returns the entries for a listener-prefixed `name`, followed by those for the unprefixed server key.
+    /// Returns the values of the listener-specific setting `name`, followed by those of the general broker setting.
     pub fn for_listener(&self, key: &'static Key, name: &str) -> Vec<SourcedValue> {
         self.broker_entries(key, name).chain(self.static_entry(name)).chain(self.for_server(key)).collect()
     }
 
-    /// Returns the dynamic cluster-wide entry for a server key, if there is one.
+    /// Returns the dynamic cluster-wide value of a broker setting, if there is one.
     pub fn for_all_brokers(&self, key: &'static Key, name: &str) -> Vec<SourcedValue> {
         self.dynamic(&ConfigScope::Cluster, key, name, ConfigSource::AllBrokers).into_iter().collect()
     }
@@ -114,8 +114,8 @@ impl ConfigLookup<'_> {
         Some(SourcedValue { name: Some(from.to_owned().into()), value, source })
     }
 
-    /// Returns whether the default applies to `name` even if this node's static configuration sets a value. See
-    /// `config/cluster_settings.rs`.
+    /// Returns whether this node's static value for `name` must be ignored. Some settings apply to the whole cluster
+    /// (`config/cluster_settings.rs`), and use their default unless the cluster metadata sets them.
     fn ignores_static(&self, name: &str) -> bool {
         CLUSTER_SETTING_KEYS.contains(&name) && self.configs.value(&ConfigScope::Cluster, name).is_none()
     }

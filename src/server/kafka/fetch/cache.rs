@@ -35,7 +35,7 @@ struct CacheState {
 }
 
 struct CachedSession {
-    /// The session, or `None` while a request has it checked out.
+    /// The fetch session, or `None` while a request is using it.
     session: Option<FetchSession>,
     /// The session epoch expected in the next request.
     epoch: i32,
@@ -45,7 +45,7 @@ struct CachedSession {
     used_at: Instant,
 }
 
-/// A guard for a checked-out session. Dropping it without calling `check_in` closes the session.
+/// A request's exclusive use of a cached fetch session. Dropping it without calling `check_in` closes the session.
 pub(crate) struct SessionLease {
     id: i32,
     sessions: SessionCache,
@@ -59,7 +59,7 @@ impl SessionCache {
         }
     }
 
-    /// Checks out a session for a request, after validating the request's session epoch and use of topic ids.
+    /// Takes a fetch session for one request's exclusive use. Validates its session epoch and use of topic ids first.
     pub(crate) fn check_out(
         &self,
         id: i32,
@@ -101,7 +101,7 @@ impl SessionCache {
         id
     }
 
-    /// Closes a session, even if it is checked out.
+    /// Closes a fetch session, even if a request is using it.
     pub fn close(&self, id: i32) {
         self.lock().remove(id);
     }
@@ -112,8 +112,8 @@ impl SessionCache {
 }
 
 impl SessionLease {
-    /// Puts the session back in the cache, unless it was closed or evicted while checked out. Returns its id, or 0 if
-    /// the session was closed for exceeding the partition limit.
+    /// Puts the session back in the cache after a request, unless it was closed or evicted in the meantime. Returns the
+    /// session id. If the cache has no room for the session's partitions, closes the session and returns 0.
     pub fn check_in(mut self, session: FetchSession, now: Instant) -> i32 {
         self.is_checked_out = false;
         let cache = &mut *self.sessions.lock();
@@ -155,7 +155,7 @@ impl CacheState {
         true
     }
 
-    /// Evicts stale sessions to make room for `more` additional partitions. Returns whether there is enough room.
+    /// Evicts sessions unused for two minutes to make room for `more` partitions. Returns whether there is enough room.
     fn evict_to_fit(&mut self, more: usize, now: Instant) -> bool {
         while self.partitions + more > self.max_partitions {
             let Some(id) = self.find_stale(now) else { return false };
@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(error(id, 1, true), Some(ErrorCode::FetchSessionTopicIdError));
 
         let (first, lease) = sessions.check_out(id, 1, false, now).unwrap();
-        assert_eq!(error(id, 2, false), Some(invalid_epoch), "a checked-out session should reject other requests");
+        assert_eq!(error(id, 2, false), Some(invalid_epoch), "a session in use should reject other requests");
         lease.check_in(first, now);
         assert_eq!(error(id, 1, false), Some(invalid_epoch), "a session epoch should not be reusable");
         let (_, lease) = sessions.check_out(id, 2, false, now).unwrap();

@@ -1,4 +1,4 @@
-//! Reads each partition of a fetch session that is due for a read, and collects the results for the consumer.
+//! Reads the partitions of a fetch session that may have changed, and collects the results for the consumer.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use crate::server::kafka::request::partitions;
 pub(crate) struct FetchParams {
     pub isolation: Isolation,
     pub max_bytes: usize,
-    /// The time until which not-leader errors are delayed for partitions that are waiting for a new leader.
+    /// Until this time, NOT_LEADER_OR_FOLLOWER is not reported for a partition that is waiting for a new leader.
     pub hold_errors_until: Instant,
 }
 
-/// The result of reading each partition of a session that was due for a read.
+/// The results of reading a fetch session's partitions once.
 #[derive(Default)]
 pub(crate) struct FetchPass {
     /// Each partition's index in the session and its read result, in response order. Omits unchanged partitions.
@@ -27,18 +27,18 @@ pub(crate) struct FetchPass {
     pub bytes: usize,
     /// Whether there is an error or a diverging epoch, which must be returned without waiting for more data.
     pub is_urgent: bool,
-    /// Whether any outcome is OFFSET_OUT_OF_RANGE.
+    /// Whether reading any partition failed with OFFSET_OUT_OF_RANGE.
     pub has_out_of_range: bool,
-    /// Whether some records have yet to be located on disk, in which case their size is unknown.
+    /// Whether the size of some records is still unknown, because their position on disk has not been looked up.
     pub has_cold: bool,
     /// Whether some of the reads need disk I/O on a worker thread before they can be sent.
     pub is_incomplete: bool,
-    /// Whether some errors are being delayed, see [`FetchParams::hold_errors_until`].
+    /// Whether a NOT_LEADER_OR_FOLLOWER error is being withheld while its partition waits for a new leader.
     pub has_held_errors: bool,
 }
 
 impl FetchSession {
-    /// Reads each partition that is due. If `watch` is set, a later change to a partition wakes [`Self::changed`].
+    /// Reads the partitions that may have changed. If `watch` is set, their next change wakes [`Self::changed`].
     pub(crate) fn read_due(&mut self, context: &RequestContext, params: &FetchParams, watch: bool) -> FetchPass {
         for tag in self.changes.take() {
             self.mark_due(tag); // if another partition has reused the tag, this only costs an extra read
@@ -89,7 +89,7 @@ impl SessionPartition {
         FetchSpec { offset, max_bytes, at_least_one: min_one, leader_epoch, last_fetched_epoch, isolation }
     }
 
-    /// Returns the fetch result if it has no records and its offsets were already sent to the consumer.
+    /// Returns the fetch result if it tells the consumer nothing new: no records, and the same offsets as last time.
     fn unchanged<'a>(
         &self,
         outcome: &'a Result<FetchResult, PartitionError>,
@@ -121,7 +121,7 @@ impl FetchPass {
     }
 }
 
-/// Returns whether to hold back a not-leader error, so that the client is not sent to a possibly dead leader.
+/// Returns whether to delay NOT_LEADER_OR_FOLLOWER. Sent during an election, it could direct clients to a dead leader.
 fn should_hold_error(
     partition: &Result<Arc<Partition>, PartitionError>,
     outcome: &Result<FetchResult, PartitionError>,

@@ -1,4 +1,4 @@
-//! The state of one fetch session: its partitions, what was last sent for each, and which are due to be read.
+//! The state of one fetch session: its partitions, what was last sent for each, and which need to be read again.
 //!
 //! A partition that is not due is watched, and the consumer has received everything it contained at the last read. A
 //! partition stays due if it returned an error or had more data than fit in the response.
@@ -13,7 +13,7 @@ use crate::server::kafka::request::fields;
 use crate::wire::Text;
 use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
 
-/// The partition count above which a request is deduplicated. Up to this size, reading duplicates is cheaper.
+/// A Fetch request is checked for duplicate partitions only if it lists more partitions than this.
 const DEDUP_THRESHOLD: usize = 64;
 
 /// A partition as the consumer identifies it, by topic name or topic id.
@@ -27,7 +27,7 @@ pub struct PartitionKey {
 /// The partitions that one consumer fetches.
 #[derive(Default)]
 pub struct FetchSession {
-    /// The session's partitions. A partition's index here is called its tag. Removed partitions leave a `None`.
+    /// The session's partitions. Removing one leaves a `None`, so that the indexes of the others stay valid.
     pub(super) entries: Vec<Option<SessionPartition>>,
     pub(super) free_tags: Vec<u32>,
     pub(super) count: usize,
@@ -141,16 +141,16 @@ impl FetchSession {
     }
 
     pub fn key(&self, tag: u32) -> &PartitionKey {
-        &self.entry(tag).expect("the tag should belong to a partition in the session").key
+        &self.entry(tag).expect("the fetch session should have a partition with this tag").key
     }
 
-    /// Waits until a watched partition changes. Spurious wakeups are possible.
+    /// Waits until a partition in the session changes after it was last read. Spurious wakeups are possible.
     pub(crate) async fn changed(&self) {
         self.changes.wait().await;
     }
 
-    /// Records the readable end and log start offset sent to the consumer. Pass `None` after sending an error, so that
-    /// the partition is reported again.
+    /// Records the offsets sent to the consumer: the end of the readable range, and the log start. Pass `None` after
+    /// sending an error, so that the next response includes the partition again.
     pub(crate) fn sent(&mut self, tag: u32, sent: Option<(Offset, Offset)>, has_records: bool) {
         if let Some(entry) = self.entries[tag as usize].as_mut() {
             entry.last_sent = sent;

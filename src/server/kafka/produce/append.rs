@@ -93,7 +93,7 @@ impl Appends {
         !self.compressed.is_empty()
     }
 
-    /// Decompresses and validates the batches on `pool`. Submits them one by one so other connections get a turn.
+    /// Decompresses and validates the batches on `pool`, one at a time so that other connections can use it too.
     pub async fn decompress(&mut self, pool: &DecompressionPool) {
         for (index, compressed) in std::mem::take(&mut self.compressed) {
             self.appends[index].batch = pool.decompress(compressed).await.map_err(ProduceError::from);
@@ -116,7 +116,7 @@ pub(crate) enum AppendOutcome {
 pub(crate) enum PendingAppend {
     /// The records were appended and are waiting to be committed.
     Commit(AppendResult, oneshot::Receiver<Result<(), PartitionError>>),
-    /// The records are held until this replica becomes the leader, and must then be appended and committed.
+    /// This replica is not the leader yet. The records will be appended once it is.
     Leadership(ParkedAppend),
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn append_all(
     outcomes.into_iter().map(|outcome| outcome.expect("every append should have an outcome"))
 }
 
-/// Records a sequence gap if the batch will be retried or is waiting for a leader. Returns `outcome` unchanged.
+/// Keeps later batches from overtaking this one if it will be retried or awaits a leader. Returns `outcome` as is.
 fn track_gap(
     outcome: Result<AppendOutcome, ProduceError>,
     partition: &Partition,

@@ -43,8 +43,8 @@ enum TopicKey {
 #[derive(Clone, Copy)]
 struct Gap {
     first: Sequence,
-    /// When the gap expires. By then, the producer has presumably abandoned the missing batch or sent it over another
-    /// connection, and the producer's state may have been removed.
+    /// When to stop waiting for the missing batch. By then, the producer has presumably abandoned that batch or sent it
+    /// over another connection.
     expiry: Instant,
 }
 
@@ -52,7 +52,7 @@ struct Gap {
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl SequenceGaps {
-    /// Records a gap for a batch that was rejected and will be retried, or that is waiting for a leader.
+    /// Records that a batch is missing from its producer's sequence, because it will be retried or awaits a leader.
     pub fn record(&mut self, topic: TopicRef<'_>, index: PartitionIndex, header: &BatchHeader) {
         let topic = match topic {
             _ if !header.has_producer() => return,

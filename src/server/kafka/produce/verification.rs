@@ -26,7 +26,7 @@ const MIN_AUTO_ADD_VERSION: i16 = 12;
 pub(crate) struct UnverifiedAppends(Vec<UnverifiedAppend>);
 
 struct UnverifiedAppend {
-    /// The index of this append in its produce group.
+    /// The index of this append among those of the produce requests that are executed together.
     index: usize,
     partition: Arc<Partition>,
     claim: TransactionClaim,

@@ -41,7 +41,7 @@ pub(crate) fn merge_results<T, D>(
     })
 }
 
-/// Rejects overlong topic names. They waste memory, as some controller commands copy the name for each partition.
+/// Rejects topic names that are too long. This limits memory use, as a name may be copied for each partition.
 pub(crate) fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Result<(), ApiError> {
     let is_too_long = names.any(|name| name.as_bytes().len() > MAX_NAME_LEN);
     let error =
@@ -57,7 +57,7 @@ pub(crate) fn error_fields(outcome: Result<(), ApiError>) -> (ErrorCode, Option<
     }
 }
 
-/// Groups the controller's partition outcomes by topic. `part` builds the response entry of one partition.
+/// Groups the controller's per-partition results by topic. The closure `part` builds a partition's response entry.
 pub(crate) fn group_by_topic<P>(
     results: Vec<PartitionOutcome>,
     part: impl Fn(i32, ErrorCode, Option<Text>) -> P,

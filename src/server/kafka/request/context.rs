@@ -25,7 +25,7 @@ pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
     pub sequence_gaps: RefCell<SequenceGaps>,
-    /// Counts FindCoordinator requests. When it increases, Fetch requests on this connection stop waiting for data.
+    /// The number of FindCoordinator requests received. Each one ends any waiting Fetch that would delay its response.
     pub coordinator_lookups: Cell<u64>,
     /// The local address that the client has connected to.
     local_addr: SocketAddr,
@@ -83,7 +83,7 @@ impl RequestContext {
         MetadataView::new(self.listener_context().raw_broker().image(), Rc::clone(&self.client.access), self.permission)
     }
 
-    /// Like `view`, but first waits briefly for any suspected broker failure to be confirmed or ruled out.
+    /// Returns the metadata that the client may see. If a broker may have failed, first waits briefly to find out.
     pub(crate) async fn settled_view(&self) -> MetadataView {
         let image = self.listener_context().raw_broker().stable_image().await;
         MetadataView::new(image, Rc::clone(&self.client.access), self.permission)
@@ -182,8 +182,8 @@ impl RequestContext {
         endpoint(node, &self.listener_context().listener, use_local_addr.then_some(self.client.local_addr))
     }
 
-    /// Returns the controller id to advertise: the active controller if clients can reach it, or else this broker. Any
-    /// broker forwards controller requests.
+    /// Returns the controller id to report to clients: the active controller if they can reach it, or else this broker.
+    /// This works because every broker forwards admin requests to the controller.
     pub(crate) fn controller_id(&self, view: &MetadataView, brokers: &[Endpoint]) -> i32 {
         let active = view.cluster().controller.map(|active| active.node);
         let candidates = [active, Some(self.listener_context().node()), brokers.first().map(|broker| broker.node)];
@@ -191,7 +191,7 @@ impl RequestContext {
         candidates.into_iter().flatten().find(is_reachable).map_or(-1, |node| node.0)
     }
 
-    /// Returns the endpoints of all active and very recently active brokers, sorted by id.
+    /// Returns the endpoints of the brokers that are active or were active a moment ago, sorted by broker id.
     pub(crate) fn endpoints(&self, nodes: &Nodes) -> Vec<Endpoint> {
         let brokers =
             nodes.iter().filter(|node| node.is_broker() && self.listener_context().raw_broker().is_advertised(node));
@@ -199,7 +199,7 @@ impl RequestContext {
     }
 }
 
-/// Returns a broker's endpoint. Prefers `local_addr`, which the client has already reached, to the registered address.
+/// Returns a broker's endpoint. If `local_addr` is given, it replaces the address that the broker registered.
 fn endpoint(node: &Node, listener: &str, local_addr: Option<SocketAddr>) -> Option<Endpoint> {
     let registered = node.listener(listener)?;
     let (host, port) = match local_addr {

@@ -29,8 +29,8 @@ pub(crate) fn find_duplicates<T: Ord>(items: impl IntoIterator<Item = T>) -> BTr
     duplicates
 }
 
-/// Keeps only the first item with each key. Read-only requests use this so that repeating an item a million times does
-/// not cost the memory of a million results.
+/// Keeps only the first item with each key. Otherwise a client could exhaust the broker's memory by repeating an item,
+/// because each repetition would get its own result.
 pub(crate) fn dedup<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> impl Iterator<Item = T> {
     let mut unique = BTreeSet::new();
     items.into_iter().filter(move |item| unique.insert(key(item)))

@@ -41,7 +41,7 @@ impl RaftVoter {
             || view.nodes().get(self.node).is_some_and(|it| it.registration.directories.contains(&self.directory))
     }
 
-    /// Sets the node's quorum membership setting to `always` or `never`.
+    /// Sets the node's configuration that controls whether it is a quorum voter. `membership` is `always` or `never`.
     pub async fn set_membership(
         self,
         context: &RequestContext,

@@ -34,7 +34,7 @@ pub fn image() -> Image {
     image
 }
 
-/// Returns a view of [`image`] for a client that has every permission.
+/// Returns the test cluster's metadata ([`image`]) as seen by a client that has every permission.
 pub(crate) fn view() -> MetadataView {
     let client = SocketAddr::from(([10, 0, 0, 1], 40_000));
     let access = ClientAccess::new(Arc::new(AllowAll), client);

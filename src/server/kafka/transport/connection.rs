@@ -40,16 +40,16 @@ use crate::base::network::Connection;
 #[cfg(test)]
 pub mod tests;
 
-/// The size of an ordinary socket read. The buffer is on the stack, so an idle connection needs no read buffer. It fits
-/// the five 16 KiB requests that Kafka's clients pipeline, so that they are read and appended together.
+/// The size of an ordinary socket read. It fits the five 16 KiB requests that a Kafka producer may have in flight, so
+/// they can be appended together. The buffer is on the stack, so idle connections hold no read buffer.
 const CHUNK_BYTES: usize = 128 * 1024;
-/// Reads larger than this go directly into the buffer of the incomplete request.
+/// A read larger than this skips the stack buffer and goes directly into the partly received request's buffer.
 const MIN_DIRECT_READ_BYTES: usize = 64 * 1024;
 
 /// The handler of one connection's requests.
 pub(crate) trait RequestHandler {
-    /// Starts handling a request. Work that must run in arrival order may be postponed until `flush`. Unless `is_busy`
-    /// is true, all responses must be queued in request order when `flush` returns.
+    /// Starts handling a request. The handler may postpone work until `flush`. When `flush` returns, the handler must
+    /// either have queued every response in request order, or report `is_busy`.
     fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason>;
 
     /// Executes the requests that `handle` postponed for batching. Called when no further request is ready. If this

@@ -240,7 +240,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// seconds' worth.
 #[derive(Default)]
 pub(crate) struct RateLimiter {
-    /// The time until which past connections have used up the allowed rate (generic cell rate algorithm).
+    /// Each accepted connection moves this time forward. New connections must wait if it is too far in the future.
     spent_until: Option<Instant>,
 }
 

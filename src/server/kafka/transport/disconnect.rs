@@ -21,7 +21,7 @@ pub enum DisconnectReason {
     NoMetadata,
     #[error("this broker is shutting down")]
     Stopping,
-    #[error("disconnected a producer that may be waiting for a dead coordinator, so that it finds the new one")]
+    #[error("the producer's coordinator may be dead; disconnecting makes the producer look up the new coordinator")]
     StalledProducer,
     #[error("the connection was idle for {} s (connections.max.idle.ms)", .0.as_secs())]
     Idle(Duration),
@@ -29,7 +29,7 @@ pub enum DisconnectReason {
     SlowRequest { received: usize },
     #[error("timed out waiting for memory for a large request: too many other requests are in flight")]
     NoMemory,
-    #[error("cannot buffer a large response because responses that clients have not read use too much memory")]
+    #[error("cannot buffer a large response: too much memory is held by responses waiting to be read")]
     TooManyUnreadResponses,
     #[error("max.connections was lowered, and this connection was among the least recently used")]
     Evicted,

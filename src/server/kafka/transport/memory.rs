@@ -143,7 +143,7 @@ mod tests {
         small.set_response_bytes(1);
         assert_eq!(memory.response_bytes_left(), 0);
         assert!(!large.can_respond() && !small.can_respond());
-        assert!(memory.reservation().can_respond(), "a connection without unsent responses should be able to respond");
+        assert!(memory.reservation().can_respond(), "a connection with no queued responses should be allowed to send");
         drop(large);
         assert!(small.can_respond());
         small.set_response_bytes(0);

@@ -52,8 +52,8 @@ impl ReadBuffer {
         self.frame_bytes + self.frames.len() * size_of::<Bytes>() + self.partial.capacity()
     }
 
-    /// Returns how many bytes to read directly into the incomplete frame's buffer: the missing bytes, capped at a
-    /// multiple of the bytes already received. Returns `None` if the result is at most `threshold`.
+    /// Returns how many bytes of a partly received request to read directly into its buffer, or `None` if that is at
+    /// most `threshold`. The size is capped in proportion to the bytes received so far, which limits unused memory.
     pub fn direct_read_size(&mut self, threshold: usize) -> Option<usize> {
         let size = self.missing().min(self.partial.len() * (GROWTH_FACTOR - 1));
         (size > threshold).then_some(size)

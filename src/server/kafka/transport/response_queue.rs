@@ -24,7 +24,7 @@ pub enum ApiResponse {
 }
 
 impl ApiResponse {
-    /// Returns the size of a ready response and how much of it is in memory, or zeros if it is not ready.
+    /// Returns the response's total size and its in-memory size (without file data). Both are 0 until it is ready.
     fn ready_bytes(&self) -> (usize, usize) {
         if let Self::Ready(frame) = self { (frame.size(), frame.memory_bytes()) } else { (0, 0) }
     }

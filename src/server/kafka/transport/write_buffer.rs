@@ -62,7 +62,7 @@ impl WriteBuffer {
         self.responses += 1;
     }
 
-    /// Returns whether more requests should be read before writing.
+    /// Returns whether to read more requests before writing, so that their responses can share one write.
     pub fn can_batch_more(&self) -> bool {
         self.responses < MAX_BATCHED_RESPONSES && self.bytes < MAX_BATCHED_BYTES
     }

@@ -55,18 +55,18 @@ struct Prepared {
 struct Cursor {
     next: Offset,
     last_epoch: Option<LeaderEpoch>,
-    /// Whether this checker is known to have read every committed record. If a leader commits records and loses its
-    /// disk in the same simulation step, they cannot be read until the next leader commits a record of its own.
+    /// Whether every committed record of this partition has been read. If the leader loses its disk right after a
+    /// commit, this stays false until the next leader advances the high watermark.
     is_current: bool,
 }
 
-/// The committed decisions and markers seen so far.
+/// Checks that each transaction's Prepare record, markers and Complete record are committed in that order.
 #[derive(Default)]
 pub struct CommitOrder {
     cursors: BTreeMap<TopicPartition, Cursor>,
     decisions: BTreeSet<Decision>,
     markers: BTreeSet<(Decision, TopicPartition)>,
-    /// Keyed by transactional id.
+    /// The transactions that have a committed Prepare record but no Complete record yet, by transactional id.
     prepared: BTreeMap<Text, Prepared>,
     /// A node that was sent a transaction marker by another node in the last simulation step.
     pub marker_recipient: Option<usize>,
@@ -100,7 +100,7 @@ impl CommitOrder {
         violations
     }
 
-    /// Describes a transaction that is decided but not complete, if there is one.
+    /// Returns an error message if some transaction has a committed Prepare record but no committed Complete record.
     pub fn incomplete(&self) -> Option<String> {
         let (id, Prepared { decision, .. }) = self.prepared.first_key_value()?;
         Some(format!("the transaction of {id} was decided but never completed: {decision:?}"))

@@ -13,8 +13,8 @@ use crate::cluster::groups::Positions;
 use crate::cluster::monitor::host_of;
 use crate::cluster::node::NodeHost;
 
-/// Returns the reason, if any, why the output topic or an internal topic has not converged. Examples are a lagging
-/// replica and an open transaction. Simulator invariant I14 requires every transaction to end.
+/// Returns `None` if the transactions' output topic and Kafka's internal topics have no open transaction, lagging
+/// replica or missing leader. Otherwise describes the first such problem.
 pub fn convergence_blocker(hosts: &[NodeHost], image: &Image) -> Option<String> {
     let names = [OUTPUT, CONSUMER_OFFSETS.name, TRANSACTION_STATE.name];
     names.into_iter().find_map(|name| {
@@ -50,7 +50,8 @@ fn replica(host: &NodeHost, topic: &Topic, index: PartitionIndex) -> Option<Arc<
     host.node()?.broker.partition(topic.id, index).ok()
 }
 
-/// Returns the end offset of each output partition. Call this only after the cluster has converged.
+/// Returns the end offset of each partition of the topic that transactions write to. Call this only after all replicas
+/// have caught up.
 pub fn ends(host: &NodeHost, image: &Image) -> Positions {
     let topic = image.topics().named(OUTPUT).expect("the output topic was created at the start");
     let end = |index| replica(host, topic, index).expect("all replicas have caught up").log_ends().end;

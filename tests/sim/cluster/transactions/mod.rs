@@ -48,12 +48,12 @@ pub use writer::TxnWriter;
 pub const OUTPUT: &str = "out";
 pub const OUTPUT_PARTITIONS: i32 = 2;
 
-/// The transaction timeouts that processors choose from. The short ones often expire.
+/// The values of `transaction.timeout.ms` that the simulated producers choose from. The short ones often expire.
 const TIMEOUTS_MS: [i32; 3] = [1_000, 4_000, 60_000];
 /// The timeout of transactions that are deliberately abandoned.
 const ABANDONED_TIMEOUT_MS: i32 = 3_000;
 
-/// Runs the transactional processors until all input is processed.
+/// Runs the consume-transform-produce clients until they have processed every record of the input topic.
 pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
     let client = client(&machine, "group");
     while cluster.phase() < Phase::Faults {
@@ -70,7 +70,8 @@ pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) ->
     Ok(())
 }
 
-/// Keeps a processor running for one input partition, and sometimes starts a replacement while the old one still runs.
+/// Keeps a consume-transform-produce client running for one input partition. Sometimes starts a second one with the
+/// same transactional id while the first still runs, to test fencing.
 async fn run_processors(cluster: &Cluster, client: &Client, input: PartitionIndex, rng: SharedRng) {
     let mut processors = FuturesUnordered::new();
     let mut replaced_at = Instant::now();
@@ -112,7 +113,7 @@ async fn begin_and_abandon(client: &Client, id: Text, rng: &SharedRng) -> Result
     Ok(())
 }
 
-/// Reads the output topic during the run, then rereads all of it at the end.
+/// Consumes the topic that transactions write to, with `read_committed`. Rereads all of it at the end of the run.
 pub async fn read(cluster: &Cluster, client: &Client) {
     for reader in [LIVE_READER, FINAL_READER] {
         let outputs = (0..OUTPUT_PARTITIONS).map(PartitionIndex);

@@ -1,4 +1,5 @@
-//! Checks the transaction results that processors receive, and the records that `read_committed` readers see.
+//! Checks exactly-once processing. Compares the commit and abort responses that transactional producers receive with
+//! the records that `read_committed` consumers see.
 //!
 //! - A reader sees the result of every input exactly once, in input order (I17). This holds only if each transaction
 //!   commits its records and offsets atomically (I11).
@@ -25,10 +26,10 @@ pub struct TxnNumber(u32);
 /// The partition and offset of an input record.
 type Input = (PartitionIndex, Offset);
 
-/// The status of a transaction, as far as its processor knows.
+/// The status of a transaction, as far as its producer knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum TxnStatus {
-    /// Either the transaction was aborted, or its processor has not requested a commit.
+    /// Either the transaction was aborted, or its producer has not requested a commit.
     NotCommitted,
     /// The commit was requested, and the outcome is unknown.
     CommitRequested,
@@ -53,31 +54,32 @@ pub struct TxnChecker {
     transactions: Vec<Transaction>,
     /// The group offsets that are known to be committed.
     committed: Positions,
-    /// The transaction that processed each input record, according to the readers.
+    /// For each record of the input topic, the transaction that wrote its output record, as seen by consumers.
     processed_by: BTreeMap<Input, TxnNumber>,
     readers: BTreeMap<(&'static str, PartitionIndex), ReaderProgress>,
     /// The latest epoch that InitProducerId returned for each producer id.
     epochs: BTreeMap<ProducerId, ProducerEpoch>,
-    /// The processors that still have work to do.
+    /// The ids of the transactional clients that are starting up or have records left to process.
     busy: BTreeSet<u32>,
     processors: u32,
     pub aborted: u64,
 }
 
-/// A reader's progress in one partition of the output topic.
+/// How far a `read_committed` consumer has read in one partition of the topic that transactions write to.
 #[derive(Default)]
 struct ReaderProgress {
     next: Offset,
-    /// For each input partition, the offset of the input record whose result the reader expects next.
+    /// For each input partition, the offset of the input record whose output record this consumer must see next.
     inputs: Positions,
-    /// For each input partition, the most recent progress that the reader has seen the processor report.
+    /// Transactions also write their next input offset to the output topic. This holds the latest such offset that the
+    /// consumer has seen for each input partition.
     states: Positions,
 }
 
-/// The key prefix of the records in which a processor stores its progress.
+/// The key prefix of the output records in which a transaction stores the next offset to consume from its input.
 pub const STATE_PREFIX: &str = "state ";
 
-/// Returns the output partition that stores a processor's progress in the `input` partition.
+/// Returns the partition of the output topic in which transactions store the next offset to consume from `input`.
 pub fn state_partition(input: PartitionIndex) -> PartitionIndex {
     PartitionIndex(input.0 % OUTPUT_PARTITIONS)
 }
@@ -91,7 +93,7 @@ fn next_input_for(output: PartitionIndex, input: PartitionIndex, from: Offset) -
     offset
 }
 
-/// Returns the output partition for the result of an input record.
+/// Returns the partition of the output topic that a transaction writes to when it consumes this input record.
 pub fn result_partition(input: PartitionIndex, offset: Offset) -> PartitionIndex {
     PartitionIndex(((i64::from(input.0) + offset.0) % i64::from(OUTPUT_PARTITIONS)) as i32)
 }
@@ -113,7 +115,8 @@ fn decode_value(mut value: &[u8]) -> Option<(TxnNumber, Input)> {
 }
 
 impl TxnChecker {
-    /// Registers a new processor as busy and returns its number.
+    /// Assigns an id to a new transactional client. The test waits for that client until `on_idle` is called with the
+    /// id.
     pub fn register_processor(&mut self) -> u32 {
         self.processors += 1;
         self.busy.insert(self.processors);
@@ -229,7 +232,8 @@ impl TxnChecker {
         self.readers.get(&(reader, output)).map_or(Offset(0), |progress| progress.next)
     }
 
-    /// Returns why the processors have not finished, or `None` if they have.
+    /// Returns `None` if the committed input offsets have reached `ends` and every transactional client is idle.
+    /// Otherwise returns a message that says what is still outstanding.
     pub fn convergence_blocker(&self, ends: &Positions) -> Option<String> {
         let behind = ends.iter().find(|(input, end)| self.committed(**input) != **end);
         let behind = behind.map(|(input, end)| {
@@ -238,8 +242,8 @@ impl TxnChecker {
         behind.or_else(|| (!self.busy.is_empty()).then(|| format!("processors {:?} are still busy", self.busy)))
     }
 
-    /// Checks that a finished reader saw the result of every input record, the final progress of every processor, and
-    /// every committed transaction. Returns a description of the first missing item.
+    /// Describes the first thing that a consumer missed after reading the whole output topic, if any. It must have seen
+    /// an output record for every input record, each input partition's final offset, and every committed transaction.
     pub fn missing(&self, reader: &'static str, ends: &Positions) -> Option<String> {
         for (input, end) in ends.iter().filter(|(_, end)| **end > Offset(0)) {
             for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {

@@ -1,5 +1,5 @@
-//! A standalone transactional processor for one input partition. All processors of a partition use the same
-//! transactional id, so each new one fences its predecessor.
+//! A consume-transform-produce client that reads one fixed partition, without joining a consumer group. All such
+//! clients of a partition use the same transactional id, so each new one fences its predecessor.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ const GROUP: Text = Text::from_static("processors");
 /// The maximum number of input records in one transaction.
 const MAX_RECORDS_PER_TXN: u64 = 40;
 
-/// One incarnation of an input partition's processor. It shares no state with earlier or later incarnations.
+/// A test client that consumes one partition and produces the results in transactions. When it starts, it fences any
+/// earlier client with the same transactional id and resumes from the committed offset.
 pub struct Processor<'a> {
     cluster: &'a Cluster,
     client: &'a Client,
@@ -34,7 +35,7 @@ impl<'a> Processor<'a> {
         Self { cluster, client, rng, input, number: cluster.outcomes().register_processor() }
     }
 
-    /// Processes input until the workload ends or an error requires a new incarnation.
+    /// Consumes records and writes their results in transactions, until the test ends or a request fails for good.
     pub async fn run(self) {
         let result = self.process_input().await;
         self.log(format_args!("exited: {result:?}"));

@@ -20,7 +20,8 @@ const FETCH_WAIT_MS: i32 = 250;
 const FETCH_BYTES: i32 = 50_000;
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Reads and checks an output partition until its final end offset, or until the run ends.
+/// Consumes one partition of the topic that transactions write to, and checks each committed record. Stops once all
+/// transactions have ended and the partition is read to the end, or when the run ends.
 pub async fn run_reader(cluster: &Cluster, client: &Client, reader: &'static str, index: PartitionIndex) {
     let mut requester = Requester::new(client);
     let leader = Target::Leader(TopicPartition::new(&Text::from_static(OUTPUT), index));
@@ -73,7 +74,7 @@ fn partition_data(response: &FetchResponse) -> Option<&PartitionData> {
     response.responses.iter().flat_map(|topic| &topic.partitions).next()
 }
 
-/// Checks the records of one fetch response and advances the reader.
+/// Checks the committed records of one Fetch response, and stores the consumer's next fetch offset.
 fn check_response(
     cluster: &Cluster,
     reader: &'static str,

@@ -1,5 +1,5 @@
-//! Processes input records in transactions. Each transaction writes one result per input record, writes a state record
-//! with the processor's progress, and commits the group's offsets.
+//! The producing half of a consume-transform-produce loop. Each transaction writes one output record per consumed
+//! record. It also writes the next input offset to the output topic, and commits that offset for the group.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use super::producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};
 use crate::cluster::{Cluster, Phase};
 use crate::world::rng::SharedRng;
 
-/// A transactional producer that writes the results of input records and reports each outcome to the checker.
+/// A transactional producer that writes one output record per consumed record. It records whether each transaction
+/// committed, so that the test can compare this with what consumers see.
 pub struct TxnWriter<'a> {
     cluster: &'a Cluster,
     rng: &'a SharedRng,
@@ -47,7 +48,8 @@ impl<'a> TxnWriter<'a> {
         Ok(position)
     }
 
-    /// Processes the input ranges in one transaction and returns whether it committed. If not, the caller must retry.
+    /// Writes an output record for each input offset in `spans` and commits the consumed offsets, in one transaction.
+    /// Returns false if it aborted the transaction on purpose, in which case the caller must retry.
     pub async fn process(&mut self, spans: &[InputRange], identity: &GroupIdentity) -> Result<bool, ClientError> {
         let txn = self.cluster.outcomes().on_begin(spans.to_vec());
         self.log(format_args!("{txn:?} processes {spans:?}"));
@@ -110,8 +112,8 @@ impl<'a> TxnWriter<'a> {
     }
 }
 
-/// Returns the result and state records for one output partition. A state record holds the progress in an input
-/// partition, and always uses the same key, as a state store does.
+/// Returns the keys and values that a transaction writes to the partition `output`. These are one record for each
+/// consumed record that maps to this partition, and the records that store the next input offset.
 fn records_for(output: PartitionIndex, txn: TxnNumber, spans: &[InputRange]) -> Vec<(Bytes, Bytes)> {
     let mut records = Vec::new();
     for InputRange { input, from, next } in spans.iter().copied() {

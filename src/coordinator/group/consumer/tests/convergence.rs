@@ -4,7 +4,7 @@
 use super::*;
 use crate::base::rng::Rng;
 
-/// A batch size limit that is large enough for one member's records, but may be too small for all members' records.
+/// A record batch size limit that fits one member's records, but may be too small for the whole group's records.
 const MAX_BATCH_BYTES: usize = 450;
 
 fn random_consumer(number: usize, rng: &mut Rng) -> Consumer {

@@ -154,7 +154,7 @@ pub(crate) fn topic_id(name: &str) -> TopicId {
     TopicId(Uuid(id))
 }
 
-/// A simulated consumer. Like the Java client, it sends only changed fields, and all fields after a failure.
+/// A simulated consumer. Its heartbeats omit unchanged fields, except after a failure, as in the Java client.
 #[derive(Clone, Debug)]
 pub(crate) struct Consumer {
     pub id: Text,

@@ -60,7 +60,7 @@ impl ByteStream for Pipe {
     }
 }
 
-/// A pipe that counts its writes.
+/// An in-memory connection that counts the writes made to it.
 struct CountingPipe(Pipe, Arc<AtomicUsize>);
 
 impl AsyncRead for CountingPipe {
@@ -117,7 +117,7 @@ impl Worker for InlineWorker {
     }
 }
 
-/// A handler that echoes each request's first byte. Each response waits for the next queued channel, if any.
+/// A handler that echoes each request's first byte. A test delays a response by queueing a channel for it to await.
 #[derive(Default)]
 struct DelayedHandler(VecDeque<oneshot::Receiver<()>>);
 
@@ -168,7 +168,7 @@ impl RequestHandler for BusyHandler {
     }
 }
 
-/// A [`DelayedHandler`] on a port that is closing.
+/// A request handler that always reports that it is closing. It passes requests on to a [`DelayedHandler`].
 struct ClosingHandler(DelayedHandler);
 
 impl RequestHandler for ClosingHandler {

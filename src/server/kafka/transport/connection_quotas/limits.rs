@@ -33,11 +33,11 @@ struct Quota {
 impl ConnectionLimits {
     pub(crate) fn from_config(values: &ConfigLookup<'_>, listeners: &[String]) -> Self {
         let server_value = |name| {
-            effective_value(values.for_server(table::server_key(name).expect("the limit should be a known setting")))
+            effective_value(values.for_server(table::server_key(name).expect("a connection limit should be a setting")))
         };
         let listener_quota = |listener: &String| {
             let listener_value = |name| {
-                let key = table::server_key(name).expect("the limit should be a known setting");
+                let key = table::server_key(name).expect("every connection limit should be a broker setting");
                 effective_value(values.for_listener(key, &format!("listener.name.{}.{name}", listener.to_lowercase())))
             };
             (listener.clone(), Quota::read(listener_value))

@@ -24,7 +24,7 @@ fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// Polls once for a new connection's slot.
+/// Tries once, without waiting, to get permission to open a new connection.
 fn try_connect(quota: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot, AddressLimitReached>> {
     poll(pin!(quota.acquire(from.parse().expect("an address"))))
 }

@@ -100,7 +100,7 @@ fn range(file: &Arc<TestFile>, position: usize, length: usize) -> FileRange {
     FileRange { file: file.clone(), position: position as u64, length }
 }
 
-/// Writes the entire buffer to `server`.
+/// Writes all buffered responses to the server's end of an in-memory connection.
 async fn send(buffer: &mut WriteBuffer, server: DuplexStream) -> io::Result<()> {
     let mut stream: Connection = Box::new(Pipe(server));
     poll_fn(|cx| match buffer.poll_write(&mut stream, cx) {
