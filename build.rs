@@ -66,7 +66,8 @@ fn compile_protobuf() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(&files, ["proto"])?;
     write_admin_descriptors(&descriptors)?;
-    with_admin_json(tonic_prost_build::configure().bytes(".").btree_map(".")).compile_fds(descriptors)?;
+    let builder = tonic_prost_build::configure().bytes(".").btree_map(".");
+    with_admin_json(builder.skip_debug([".dohle.metadata.v1.ScramCredential"])).compile_fds(descriptors)?;
     Ok(())
 }
 
@@ -78,6 +79,7 @@ fn with_admin_json(builder: Builder) -> Builder {
         .type_attribute(".dohle.admin.v1", "#[derive(serde::Serialize)]")
         .type_attribute(".dohle.admin.v1.Event.kind", "#[serde(rename_all = \"snake_case\")]")
         .field_attribute(".dohle.admin.v1.BackupChunk.data", "#[serde(skip)]")
+        .field_attribute(".dohle.admin.v1.ScramKeys", "#[serde(skip)]")
         // Without a leading dot, prost applies the attribute only to the `kind` field, not to its oneof variants.
         .field_attribute("dohle.admin.v1.Event.kind", "#[serde(flatten)]")
         .field_attribute(".dohle.admin.v1.Node.state", NODE_STATE)

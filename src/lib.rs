@@ -43,7 +43,7 @@ pub mod replica;
 // Layer 4: storage and network.
 pub mod host;
 pub mod log;
-mod net;
+pub mod net;
 
 // Layers 5 to 7: the services that run the state machines.
 pub mod broker;
@@ -53,6 +53,7 @@ pub mod quorum;
 pub mod replication;
 
 // Layer 8: the Kafka, gRPC and HTTP servers.
+pub mod security;
 pub mod server;
 
 // Layer 9: node assembly and the command line.

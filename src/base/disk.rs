@@ -20,6 +20,17 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens or creates a file, depending on the mode.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
 
+    /// Creates a file that only its owner can access, and fails if it exists. If possible, the file gets the owner of
+    /// `template`, so that a service can still read a file that an administrator has replaced.
+    fn create_private(&self, path: &Path, _template: &Path) -> io::Result<Arc<dyn File>> {
+        self.open(path, OpenMode::CreateNew)
+    }
+
+    /// Makes a directory accessible only to its owner.
+    fn make_dir_private(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the entries of a directory, sorted by name.
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
 
@@ -214,13 +225,25 @@ impl dyn Disk {
 
     /// Atomically replaces a small file: after a crash, it holds either the old or the new contents.
     pub fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let dir = path.parent().expect("the path of a file to replace should have a parent directory");
         let temp_path = path.with_extension("tmp");
         let file = self.open(&temp_path, OpenMode::Create)?;
         file.set_len(0)?;
+        self.write_and_rename(&*file, bytes, &temp_path, path)
+    }
+
+    /// Replaces a file like [`Self::replace`]. Only the owner can read the new contents (mode 0600).
+    pub fn replace_private(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let temp_path = path.with_added_extension("tmp");
+        // A leftover file is not reused, because someone else may have it open.
+        drop(self.remove_file(&temp_path));
+        self.write_and_rename(&*self.create_private(&temp_path, path)?, bytes, &temp_path, path)
+    }
+
+    fn write_and_rename(&self, file: &dyn File, bytes: &[u8], temp_path: &Path, path: &Path) -> io::Result<()> {
+        let dir = path.parent().expect("the path of a file to replace should have a parent directory");
         file.write_at(&[IoSlice::new(bytes)], 0)?;
         file.sync_data()?;
-        self.rename(&temp_path, path)?;
+        self.rename(temp_path, path)?;
         self.sync_dir(dir)
     }
 }

@@ -57,8 +57,33 @@ pub const MAX_BATCH_BYTES: usize = 32 * 1024 * 1024;
 /// rejecting such a batch would break the connection between the two brokers repeatedly.
 pub(crate) const MAX_REPLICATION_MESSAGE_BYTES: usize = i32::MAX as usize;
 
-/// Maximum number of connections to the peer port that have not yet sent their first (handshake) byte.
-pub(crate) const MAX_PEER_HANDSHAKES: usize = 64;
+/// Maximum number of connections to the peer port in each phase of the handshake: the greeting, and TLS. Older ones are
+/// dropped to make room, so this must exceed the number that the nodes of a large cluster open at the same moment.
+pub(crate) const MAX_PEER_HANDSHAKES: usize = 512;
+
+/// Timeout of the TLS handshake on the peer port.
+pub(crate) const PEER_TLS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Minimum time between two log lines about the same kind of failure to authenticate another node.
+pub(crate) const PEER_REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Maximum number of peer secrets in a secret file. A rotation needs two, and the rest allow for unfinished rotations.
+pub(crate) const MAX_PEER_SECRETS: usize = 4;
+
+/// How often a node rereads its secret file. File notifications would miss the symlink swaps of Kubernetes.
+pub(crate) const SECRET_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The lifetime of the generated certificate authority. It is long, because every client must be told of a new one.
+pub(crate) const CA_LIFETIME: Duration = Duration::from_hours(20 * 365 * 24);
+
+/// The lifetime of the certificate that a node issues to itself.
+pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
+
+/// The age at which a node replaces its own certificate. It is early enough not to trigger expiry alerts.
+pub(crate) const CERTIFICATE_RENEWAL_AGE: Duration = Duration::from_hours(30 * 24);
+
+/// How long before its creation a generated certificate becomes valid, for clients whose clocks are slow.
+pub(crate) const CERTIFICATE_BACKDATING: Duration = Duration::from_hours(24);
 
 /// Backoff after `accept` fails. Without free file descriptors, an immediate retry would only waste CPU.
 pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(50);
@@ -394,6 +419,17 @@ pub(crate) const FETCH_SESSION_EVICTION: Duration = Duration::from_secs(120);
 /// Total partitions in all fetch sessions, at about 500 bytes each. Further clients are served without a session.
 pub(crate) const MAX_FETCH_SESSION_PARTITIONS: usize = 1_000_000;
 
+/// Number of client quota buckets, of up to 500 bytes each, above which new client ids share their user's bucket.
+pub(crate) const MAX_QUOTA_BUCKETS: usize = 20_000;
+/// Client ids that agree in this many bytes share the bucket of a default quota. An id can be 32 KiB long.
+pub(crate) const MAX_QUOTA_CLIENT_ID_BYTES: usize = 255;
+/// Minimum time between two searches for unused quota buckets, each of which visits all buckets.
+pub(crate) const QUOTA_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a connection's first request may be held in memory because of a quota. Most clients give up after 30 s.
+pub(crate) const MAX_QUOTA_HOLD: Duration = Duration::from_secs(30);
+/// Minimum time between two log lines about the same kind of quota. The metrics count every throttled request.
+pub(crate) const THROTTLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
 /// How long a configuration change waits for an active controller. These requests carry no timeout.
 pub(crate) const ALTER_CONFIGS_TIMEOUT_MS: i32 = 30_000;
 
@@ -541,6 +577,10 @@ pub(crate) const MAX_EVENT_READERS: usize = 64;
 /// How long a node tries to get the quorum status from the active controller. It is longer than an election.
 pub(crate) const QUORUM_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a node waits for another node's security state. Two such waits and a controller command fit in
+/// `ADMIN_REQUEST_TIMEOUT`.
+pub(crate) const SECURITY_SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long there must be no active controller before a node warns, so that normal elections cause no warning.
 pub(crate) const NO_CONTROLLER_WARNING: Duration = Duration::from_secs(3);
 
@@ -554,6 +594,55 @@ pub(crate) const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
 pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Admin connections that are in their handshake, or have not authenticated to a locked port. Each holds less than
+/// 1 MiB. A further connection closes the oldest one from the address that has the most.
+pub(crate) const MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS: usize = 128;
+/// How long such a connection may stay open. A health probe needs a few milliseconds.
+pub(crate) const ADMIN_LOGIN_TIMEOUT: Duration = Duration::from_secs(9);
+/// The size of an admin request's headers. It leaves room for a large OAuth token.
+pub(crate) const MAX_ADMIN_HEADER_BYTES: u32 = 16 * 1024;
+/// Request bytes that an admin connection may send before a handler reads them, for example during a login.
+pub(crate) const ADMIN_CONNECTION_WINDOW_BYTES: u32 = 128 * 1024;
+/// Concurrent requests on one admin connection. It exceeds `MAX_EVENT_READERS`, whose error is clearer than a wait.
+pub(crate) const MAX_ADMIN_STREAMS: u32 = 100;
+/// Requests on one admin connection that wait for a password or token check. The checks run one after another.
+pub(crate) const MAX_WAITING_ADMIN_LOGINS: usize = 8;
+/// Password and token checks of the admin port that run at once, so that Kafka clients can still log in.
+pub(crate) const MAX_CONCURRENT_ADMIN_LOGINS: usize = 2;
+/// How long the admin port remembers a correct password, so that it need not hash it for every request.
+pub(crate) const ADMIN_PASSWORD_CACHE_TIME: Duration = Duration::from_secs(60);
+/// Passwords in that cache. Only correct ones are stored, so an attacker cannot fill it.
+pub(crate) const MAX_CACHED_ADMIN_PASSWORDS: usize = 1_024;
+/// How often an open admin stream is authenticated again, which ends it once its token has expired. A change to the
+/// metadata triggers a check immediately.
+pub(crate) const ADMIN_STREAM_RECHECK: Duration = Duration::from_secs(1);
+/// The minimum time between two log lines about failed admin logins, so that an attacker cannot flood the log.
+pub(crate) const ADMIN_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// The size of a SASL response that the client accepts. SCRAM messages have a few hundred bytes.
+pub(crate) const MAX_CLIENT_LOGIN_RESPONSE_BYTES: usize = 64 * 1024;
+
+/// How long a connection stays open after a rejected login, unless the client closes it first.
+pub(crate) const FAILED_LOGIN_LINGER: Duration = Duration::from_millis(100);
+/// The size of a frame from a client that has not logged in. SCRAM and PLAIN messages have a few hundred bytes.
+pub(crate) const MAX_SASL_FRAME_BYTES: usize = 4 * 1024;
+/// The size of such a frame once the client has chosen OAUTHBEARER. Tokens that list many groups reach 16 KiB.
+pub(crate) const MAX_SASL_TOKEN_FRAME_BYTES: usize = 32 * 1024;
+/// ApiVersions requests before a login. A client needs a second one if its first version is not supported.
+pub(crate) const MAX_API_VERSIONS_BEFORE_LOGIN: usize = 4;
+/// The minimum time between two re-authentications of a connection, as in Kafka. It bounds the work that they cause.
+pub(crate) const MIN_REAUTHENTICATION_INTERVAL: Duration = Duration::from_secs(1);
+/// Password checks that are handed to the worker at once. A queued check runs even if its client has gone.
+pub(crate) const MAX_QUEUED_PASSWORD_CHECKS: usize = 4;
+/// Failed logins that are logged per second, so that an attacker cannot flood the log. The metrics count all of them.
+pub(crate) const MAX_LOGIN_FAILURE_LOGS_PER_SECOND: u64 = 10;
+/// The size and the download time of an OAuth key set. A real one has a few KiB.
+pub(crate) const MAX_KEY_SET_BYTES: usize = 1 << 20;
+pub(crate) const KEY_SET_TIMEOUT: Duration = Duration::from_secs(10);
+/// The shortest wait between two scheduled loads of a key set, so that a setting of 0 does not cause a busy loop.
+pub(crate) const MIN_KEY_SET_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a token with an unknown key id may cause a reload, so that clients cannot flood the token issuer.
+pub(crate) const UNKNOWN_KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Limits on client-controlled data in a metrics scrape: the number of committed offsets and the group id length.
 pub(crate) const MAX_METRIC_OFFSETS: usize = 100_000;
 pub(crate) const MAX_METRIC_LABEL_BYTES: usize = 255;
@@ -564,3 +653,56 @@ pub(crate) const MAX_REBALANCE_SIZES: usize = 10_000;
 pub(crate) const MAX_REBALANCE_EXCHANGES: usize = 200;
 /// A rebalance swaps two replicas only if that evens out their brokers' disk usage by at least this many bytes.
 pub(crate) const MIN_REBALANCE_GAIN_BYTES: u64 = 64 << 20;
+
+/// Maximum size of one connection's cache of authorization decisions, which holds about 200 topics. A decision that is
+/// not cached takes a few microseconds.
+pub(crate) const MAX_DECISION_CACHE_BYTES: usize = 16 << 10;
+/// A node logs at most this many denials per interval, and each access at most once, because denied clients retry.
+pub(crate) const MAX_LOGGED_DENIALS: usize = 100;
+pub(crate) const DENIAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Limits on the denied accesses that a node lists: their number, and the length of each one's principal and resource
+/// name. Clients choose the names, so these keep the list below 5 MiB.
+pub(crate) const MAX_MISSING_ACCESSES: usize = 4_096;
+pub(crate) const MAX_MISSING_ACCESS_BYTES: usize = 1_024;
+
+/// How long a Kafka client has to finish TLS and SASL. It leaves a margin, so that connections close within 10 s.
+pub(crate) const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(9_500);
+/// Kafka clients that may be in a TLS or SASL handshake at once. Each can occupy about 50 KiB, so 100 MiB in total.
+pub(crate) const MAX_CLIENT_HANDSHAKES: usize = 2048;
+/// Bytes that a client may send during a TLS handshake. Java has the same limit for one handshake message.
+pub(crate) const MAX_TLS_HANDSHAKE_BYTES: usize = 32 * 1024;
+/// Ciphertext that a busy TLS connection buffers in each direction. Four full records share one system call.
+pub(crate) const TLS_BUFFER_BYTES: usize = 64 * 1024;
+/// How often key stores and trust stores are reread, and how long a changed file must stay the same to be used.
+pub(crate) const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const TLS_RELOAD_SETTLE_TIME: Duration = Duration::from_secs(1);
+/// Maximum size of a key store or trust store. A bundle of all public CAs has about 250 KiB.
+pub(crate) const MAX_KEY_STORE_BYTES: usize = 4 << 20;
+/// Maximum PBKDF2 iterations of an encrypted private key, which take about a second. OpenSSL uses 2,048.
+pub(crate) const MAX_KEY_DERIVATION_ITERATIONS: u32 = 2_000_000;
+/// Combinations of client id and address that a broker remembers for plaintext clients, and the length of each id.
+pub(crate) const MAX_PLAINTEXT_CLIENTS: usize = 1000;
+pub(crate) const MAX_PLAINTEXT_CLIENT_ID_CHARS: usize = 100;
+
+/// Maximum numbers of ACLs, SCRAM users and quota values in a cluster. Every node keeps all of them in memory. A
+/// typical entry takes about 200 bytes.
+pub(crate) const MAX_ACLS: usize = 100_000;
+pub(crate) const MAX_USERS: usize = 100_000;
+pub(crate) const MAX_QUOTAS: usize = 100_000;
+
+/// Maximum length of a stored principal, resource name, host, client id or salt. It fits long certificate subjects.
+pub(crate) const MAX_SECURITY_NAME_BYTES: usize = 1024;
+
+/// Maximum number of ACLs, users or quota entities that one request may change. Kafka has the same limit.
+pub(crate) const MAX_SECURITY_CHANGES: usize = 10_000;
+
+/// Maximum number of times that one request may compare an ACL with a filter. The controller is blocked meanwhile.
+pub(crate) const MAX_ACL_COMPARISONS: usize = 5_000_000;
+
+/// The permitted iteration counts of a SCRAM credential, as in Kafka. The maximum bounds the cost of a password check.
+pub(crate) const SCRAM_ITERATIONS_RANGE: std::ops::RangeInclusive<u32> = 4096..=16_384;
+
+/// How long a node keeps authorizing a request again because the ACLs change before the controller receives it.
+pub(crate) const REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Connections that the kernel queues for a listener. If the queue overflows, a client waits a second and tries again.
+pub(crate) const LISTEN_BACKLOG: u32 = 4096;

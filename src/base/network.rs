@@ -24,6 +24,11 @@ pub trait Network: Send + Sync + 'static {
     /// Connects to `host:port`, trying every address that the host name resolves to.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>>;
 
+    /// Connects to another node's peer port. A node's network overrides this to authenticate and encrypt.
+    fn connect_peer<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+        self.connect(address)
+    }
+
     /// Returns the IP address at which other machines can probably reach this one, if any.
     fn own_address(&self) -> Option<IpAddr> {
         None
@@ -49,6 +54,14 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     fn poll_send_file(self: Pin<&mut Self>, cx: &mut Context<'_>, range: &FileRange) -> Poll<io::Result<usize>> {
         poll_copy(self, cx, range)
     }
+
+    /// Returns an upper bound for the written bytes that the stream holds in memory until it is flushed.
+    fn max_unflushed_bytes(&self) -> usize {
+        0
+    }
+
+    /// Tells the peer that the stream ends on purpose, if the protocol has a message for that. Never waits.
+    fn notify_close(&mut self) {}
 
     /// Unregisters the stream from its runtime.
     fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>>;

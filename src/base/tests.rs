@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::rng::Rng;
+
 /// Yields random seeds until the test has run all its rounds or reached its time limit.
 pub fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
     let read_var = |name| {
@@ -20,4 +22,21 @@ pub fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
             println!("seed {seed}");
         }
     })
+}
+
+/// Returns a copy of `valid` with up to four random changes.
+pub fn mutate(rng: &mut Rng, valid: &[u8]) -> Vec<u8> {
+    let mut mutant = valid.to_vec();
+    for _ in 0..=rng.below(4) {
+        let at = rng.below(mutant.len() + 1);
+        // A byte from the input itself is often a separator, which reaches more of a parser than a random byte.
+        let byte = if rng.one_in(2) { rng.choose(valid) } else { rng.next_u64() as u8 };
+        match rng.below(8) {
+            0 => mutant.truncate(at),
+            1 | 2 if at < mutant.len() => _ = mutant.remove(at),
+            3..=5 if at < mutant.len() => mutant[at] = byte,
+            _ => mutant.insert(at, byte),
+        }
+    }
+    mutant
 }

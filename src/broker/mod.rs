@@ -30,4 +30,4 @@ pub use lifecycle::{BrokerIdentity, RunningBroker};
 pub use partitions::{OfflineReplica, Partitions};
 pub(crate) use storage::log_dirs::LogDirReport;
 pub use storage::log_dirs::{LogDirs, MissingLogDir, check_for_missing_log_dirs};
-pub(crate) use transactions::TransactionClaim;
+pub(crate) use transactions::{TransactionClaim, offset_commit_error};

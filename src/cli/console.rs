@@ -73,6 +73,12 @@ impl From<Output> for report::Format {
     }
 }
 
+/// Escapes the characters that a terminal would interpret or hide. Use it for names that clients have chosen.
+pub(super) fn printable(text: &str) -> String {
+    let escape = |c: char| if matches!(c, '\'' | '"' | '\\') { c.to_string() } else { c.escape_debug().to_string() };
+    text.chars().map(escape).collect()
+}
+
 /// A table of text cells with an optional header row.
 #[derive(Default)]
 pub(super) struct TextTable {

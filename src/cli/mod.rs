@@ -10,8 +10,10 @@ mod admin;
 mod bench;
 mod config;
 mod console;
+mod credentials;
 mod lab;
 mod lab_manifest;
+mod secret;
 mod server;
 
 use std::io;
@@ -35,6 +37,7 @@ const VERSION: &str =
 
 const EXAMPLES: &str = "Examples:
   dohle server                                  # Run a single node with its data in ./dohle-data
+  dohle server --secure                         # Run a single node with TLS, logins and ACLs
   dohle server --seeds a:9093,b:9093,c:9093     # Run one node of a three-node cluster
   dohle lab                                     # Start a local test cluster and inject failures
   dohle bench --records 16 --record-bytes 1000  # Benchmark the cluster at localhost:9092
@@ -58,6 +61,8 @@ enum CliCommand {
     Admin(admin::AdminCommand),
     /// List, explain and validate configuration
     Config(config::ConfigArgs),
+    /// Create and rotate the secret file that the nodes of a secure cluster share
+    Secret(secret::SecretArgs),
 }
 
 impl From<Exit> for ExitCode {
@@ -87,6 +92,7 @@ pub fn main() -> ExitCode {
         CliCommand::Busy(args) => lab::run_busy(&args, &mut console),
         CliCommand::Bench(args) => bench::run(&args, &host::world(), &mut console),
         CliCommand::Admin(command) => admin::run(command, &host::world(), &mut console),
+        CliCommand::Secret(args) => secret::run(&args, &host::world(), &mut console),
         CliCommand::Config(args) => config::run(args, &host::world(), &mut console),
     };
     exit.into()

@@ -47,6 +47,13 @@ pub(super) struct ServerArgs {
     /// Address that Kafka clients should connect to, if it differs from --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
+    /// Require TLS, a login and ACLs; creates a secret file, an admin user and client.properties in the data directory
+    #[arg(long)]
+    secure: bool,
+    /// Secret file of the cluster, from its first node or from `dohle secret create`; implies --secure unless
+    /// listeners or an authorizer are configured for security
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<String>,
     /// Set any configuration key (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -89,6 +96,8 @@ impl ServerArgs {
             ("--peer-listen", &self.peer_listen),
             ("--admin-listen", &self.admin_listen),
             ("--advertise", &self.advertise),
+            ("--secure", &self.secure.then(|| "true".to_owned())),
+            ("--secret-file", &self.secret_file),
         ];
         let flags = flags.into_iter().filter_map(|(flag, value)| Some(RawSetting::flag(flag, value.as_deref()?)));
         let (mut overrides, mut problems) = (flags.collect::<Vec<_>>(), Vec::new());

@@ -12,6 +12,8 @@ use crate::wire::{Request, Text};
 
 /// The connect timeout. It is short so that the client quickly moves on from an unresponsive broker.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The connect timeout with TLS or SASL, which need up to five more round trips.
+const SECURED_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout for requests that a broker handles from memory.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -159,7 +161,9 @@ impl KafkaCluster {
     }
 
     pub(super) async fn connect(&self, address: &str) -> Result<BrokerConnection, ClientError> {
-        BrokerConnection::open(&self.0.runtime, address, &self.0.client_id, CONNECT_TIMEOUT).await
+        let is_plaintext = self.0.runtime.security.protocol() == "PLAINTEXT";
+        let time_limit = if is_plaintext { CONNECT_TIMEOUT } else { SECURED_CONNECT_TIMEOUT };
+        BrokerConnection::open(&self.0.runtime, address, &self.0.client_id, time_limit).await
     }
 
     /// Returns the addresses to try: the last known live brokers, then the bootstrap addresses.

@@ -15,7 +15,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{ClientError, ClientRuntime};
+use super::{ClientError, ClientRuntime, SecuredStream};
 use crate::base::executor::Task;
 use crate::base::limits::{MAX_CLIENT_QUEUED_REQUESTS, MAX_CLIENT_RESPONSE_BYTES};
 use crate::base::network;
@@ -38,6 +38,8 @@ pub struct BrokerConnection(Arc<ConnectionInner>);
 struct ConnectionInner {
     address: String,
     client_id: Text,
+    /// When the login is about to expire.
+    replace_at: Option<Instant>,
     /// The API versions that both sides support. Set when the ApiVersions response arrives.
     versions: OnceLock<BTreeMap<ApiKey, Versions>>,
     next_correlation_id: AtomicI32,
@@ -61,7 +63,7 @@ struct SentRequest {
 }
 
 impl BrokerConnection {
-    /// Connects to a broker and negotiates API versions.
+    /// Connects to a broker, logs in, and negotiates API versions.
     pub async fn open(
         runtime: &ClientRuntime,
         address: &str,
@@ -70,24 +72,21 @@ impl BrokerConnection {
     ) -> Result<Self, ClientError> {
         let timed_out = || ClientError::TimedOut { address: address.to_owned(), after: time_limit };
         let deadline = Instant::now() + time_limit;
-        let stream = match timeout(time_limit, runtime.network.connect(address)).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => {
-                return Err(ClientError::Unreachable { address: address.to_owned(), cause: error.to_string() });
-            }
-            Err(_) => return Err(timed_out()),
-        };
+        let connect = Box::pin(runtime.security.connect(&*runtime.network, address));
+        let stream = timeout(time_limit, connect).await.map_err(|_| timed_out())??;
         let connection = Self::spawn(runtime, stream, address, client_id);
         connection.negotiate_versions(deadline).await?;
         Ok(connection)
     }
 
-    fn spawn(runtime: &ClientRuntime, stream: network::Connection, address: &str, client_id: &Text) -> Self {
+    fn spawn(runtime: &ClientRuntime, stream: SecuredStream, address: &str, client_id: &Text) -> Self {
+        let SecuredStream { stream, replace_at } = stream;
         let (queue, requests) = mpsc::channel(MAX_CLIENT_QUEUED_REQUESTS);
         let task = runtime.executor.spawn("client.connection", Box::pin(run(stream, requests, address.to_owned())));
         Self(Arc::new(ConnectionInner {
             address: address.to_owned(),
             client_id: client_id.clone(),
+            replace_at,
             versions: OnceLock::new(),
             next_correlation_id: AtomicI32::new(0),
             writer: Mutex::new(Writer::new()),
@@ -120,8 +119,9 @@ impl BrokerConnection {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
+    /// Returns whether the connection can take new requests. It cannot once its login is about to expire.
     pub fn is_open(&self) -> bool {
-        !self.0.queue.is_closed()
+        !self.0.queue.is_closed() && self.0.replace_at.is_none_or(|replace_at| Instant::now() < replace_at)
     }
 
     /// Closes the connection, which fails all in-flight requests.

@@ -10,6 +10,8 @@ use crate::wire::{ApiKey, ErrorCode};
 pub enum ClientError {
     #[error("cannot connect to {address}: {cause}")]
     Unreachable { address: String, cause: String },
+    #[error("failed to authenticate with {address}: {cause}")]
+    Authentication { address: String, cause: String },
     #[error("lost the connection to {address}: {cause}")]
     Disconnected { address: String, cause: String },
     #[error("{address} did not respond within {} ms", .after.as_millis())]
@@ -61,7 +63,8 @@ impl ClientError {
             | Self::NoAddress
             | Self::TooFewBrokers { .. }
             | Self::NoLeader(_) => true,
-            Self::UnsupportedVersion { .. }
+            Self::Authentication { .. }
+            | Self::UnsupportedVersion { .. }
             | Self::Encode(_)
             | Self::Expired { .. }
             | Self::NoResponse

@@ -18,11 +18,15 @@
 //!
 //! A `Coordinator` describes groups and transactions, changes committed offsets, and aborts transactions.
 //!
-//! The client has no group membership, transactional producer, compression, TLS, SASL, metrics or partitioner (the
-//! caller picks the partition). Backoff has no jitter, because there are few clients and runs must be repeatable.
+//! The client has no group membership, transactional producer, compression, metrics or partitioner (the caller picks
+//! the partition). Backoff has no jitter, because there are few clients and runs must be repeatable.
 
 mod error;
 pub use error::ClientError;
+
+mod security;
+pub use security::ClientSecurity;
+pub(crate) use security::{SecuredStream, is_loopback, start_tls};
 
 mod connection;
 pub use connection::{BrokerConnection, ResponseHandle};
@@ -68,17 +72,19 @@ use crate::base::clock::WallClock;
 use crate::base::executor::Executor;
 use crate::base::network::Network;
 
-/// The parts of a [`World`] (the real or simulated environment) that a client needs.
+/// The parts of a [`World`] (the real or simulated environment) that a client needs, and its credentials.
 #[derive(Clone)]
 pub struct ClientRuntime {
     pub network: Arc<dyn Network>,
     pub executor: Arc<dyn Executor>,
     pub clock: Arc<dyn WallClock>,
+    pub security: ClientSecurity,
 }
 
 impl From<&World> for ClientRuntime {
     fn from(world: &World) -> Self {
-        Self { network: world.network.clone(), executor: world.executor.clone(), clock: world.clock.clone() }
+        let World { network, executor, clock, .. } = world.clone();
+        Self { network, executor, clock, security: ClientSecurity::default() }
     }
 }
 

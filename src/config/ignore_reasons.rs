@@ -196,7 +196,7 @@ const KEYS: &[IgnoreRule] = &[
         "this key tunes a part of Kafka that does not exist in Dohle",
     ),
     note(
-        &["quota.window.*", "controller.quota.window.*", "replication.quota.window.*", "alter.log.dirs.replication.*"],
+        &["replication.quota.window.*", "alter.log.dirs.replication.*"],
         "Dohle enforces quotas with token buckets instead of sampling windows",
     ),
     warning(
@@ -209,10 +209,6 @@ const KEYS: &[IgnoreRule] = &[
     ),
     note(&["log4j*", "controller.performance.*"], "Dohle does not use log4j"),
     note(&["socket.connection.setup.*"], "the timeouts of connections to dohle.peer.listen are not configurable"),
-    note(
-        &["ssl.keystore.password", "ssl.truststore.password"],
-        "TLS is not supported yet, and will not use Java key stores",
-    ),
     note(
         &[
             "ssl.protocol",
@@ -232,25 +228,20 @@ const KEYS: &[IgnoreRule] = &[
     note(&["unstable.*"], "Dohle has no unstable API or feature versions to enable"),
     note(&["broker.id.generation.enable", "reserved.broker.max.id"], "the controller assigns node ids automatically"),
     warning(&["replica.selector.class"], "consumers always fetch from the leader, regardless of rack"),
+    note(&["sasl.oauthbearer.scope.claim.name"], "permissions come from ACLs, not from the scopes of a token"),
     warning(&["sasl.kerberos.*"], "Kerberos is not supported"),
     warning(
         &[
             "sasl.oauthbearer.assertion.*",
             "sasl.oauthbearer.client.*",
-            "sasl.oauthbearer.jwt.*",
+            "sasl.oauthbearer.jwt.retriever.class",
             "sasl.oauthbearer.scope",
             "sasl.oauthbearer.token.*",
         ],
         "nodes do not authenticate as clients, so they never request OAuth tokens",
     ),
     warning(
-        &[
-            "client.quota.callback.class",
-            "principal.builder.class",
-            "sasl.server.callback.handler.class",
-            "ssl.engine.factory.class",
-            "security.providers",
-        ],
+        &["client.quota.callback.class", "ssl.engine.factory.class", "security.providers"],
         "Dohle cannot load Java classes",
     ),
     warning(&["config.providers*"], "placeholders such as ${file:…} are not resolved, so values are used literally"),

@@ -34,8 +34,6 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Time without a response from the quorum leader before a controller looks for a new one."),
         int("controller.quorum.request.timeout.ms", 2000).doc("Timeout of a request between controllers."),
         int("controller.quorum.retry.backoff.ms", 20).doc("Backoff before a controller retries a request."),
-        int("controller.quota.window.num", 11).doc("Number of sampling windows for controller mutation quotas."),
-        int("controller.quota.window.size.seconds", 1).doc("Length of a controller mutation quota window."),
         int("controller.socket.timeout.ms", 30_000).doc("Timeout of a controller's request to a broker."),
         int("delete.records.purgatory.purge.interval.requests", 1)
             .doc("Number of requests between purges of completed DeleteRecords requests."),
@@ -175,8 +173,6 @@ pub(super) const STATIC: &[Key] = &scoped(
         long("queued.max.request.bytes", -1)
             .doc("Maximum total size of the requests in the request queue, or -1 for no limit."),
         int("queued.max.requests", 500).doc("Maximum number of requests in the request queue."),
-        int("quota.window.num", 11).doc("Number of windows over which client quotas are measured."),
-        int("quota.window.size.seconds", 1).doc("Length of a client quota window."),
         int("remote.log.manager.copy.quota.window.num", 11).doc("Number of quota windows for tiered storage uploads."),
         int("remote.log.manager.copy.quota.window.size.seconds", 1).doc("Length of a remote write quota window."),
         int("remote.log.manager.fetch.quota.window.num", 11).doc("Number of quota windows for tiered storage reads."),
@@ -255,15 +251,9 @@ pub(super) const STATIC: &[Key] = &scoped(
             "org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever",
         )
         .doc("Java class that retrieves OAuth tokens."),
-        class(
-            "sasl.oauthbearer.jwt.validator.class",
-            "org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator",
-        )
-        .doc("Java class that validates OAuth tokens."),
         unset("sasl.oauthbearer.scope", ValueType::Text).doc("Scope to request for an OAuth token."),
+        text("sasl.oauthbearer.scope.claim.name", "scope").doc("OAuth token claim that lists the scopes."),
         unset("sasl.oauthbearer.token.endpoint.url", ValueType::Text).doc("URL from which OAuth tokens are requested."),
-        unset("sasl.server.callback.handler.class", ValueType::Class)
-            .doc("Java class that handles SASL callbacks when the broker authenticates a client."),
         unset("security.providers", ValueType::Text).doc("Java classes that provide cryptographic algorithms."),
         int("share.coordinator.append.linger.ms", -1)
             .doc("How long a share coordinator waits to batch writes, or -1 to batch only while it is busy."),
@@ -322,8 +312,6 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
     Scope::PerBroker,
     [
         list("cordoned.log.dirs", "").doc("Log directories that receive no new partitions, or * for all directories."),
-        class("principal.builder.class", "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder")
-            .doc("Java class that derives the principal of a client."),
         long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
             .at_least(0)
             .doc("Maximum bytes per second for moving replicas between the log directories of a broker."),
@@ -347,12 +335,10 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
             .doc("Method for verifying a server's host name against its certificate."),
         unset("ssl.engine.factory.class", ValueType::Class).doc("Java class that creates TLS connections."),
         text("ssl.keymanager.algorithm", "SunX509").doc("Algorithm of Java's TLS key manager."),
-        unset("ssl.keystore.password", ValueType::Password).doc("Password of the Java key store."),
         text("ssl.protocol", "TLSv1.3").doc("TLS version that a connection offers first."),
         unset("ssl.provider", ValueType::Text).doc("Name of the Java security provider for TLS."),
         unset("ssl.secure.random.implementation", ValueType::Text).doc("Java random number generator for TLS."),
         text("ssl.trustmanager.algorithm", "PKIX").doc("Algorithm of Java's TLS trust manager."),
-        unset("ssl.truststore.password", ValueType::Password).doc("Password of the Java trust store."),
     ],
 );
 

@@ -44,7 +44,7 @@ pub struct ResolvedConfig {
 }
 
 /// The `DOHLE_` environment variables that configure the command-line tool instead of setting a config key.
-const RESERVED_VARIABLES: &[&str] = &["DOHLE_ADMIN", "DOHLE_LOG_LEVEL"];
+const RESERVED_VARIABLES: &[&str] = &["DOHLE_ADMIN", "DOHLE_COMMAND_CONFIG", "DOHLE_LOG_LEVEL"];
 
 /// The variables that Kafka's container images use for the id of a new cluster.
 const CLUSTER_ID_VARIABLES: &[&str] = &["CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"];
@@ -277,6 +277,19 @@ impl ResolvedConfig {
     /// Returns a setting by its full name, or `None` for an unknown key or an unset per-listener key.
     pub(crate) fn setting(&self, name: &str) -> Option<&Setting> {
         self.settings.get(name)
+    }
+
+    /// Returns the setting that applies to a listener: `listener.name.<listener>.<mechanism>.<key>` if it is set, else
+    /// `listener.name.<listener>.<key>`, else the key itself.
+    pub(crate) fn for_listener<T>(&self, listener: &str, mechanism: Option<&str>, key: KeyName<T>) -> &Setting {
+        let own = mechanism.and_then(|mechanism| self.listener_setting(listener, &format!("{mechanism}.{key}")));
+        own.or_else(|| self.listener_setting(listener, key.name())).unwrap_or_else(|| self.declared(key.name()))
+    }
+
+    /// Returns `listener.name.<listener>.<name>`, if it is set. Ignores case, so that no protection is skipped.
+    pub(crate) fn listener_setting(&self, listener: &str, name: &str) -> Option<&Setting> {
+        let full_name = format!("listener.name.{listener}.{name}");
+        self.iter().find(|(name, _)| name.eq_ignore_ascii_case(&full_name)).map(|(_, setting)| setting)
     }
 
     pub fn origin<T>(&self, name: KeyName<T>) -> &Origin {

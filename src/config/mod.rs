@@ -22,6 +22,7 @@
 
 pub mod key;
 
+mod authorizer;
 mod broker;
 mod group;
 mod ignore_reasons;
@@ -35,6 +36,7 @@ pub mod table;
 
 mod key_name;
 
+pub mod jaas;
 mod properties;
 mod toml;
 
@@ -44,6 +46,7 @@ pub mod problem;
 mod cluster_settings;
 pub mod listener;
 pub mod node_config;
+pub(crate) mod sasl;
 
 pub mod report;
 
@@ -56,6 +59,7 @@ pub use load::{ConfigFile, RawSetting, ResolvedConfig, Setting, load};
 pub(crate) use node_config::LOG_SUBDIR;
 pub use node_config::{NodeConfig, Roles, SeedConfig};
 pub use problem::{Level, Origin, Problem};
+pub(crate) use properties::parse_properties;
 pub(crate) use unsupported_security::rejection_reason;
 pub use unsupported_security::unsupported_reason;
 

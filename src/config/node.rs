@@ -4,7 +4,7 @@ use crate::base::ids::ClusterId;
 use crate::base::limits::MAX_INITIAL_VOTERS;
 
 use super::key::{Constraint, DAY, HOUR, INT_MAX, KIB, Key, MIB, MINUTE, SECOND, Scope, ValueType};
-use super::key::{boolean, int, list, long, scoped, text, unset};
+use super::key::{boolean, class, int, list, long, scoped, text, unset};
 use super::listener::{Address, PEER_PORT};
 
 const ADDRESS: Constraint =
@@ -21,6 +21,9 @@ const OVERRIDES: Constraint = Constraint::Format("comma-separated ADDRESS:COUNT 
     let is_pair = |(host, count): (&str, &str)| !host.is_empty() && count.parse::<u32>().is_ok();
     text.is_empty() || text.split(',').all(|item| item.trim().rsplit_once(':').is_some_and(is_pair))
 });
+
+/// `JKS` is accepted because Java also reads PKCS#12 files under that name, and `keytool` creates them by default.
+const STORE_TYPES: &[&str] = &["PEM", "PKCS12", "JKS"];
 
 fn is_connectable(text: &str) -> bool {
     Address::parse(text, PEER_PORT).is_some_and(|address| !address.is_wildcard())
@@ -129,18 +132,45 @@ pub(super) const STATIC: &[Key] = &scoped(
         // Connections.
         int("socket.request.max.bytes", 100 * MIB).at_least(1).doc("Maximum size of a client request."),
         long("connections.max.idle.ms", 10 * MINUTE).doc("Time after which an idle connection is closed."),
+        int("quota.window.num", 11)
+            .at_least(1)
+            .doc("Number of windows of unused byte or request quota that a client can save up for a burst."),
+        int("quota.window.size.seconds", 1).at_least(1).doc(
+            "Length of a client quota window. A new client starts with one window of quota, and a fetch returns at \
+             most that much.",
+        ),
+        int("controller.quota.window.num", 11)
+            .at_least(1)
+            .doc("Number of windows of controller_mutation_rate that a client can use in one burst."),
+        int("controller.quota.window.size.seconds", 1).at_least(1).doc("Length of a controller mutation quota window."),
         int("connection.failed.authentication.delay.ms", 100)
             .at_least(0)
             .doc("Delay before responding to a failed authentication, to slow down password guessing."),
         // Authentication and authorization.
+        boolean("dohle.secure", false).flag("--secure").doc(
+            "Whether to lock a new or single-node cluster: PLAINTEXT listeners become SASL_SSL, ACLs are enforced, and \
+             an admin user is created. If not set, this is true when dohle.secret.file is set, unless an authorizer or \
+             a listener that is not PLAINTEXT is configured.",
+        ),
+        unset("dohle.secret.file", ValueType::Text).allow(Constraint::NotEmpty).flag("--secret-file").doc(
+            "Path of the cluster's secret file. If set, other nodes must have the same secret, and the admin port \
+             requires a login. If not set, cluster.secret in the data directory is used if it exists.",
+        ),
+        list("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512")
+            .one_of(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"])
+            .kafka_default("GSSAPI")
+            .doc("SASL mechanisms that clients may use. Kerberos (GSSAPI) is not supported."),
+        unset("sasl.jaas.config", ValueType::Password)
+            .doc("SASL login configuration in JAAS syntax. For SASL/PLAIN, it defines the users of a listener."),
         long("connections.max.reauth.ms", 0).doc("Time after which a SASL client must reauthenticate, or 0 for never."),
-        int("sasl.server.max.receive.size", 512 * KIB)
-            .doc("Maximum size of a message from a client that has not authenticated yet."),
+        int("sasl.server.max.receive.size", 512 * KIB).doc(
+            "Maximum size of a message before a login. Dohle never allows more than 4 KiB, or 32 KiB for a token.",
+        ),
         list("sasl.oauthbearer.expected.audience", "")
-            .doc("Accepted audiences of OAuth tokens. If empty, any audience is accepted."),
+            .doc("Accepted audiences of OAuth tokens. If empty, only tokens without an audience are accepted."),
         unset("sasl.oauthbearer.expected.issuer", ValueType::Text).doc("Required issuer of OAuth tokens."),
         unset("sasl.oauthbearer.jwks.endpoint.url", ValueType::Text)
-            .doc("URL of the key set (JWKS) that verifies the signatures of OAuth tokens."),
+            .doc("URL of the key set (JWKS) that verifies the signatures of OAuth tokens. It must use https or file."),
         long("sasl.oauthbearer.jwks.endpoint.refresh.ms", HOUR).doc("Interval between refreshes of the OAuth key set."),
         long("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", 100)
             .doc("Initial backoff after a failure to fetch the OAuth key set."),
@@ -148,13 +178,24 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Maximum backoff between attempts to fetch the OAuth key set."),
         int("sasl.oauthbearer.clock.skew.seconds", 30)
             .doc("Tolerated clock difference between the OAuth token issuer and the broker."),
-        text("sasl.oauthbearer.scope.claim.name", "scope").doc("OAuth token claim that lists the scopes."),
+        class(
+            "sasl.oauthbearer.jwt.validator.class",
+            "org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator",
+        )
+        .doc("Java class that validates OAuth tokens."),
+        unset("sasl.server.callback.handler.class", ValueType::Class)
+            .doc("Java class that handles SASL callbacks when the broker authenticates a client."),
         text("sasl.oauthbearer.sub.claim.name", "sub").doc("OAuth token claim that holds the user name."),
         text("ssl.principal.mapping.rules", "DEFAULT")
             .doc("Rules, in Kafka's syntax, that map the name in a client certificate to a user name."),
-        text("security.inter.broker.protocol", "PLAINTEXT").doc("Security protocol of connections between nodes."),
-        text("authorizer.class.name", "")
-            .doc("Authorizer to use, given as Kafka's Java class name. If empty, every client has full access."),
+        text("security.inter.broker.protocol", "PLAINTEXT").doc(
+            "Any value other than PLAINTEXT requires dohle.secret.file, with which nodes authenticate each other and \
+             encrypt their traffic.",
+        ),
+        text("authorizer.class.name", "").doc(
+            "Set to org.apache.kafka.metadata.authorizer.StandardAuthorizer to enforce ACLs. If empty, every client \
+             has full access unless the cluster is secured.",
+        ),
         text("super.users", "").doc("Users with full access, as semicolon-separated User:NAME entries."),
         unset("create.topic.policy.class.name", ValueType::Class).doc("Java class that can reject new topics."),
         unset("alter.config.policy.class.name", ValueType::Class).doc("Java class that can reject config changes."),
@@ -180,12 +221,8 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
         text("dohle.quorum.member", "auto").one_of(&["auto", "always", "never"]).doc(
             "Whether this controller is a quorum voter: always, never, or auto (if the quorum needs more voters).",
         ),
-        list("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512")
-            .one_of(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"])
-            .kafka_default("GSSAPI")
-            .doc("SASL mechanisms that clients may use. Kerberos (GSSAPI) is not supported."),
-        unset("sasl.jaas.config", ValueType::Password)
-            .doc("SASL login configuration in JAAS syntax. For SASL/PLAIN, it defines the users of a listener."),
+        class("principal.builder.class", "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder")
+            .doc("Java class that derives the principal of a client."),
         text("ssl.client.auth", "none")
             .one_of(&["none", "requested", "required"])
             .doc("Whether clients must present a TLS certificate."),
@@ -193,20 +230,23 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
             .one_of(&["TLSv1.2", "TLSv1.3"])
             .doc("TLS versions that clients may use."),
         list("ssl.cipher.suites", "").doc("Cipher suites that clients may use. If empty, any secure suite is allowed."),
-        text("ssl.keystore.type", "PEM").one_of(&["PEM"]).kafka_default("JKS").doc(
-            "Format of the private key and its certificates. Java key stores are not supported; convert a PKCS12 file \
-             to PEM with openssl.",
+        text("ssl.keystore.type", "PEM").one_of(STORE_TYPES).kafka_default("JKS").doc(
+            "Format of the key store. Dohle detects PEM and PKCS12 from the contents. A JKS file is rejected at \
+             startup, with the command that converts it.",
         ),
-        unset("ssl.keystore.location", ValueType::Text).doc("PEM file with the broker's private key and certificates."),
+        unset("ssl.keystore.location", ValueType::Text)
+            .doc("PEM or PKCS12 file with the broker's private key and certificates. It is reloaded when it changes."),
+        unset("ssl.keystore.password", ValueType::Password).doc("Password of a PKCS12 key store and of its key."),
         unset("ssl.keystore.key", ValueType::Password).doc("Private key of the broker, as inline PEM."),
         unset("ssl.keystore.certificate.chain", ValueType::Password).doc("Broker's certificate chain, as inline PEM."),
         unset("ssl.key.password", ValueType::Password).doc("Password of the private key, if it is encrypted."),
         text("ssl.truststore.type", "PEM")
-            .one_of(&["PEM"])
+            .one_of(STORE_TYPES)
             .kafka_default("JKS")
-            .doc("Format of the trusted certificates. Java trust stores are not supported."),
+            .doc("Format of the trust store. Dohle detects PEM and PKCS12 from the contents, and rejects JKS files."),
         unset("ssl.truststore.location", ValueType::Text)
-            .doc("PEM file with the CA certificates that are used to verify client certificates."),
+            .doc("PEM or PKCS12 file with the CAs that sign client certificates. It is reloaded when it changes."),
+        unset("ssl.truststore.password", ValueType::Password).doc("Password of a PKCS12 trust store."),
         unset("ssl.truststore.certificates", ValueType::Password).doc("Trusted CA certificates, as inline PEM."),
     ],
 );

@@ -8,7 +8,7 @@ use super::key_name::{KeyName, key};
 use super::listener::{ADMIN_PORT, Address, ListenerConfig, PEER_PORT, Protocol, parse_listener};
 use super::load::{ConfigFile, RawSetting, ResolvedConfig, load};
 use super::problem::{Origin, Problem, has_errors, sort};
-use super::unsupported_security;
+use super::{sasl, unsupported_security};
 
 const ROLES: KeyName<Vec<String>> = key!("process.roles");
 const LISTENERS: KeyName<Vec<String>> = key!("listeners");
@@ -26,9 +26,15 @@ const SEEDS: KeyName<Vec<String>> = key!("dohle.seeds");
 const QUORUM_VOTERS: KeyName<Vec<String>> = key!("controller.quorum.voters");
 const QUORUM_SERVERS: KeyName<Vec<String>> = key!("controller.quorum.bootstrap.servers");
 const INTER_BROKER_LISTENER: KeyName<String> = key!("inter.broker.listener.name");
+const INTER_BROKER_PROTOCOL: KeyName<String> = key!("security.inter.broker.protocol");
+const SECURE: KeyName<bool> = key!("dohle.secure");
+const SECRET_FILE: KeyName<String> = key!("dohle.secret.file");
 
 /// The data directory that is used if no key sets one.
 const DEFAULT_DATA_DIR: &str = "./dohle-data";
+/// The end of the error for a setting with which Kafka protects the connections between nodes.
+const PEER_SECRET_ADVICE: &str = "nodes authenticate each other with a secret file; create one with `dohle secret \
+     create`, and set dohle.secret.file on every node";
 /// The subdirectory of the data directory that stores partitions if `log.dirs` is empty.
 pub(crate) const LOG_SUBDIR: &str = "log";
 
@@ -53,6 +59,10 @@ pub struct NodeConfig {
     pub log_dirs: Vec<PathBuf>,
     /// The machine's host name, if known. Listeners that bind all interfaces advertise this name.
     pub hostname: Option<String>,
+    /// The configured path of the cluster's secret file.
+    pub secret_file: Option<PathBuf>,
+    /// Whether the node should lock its cluster, or `None` if the configuration does not say.
+    pub is_secure: Option<bool>,
     /// All settings, by key name.
     pub settings: ResolvedConfig,
 }
@@ -103,7 +113,11 @@ impl NodeConfig {
         let (data_dir, log_dirs) = validator.directories();
         let is_default = settings.optional_text(DATA_DIR).is_some() || data_dir == Path::new(DEFAULT_DATA_DIR);
         let legacy_data_dir = (!is_default).then(|| PathBuf::from(DEFAULT_DATA_DIR));
+        validator.check_inter_broker_protocol();
+        let is_secure = validator.is_secure(&listeners);
         validator.problems.extend(unsupported_security::validate(&settings));
+        validator.problems.extend(super::authorizer::validate(&settings));
+        validator.problems.extend(sasl::validate(&settings, &listeners, is_secure == Some(true)));
         let problems = validator.problems;
         let id = settings.optional_number(key!("node.id"));
         let node_id = id.map(|id| {
@@ -121,6 +135,8 @@ impl NodeConfig {
             legacy_data_dir,
             log_dirs,
             hostname: None,
+            secret_file: settings.optional_text(SECRET_FILE).map(PathBuf::from),
+            is_secure,
             settings,
         };
         (node, problems)
@@ -133,10 +149,10 @@ impl NodeConfig {
         Self { data_dir: data_dir.to_owned(), log_dirs, ..self.clone() }
     }
 
-    /// Converts all directory paths to absolute paths.
+    /// Converts the paths of the directories and the secret file to absolute paths.
     pub(crate) fn make_paths_absolute(&mut self, absolute: impl Fn(&Path) -> PathBuf) {
         let paths = self.log_dirs.iter_mut().chain(&mut self.legacy_data_dir).chain([&mut self.data_dir]);
-        paths.for_each(|path| *path = absolute(path));
+        paths.chain(&mut self.secret_file).for_each(|path| *path = absolute(path));
     }
 
     /// Returns the configured id for a new cluster, if any.
@@ -275,9 +291,6 @@ impl<'a> Validator<'a> {
         if listeners.is_empty() && !has_errors(&self.problems) {
             self.error(LISTENERS, "listeners has no client listener: add one, such as PLAINTEXT://:9092");
         }
-        for ListenerConfig { name, protocol, .. } in &listeners {
-            self.check_supported(name, *protocol);
-        }
         listeners
     }
 
@@ -331,31 +344,44 @@ impl<'a> Validator<'a> {
         mapped.map(|(_, protocol)| protocol.trim())
     }
 
-    /// Rejects a TLS or SASL listener. Neither is supported, and falling back to plaintext would let any client in.
-    fn check_supported(&mut self, listener: &str, protocol: Protocol) {
-        if protocol != Protocol::Plaintext {
+    /// Rejects a controller listener that is set to TLS or SASL, unless a secret protects the peer port instead.
+    fn check_controller_protocol(&mut self, listener: &str) {
+        if let Some(protocol) = self.secure_protocol(listener).filter(|_| !self.has_secret()) {
             self.error(
-                self.protocol_key(listener, LISTENERS),
-                format!(
-                    "listener {listener} is rejected: {protocol} is not supported yet; use PLAINTEXT, which accepts \
-                     every client, on a trusted network or behind an authenticating proxy"
-                ),
+                self.protocol_key(listener, CONTROLLER_LISTENERS),
+                format!("listener {listener} is rejected: instead of {protocol}, {PEER_SECRET_ADVICE}"),
             );
         }
     }
 
-    /// Rejects a controller listener that is set to TLS or SASL, because controllers only support plaintext.
-    fn check_controller_protocol(&mut self, listener: &str) {
-        let protocol = Protocol::from_name(self.mapped_protocol(listener).unwrap_or(listener));
-        if let Some(protocol) = protocol.filter(|protocol| *protocol != Protocol::Plaintext) {
-            self.error(
-                self.protocol_key(listener, CONTROLLER_LISTENERS),
-                format!(
-                    "listener {listener} is rejected: controllers use dohle.peer.listen, which does not support \
-                     {protocol}; map {listener} to PLAINTEXT and keep that port on a trusted network"
-                ),
-            );
+    /// Rejects TLS or SASL between brokers, unless a secret protects the peer port instead.
+    fn check_inter_broker_protocol(&mut self) {
+        let protocol = self.settings.text(INTER_BROKER_PROTOCOL);
+        if !protocol.is_empty() && !protocol.eq_ignore_ascii_case("PLAINTEXT") && !self.has_secret() {
+            let text = format!("{INTER_BROKER_PROTOCOL} is rejected: instead of {protocol}, {PEER_SECRET_ADVICE}");
+            self.error(INTER_BROKER_PROTOCOL, text);
         }
+    }
+
+    /// Returns a listener's protocol, unless it is PLAINTEXT.
+    fn secure_protocol(&self, listener: &str) -> Option<Protocol> {
+        let protocol = Protocol::from_name(self.mapped_protocol(listener).unwrap_or(listener));
+        protocol.filter(|protocol| *protocol != Protocol::Plaintext)
+    }
+
+    fn has_secret(&self) -> bool {
+        self.settings.boolean(SECURE) || self.settings.optional_text(SECRET_FILE).is_some()
+    }
+
+    /// Returns `dohle.secure`. A secret file implies it, unless the operator has configured security in Kafka's way.
+    fn is_secure(&self, listeners: &[ListenerConfig]) -> Option<bool> {
+        if *self.settings.origin(SECURE) != Origin::Default {
+            return Some(self.settings.boolean(SECURE));
+        }
+        let is_configured = !self.settings.text(key!("authorizer.class.name")).is_empty()
+            || listeners.iter().any(|listener| listener.protocol != Protocol::Plaintext)
+            || self.controller_listeners().iter().any(|name| self.secure_protocol(name).is_some());
+        self.has_secret().then_some(!is_configured)
     }
 
     /// Returns `listener.security.protocol.map` if it overrides the protocol in the listener's name, else `fallback`.

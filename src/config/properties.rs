@@ -6,6 +6,8 @@
 //!        two                  escapes: \t \n \r \f \uXXXX; \ before any other character yields that character
 //! ```
 
+use std::collections::BTreeMap;
+
 /// A key-value pair from a file, with its line number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
@@ -32,6 +34,12 @@ pub(super) fn parse(text: &str) -> (Vec<Entry>, Vec<SyntaxError>) {
         }
     }
     (entries, malformed)
+}
+
+/// Parses a client's properties file. Fails with the number of the first malformed line, whose text may be secret.
+pub(crate) fn parse_properties(text: &str) -> Result<BTreeMap<String, String>, usize> {
+    let (entries, malformed) = parse(text);
+    malformed.first().map_or(Ok(entries.into_iter().map(|it| (it.key, it.value)).collect()), |error| Err(error.line))
 }
 
 /// Returns the numbered lines with continuations joined, skipping comments and blank lines.

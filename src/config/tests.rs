@@ -163,7 +163,7 @@ fn all_problems_of_a_file_are_reported_with_their_lines() {
              log.segment.bytes=1 GiB\n\
              broken=\\u00\n\
              frobnicate=1\n\
-             principal.builder.class=com.example.Builder\n\
+             client.quota.callback.class=com.example.Quota\n\
              log.cleaner.min.cleanable.ratio=1.5\n\
              log.cleanup.policy=compact,forget\n\
              compression.gzip.level=0\n"
@@ -178,7 +178,7 @@ fn all_problems_of_a_file_are_reported_with_their_lines() {
          server.properties:8\nserver.properties:10: log.segment.bytes = \"1 GiB\": expected a whole number, at least \
          1048576\nserver.properties:11: invalid escape \\u00: expected four hexadecimal digits after \
          \\u\nserver.properties:12: unknown key \"frobnicate\"; run `dohle config list` to see all \
-         keys\nserver.properties:13: warning: principal.builder.class is ignored: Dohle cannot load Java \
+         keys\nserver.properties:13: warning: client.quota.callback.class is ignored: Dohle cannot load Java \
          classes\nserver.properties:14: log.cleaner.min.cleanable.ratio = \"1.5\": expected a number from 0 to \
          1\nserver.properties:15: log.cleanup.policy = \"compact,forget\": expected a comma-separated list of delete \
          or compact\nserver.properties:16: compression.gzip.level = \"0\": expected a whole number from 1 to 9, or \
@@ -213,12 +213,10 @@ fn accepts_per_listener_security_keys() {
              listener.name.external.ssl.keystore.password=secret\n\
              listener.name.external.num.partitions=3\n"
         ),
-        "server.properties:1: note: listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config is ignored: TLS, SASL and \
-         authorization are not supported yet\nserver.properties:2: ssl.client.auth = \"maybe\": expected none, \
-         requested or required\nserver.properties:3: note: listener.name.external.ssl.keystore.password is ignored: \
-         TLS is not supported yet, and will not use Java key stores\nserver.properties:4: unknown key \
+        "server.properties:2: ssl.client.auth = \"maybe\": expected none, \
+         requested or required\nserver.properties:4: unknown key \
          \"listener.name.external.num.partitions\"; run `dohle config list` to see all keys\nserver.properties: \
-         invalid (2 errors, 0 warnings, 2 notes)\n"
+         invalid (2 errors, 0 warnings, 0 notes)\n"
     );
 }
 
@@ -335,9 +333,7 @@ fn unknown_variables_are_errors_only_with_the_dohle_prefix() {
          \"num.partition\": did you mean num.partitions?\nKAFKA_HEAP_OPTS: note: KAFKA_HEAP_OPTS is ignored: Dohle \
          does not run on a JVM\nKAFKA_KAFKA_METRICS_REPORTERS: warning: kafka.metrics.reporters is ignored: Dohle \
          cannot load Java classes; scrape /metrics on the admin port with \
-         Prometheus\nKAFKA_LISTENER_NAME_SASL__SSL_SCRAM___SHA___512_SASL_JAAS_CONFIG: note: \
-         listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config is ignored: TLS, SASL and authorization are not \
-         supported yet\nKAFKA_MANAGER_COLOUR: warning: unknown key \"manager.colour\"; run `dohle config list` to see \
+         Prometheus\nKAFKA_MANAGER_COLOUR: warning: unknown key \"manager.colour\"; run `dohle config list` to see \
          all keys\nKAFKA_ZOOKEEPER_CONNECT: warning: zookeeper.connect is ignored: nodes discover each other through \
          dohle.seeds\n"
     );
@@ -438,7 +434,7 @@ fn listeners_have_names_protocols_and_advertised_addresses() {
          advertised.listeners=EXTERNAL://kafka.example.com:443,10.0.0.3:9092\n",
     );
     let (rejected, node) = output.split_at(output.find("node Some").expect("the output describes the node"));
-    assert_eq!(rejected.matches(" is rejected: ").count(), 2, "{rejected}");
+    assert_eq!(rejected.matches(" is rejected: ").count(), 0, "{rejected}");
     assert_eq!(
         node,
         "node Some(2), controller true, broker true, \
@@ -507,25 +503,14 @@ fn controller_only_node_has_no_client_listeners() {
 #[test]
 fn rejects_unsupported_security_unless_disabled() {
     let rejected = [
-        ("listeners=SASL_SSL://:9092\n", ":1: listener SASL_SSL is rejected: "),
-        (
-            "listeners=OUTSIDE://:9092\nlistener.security.protocol.map=OUTSIDE:SSL\n",
-            ":2: listener OUTSIDE is rejected: ",
-        ),
         (
             "process.roles=controller\ncontroller.listener.names=OURS\nlistener.security.protocol.map=OURS:SASL_SSL\n",
             ":3: listener OURS is rejected: ",
         ),
         ("controller.listener.names=SSL\n", ":1: listener SSL is rejected: "),
         ("security.inter.broker.protocol=SSL\n", ":1: security.inter.broker.protocol is rejected: "),
-        (
-            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n",
-            ":1: authorizer.class.name is rejected: ",
-        ),
         ("authorizer.class.name=com.example.Doorman\n", ":1: authorizer.class.name is rejected: "),
-        ("super.users=User:admin\n", ":1: super.users is rejected: "),
-        ("ssl.client.auth=required\n", ":1: ssl.client.auth is rejected: "),
-        ("listener.name.outside.ssl.client.auth=required\n", ":1: listener.name.outside.ssl.client.auth is rejected: "),
+        ("super.users=User:root;admin\n", ":1: super.users is rejected: "),
         ("create.topic.policy.class.name=com.example.Policy\n", ":1: create.topic.policy.class.name is rejected: "),
         ("alter.config.policy.class.name=com.example.Policy\n", ":1: alter.config.policy.class.name is rejected: "),
     ];
@@ -622,10 +607,11 @@ fn explain_shows_description_value_and_origin() {
     );
     let aliases = "aliases   --node-id, DOHLE_NODE_ID, KAFKA_NODE_ID, broker.id\n";
     assert!(describe("node.id").contains(aliases), "{}", describe("node.id"));
-    let unsupported = "\n  unsupported  authorization is not supported yet, so every client has full access\n";
-    assert!(describe("authorizer.class.name").contains(unsupported), "{}", describe("authorizer.class.name"));
-    let no_effect = "value        [hidden], set by server.properties:3\n  unsupported  TLS, SASL and authorization";
-    assert!(describe("sasl.jaas.config").contains(no_effect), "{}", describe("sasl.jaas.config"));
+    assert!(!describe("authorizer.class.name").contains("unsupported"), "{}", describe("authorizer.class.name"));
+    let hidden = "value     [hidden], set by server.properties:3\n";
+    assert!(describe("sasl.jaas.config").contains(hidden), "{}", describe("sasl.jaas.config"));
+    let no_effect = describe("delegation.token.max.lifetime.ms");
+    assert!(no_effect.contains("unsupported  delegation tokens"), "{no_effect}");
     let second_entry = "\n\nmin.insync.replicas\n";
     assert!(describe("min.insync.replicas").contains(second_entry), "expected a server entry and a topic entry");
     let ignored = "zookeeper.connect is ignored: nodes discover each other through dohle.seeds\n";

@@ -1,7 +1,7 @@
 //! Writes the first metadata records of a new cluster, and the first record of each new active controller.
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, features};
+use super::{Rejection, RejectionCode, SetSecurityStage, features, users};
 use crate::base::ids::{BootstrapId, BrokerEpoch, ClusterIdentity, ControllerEpoch, DirectoryId, NodeId, ProducerId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::ConfigScope;
@@ -16,6 +16,8 @@ pub struct CreateCluster {
     /// Cluster-wide settings that override each node's configuration file. They ensure, for example, that partition
     /// leaders and the controller use the same `min.insync.replicas`. See replication rule R7.
     pub configs: Vec<(String, String)>,
+    /// The stage and the `admin` user of a cluster that is secure from its first record, and so is never open.
+    pub security: Option<SetSecurityStage>,
 }
 
 pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> Result<(), Rejection> {
@@ -31,7 +33,12 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
         let next = first_producer_id(bootstrap);
         draft.record(MetadataRecord::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next });
     }
+    if request.security.is_some() {
+        // The initial voters all have the cluster's secret, which only releases that support this level can use.
+        level = level.max(FeatureLevel::SECURITY);
+    }
     draft.record(MetadataRecord::FeatureLevelSet { level });
+    request.security.iter().try_for_each(|security| users::set_stage(draft, security))?;
     for (node, directory) in &request.initial_voters {
         draft.record(MetadataRecord::NodeIdAllocated { node: *node, directory: *directory });
     }

@@ -3,6 +3,8 @@
 //! Decoding never panics: invalid input gives an error that names the bad field. Commands that a controller only
 //! submits to itself, such as `CreateCluster`, `Activate` and `Fence`, have no encoding.
 
+mod security;
+
 use super::{
     AdoptStrays, AlterConfigs, AlterPartition, AlterPartitions, AlterReassignments, AlteredConfig, AlteredPartition,
     Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, CreatedTopic,
@@ -34,11 +36,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::AllocateNodeId { directory } => {
             Request::AllocateNodeId(proto::AllocateNodeId { directory_id: id(directory.0) })
         }
-        Command::Register(it) => Request::Register(proto::Register {
-            cluster_id: id(it.cluster.0),
-            previous_epoch: it.previous_epoch.map(|epoch| epoch.0),
-            registration: Some(encode_registration(it.node, BrokerEpoch(0), &it.registration)),
-        }),
+        Command::Register(it) => Request::Register(encode_register(it)),
         Command::Unfence(it) => {
             let (node_id, broker_epoch, applied_index) = (it.node.0, it.epoch.0, it.applied.0);
             Request::Unfence(proto::Unfence { node_id, broker_epoch, applied_index })
@@ -52,11 +50,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::ReportDiskSize { node, epoch, bytes } => {
             Request::ReportDiskSize(proto::ReportDiskSize { node_id: node.0, broker_epoch: epoch.0, bytes: *bytes })
         }
-        Command::ReportFull(it) => Request::ReportFullLogDirs(proto::ReportFullLogDirs {
-            node_id: it.node.0,
-            broker_epoch: it.epoch.0,
-            log_dirs: it.log_dirs.clone(),
-        }),
+        Command::ReportFull(it) => Request::ReportFullLogDirs(encode_report_full(it)),
         Command::ReportLogEnds { node, epoch, log_ends } => {
             Request::ReportLogEnds(encode_report(*node, *epoch, encode_log_ends(log_ends)))
         }
@@ -96,6 +90,11 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::AllocateProducerIds { node, epoch } => {
             Request::AllocateProducerIds(proto::AllocateProducerIds { node_id: node.0, broker_epoch: epoch.0 })
         }
+        Command::CreateAcls(it) => security::encode_create_acls(it),
+        Command::DeleteAcls(it) => security::encode_delete_acls(it),
+        Command::AlterUsers(it) => security::encode_alter_users(it),
+        Command::AlterQuotas(it) => security::encode_alter_quotas(it),
+        Command::SetSecurityStage(it) => security::encode_set_stage(it),
     })
 }
 
@@ -161,6 +160,11 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::AllocateProducerIds(it) => {
             Command::AllocateProducerIds { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
         }
+        Request::CreateAcls(it) => security::decode_create_acls(it)?,
+        Request::DeleteAcls(it) => security::decode_delete_acls(it)?,
+        Request::AlterUsers(it) => security::decode_alter_users(it)?,
+        Request::AlterQuotas(it) => security::decode_alter_quotas(it)?,
+        Request::SetSecurityStage(it) => security::decode_set_stage(it)?,
     })
 }
 
@@ -203,6 +207,8 @@ pub fn encode_reply(reply: &Reply) -> Kind {
             Kind::AlteredConfigs(proto::AlteredConfigs { resources: resources.iter().map(convert).collect() })
         }
         Reply::ProducerIds(block) => Kind::ProducerIds(proto::ProducerIds { first: block.first.0, len: block.len }),
+        Reply::Outcomes(outcomes) => security::encode_outcomes(outcomes),
+        Reply::DeletedAcls(filters) => security::encode_deleted_acls(filters),
     }
 }
 
@@ -251,6 +257,8 @@ pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejectio
             Reply::AlteredConfigs(it.resources.into_iter().map(convert).collect::<Result<_, _>>()?)
         }
         Kind::ProducerIds(it) => Reply::ProducerIds(ProducerIdBlock { first: ProducerId(it.first), len: it.len }),
+        Kind::Outcomes(it) => security::decode_outcomes(it)?,
+        Kind::DeletedAcls(it) => security::decode_deleted_acls(it)?,
     }))
 }
 
@@ -269,6 +277,18 @@ fn encode_outcome(outcome: &Result<(), Rejection>) -> Option<proto::Rejection> {
 
 fn decode_outcome(error: Option<proto::Rejection>) -> Result<Result<(), Rejection>, MalformedRecord> {
     Ok(error.map(decode_rejection).transpose()?.map_or(Ok(()), Err))
+}
+
+fn encode_report_full(it: &ReportFull) -> proto::ReportFullLogDirs {
+    proto::ReportFullLogDirs { node_id: it.node.0, broker_epoch: it.epoch.0, log_dirs: it.log_dirs.clone() }
+}
+
+fn encode_register(it: &Register) -> proto::Register {
+    proto::Register {
+        cluster_id: id(it.cluster.0),
+        previous_epoch: it.previous_epoch.map(|epoch| epoch.0),
+        registration: Some(encode_registration(it.node, BrokerEpoch(0), &it.registration)),
+    }
 }
 
 fn decode_register(it: proto::Register) -> Result<Register, MalformedRecord> {

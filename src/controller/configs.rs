@@ -6,10 +6,12 @@ use super::draft::{Changes, Draft};
 use super::elections::update_topic;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{NodeId, TopicId};
+use crate::config::listener::Protocol;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
     CLUSTER_DURABILITY, ConfigScope, Configs, DURABILITY, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION,
 };
+use crate::metadata::security::SecurityStage;
 use crate::metadata::topics::check_name;
 use std::collections::BTreeMap;
 
@@ -117,12 +119,26 @@ fn new_values(
     }
     for (key, value) in &values {
         validate(draft, scope, key, value.as_deref())?;
+        if value.is_some() && (key.starts_with("ssl.") || key.contains(".ssl.")) && uses_tls(draft, scope) {
+            return Err(RejectionCode::InvalidConfig.because(format!(
+                "Cannot update {key} dynamically; replace the certificate files, which the broker reloads by itself, \
+                 or change its configuration and restart it"
+            )));
+        }
     }
     let kept = draft.image().configs().entries(scope).filter(|(key, _)| !values.contains_key(*key));
     let updated = values.iter().filter_map(|(key, value)| Some((key.as_str(), value.as_deref()?)));
     (draft.env.check_combined)(scope, &kept.chain(updated).collect())
         .map_err(|reason| RejectionCode::InvalidConfig.because(reason))?;
     Ok(values)
+}
+
+/// Returns whether the scope is a broker that uses TLS. Other brokers accept `ssl.*` keys without effect, as in Kafka.
+fn uses_tls(draft: &Draft<'_>, scope: &ConfigScope) -> bool {
+    let ConfigScope::Node(node) = scope else { return false };
+    let mut listeners = draft.registered(*node).into_iter().flat_map(|node| &node.registration.listeners);
+    draft.image().security_stage() > SecurityStage::Open
+        || listeners.any(|listener| matches!(listener.protocol, Protocol::Ssl | Protocol::SaslSsl))
 }
 
 fn find_scope(draft: &Draft<'_>, target: &ConfigTarget) -> Result<ConfigScope, Rejection> {

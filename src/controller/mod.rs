@@ -31,6 +31,11 @@ mod isr;
 mod bootstrap;
 mod nodes;
 
+mod acls;
+mod quotas;
+mod security;
+mod users;
+
 mod configs;
 mod features;
 mod partitions;
@@ -47,6 +52,7 @@ pub mod codec;
 #[cfg(test)]
 mod tests;
 
+pub use acls::{CreateAcls, DeleteAcls};
 pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
 pub use draft::{ConfigValues, ControllerLevel, Defaults, Env};
@@ -58,14 +64,18 @@ pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, Take
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportFull, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
 pub(crate) use planner::{plan, plan_replication, plan_with_sizes};
+pub use quotas::{AlterQuotas, QuotaAlteration};
 pub use reassignments::{AlterReassignments, Reassignment};
 pub use rejection::{PartitionOutcome, Rejection, RejectionCode};
+pub(crate) use security::check_acl_version;
 pub use strays::AdoptStrays;
 pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicNameOrId, TopicSummary};
+pub use users::{AlterUsers, SetSecurityStage, UserAlteration};
 
 use std::sync::Arc;
 
 use crate::base::ids::{BrokerEpoch, DirectoryId, NodeId, TopicId};
+use crate::metadata::acls::Acl;
 use crate::metadata::nodes::{LogEnds, Strays};
 use crate::metadata::{Image, MetadataRecord};
 use draft::Draft;
@@ -142,6 +152,12 @@ pub enum Command {
         node: NodeId,
         epoch: BrokerEpoch,
     },
+
+    CreateAcls(CreateAcls),
+    DeleteAcls(DeleteAcls),
+    AlterUsers(AlterUsers),
+    AlterQuotas(AlterQuotas),
+    SetSecurityStage(SetSecurityStage),
 }
 
 /// The response to a [`Command`] that was not rejected as a whole.
@@ -167,6 +183,10 @@ pub enum Reply {
     PartitionOutcomes(Vec<PartitionOutcome>),
     AlteredConfigs(Vec<AlteredConfig>),
     ProducerIds(ProducerIdBlock),
+    /// The response to `CreateAcls`, `AlterUsers` and `AlterQuotas`: the result of each item, in request order.
+    Outcomes(Vec<Result<(), Rejection>>),
+    /// The ACLs that each filter deleted, in request order.
+    DeletedAcls(Vec<Result<Vec<Acl>, Rejection>>),
 }
 
 /// The result of a command: the records to write, and the reply to send once they are committed.
@@ -235,5 +255,10 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::AllocateProducerIds { node, epoch } => {
             nodes::allocate_producer_ids(draft, *node, *epoch).map(Reply::ProducerIds)
         }
+        Command::CreateAcls(request) => acls::create(draft, request).map(Reply::Outcomes),
+        Command::DeleteAcls(request) => acls::delete(draft, request).map(Reply::DeletedAcls),
+        Command::AlterUsers(request) => users::alter(draft, request).map(Reply::Outcomes),
+        Command::AlterQuotas(request) => quotas::alter(draft, request).map(Reply::Outcomes),
+        Command::SetSecurityStage(request) => users::set_stage(draft, request).map(|()| Reply::Done),
     }
 }

@@ -50,6 +50,8 @@ macro_rules! rejection_codes {
 
 rejection_codes! {
     UnknownTopicOrPartition = 3 "UNKNOWN_TOPIC_OR_PARTITION",
+    // Kafka has no such error. A client sees it only after the broker has given up authorizing the request again.
+    StaleAcls = 7 "REQUEST_TIMED_OUT",
     BrokerNotAvailable = 8 "BROKER_NOT_AVAILABLE",
     InvalidTopic = 17 "INVALID_TOPIC_EXCEPTION",
     UnsupportedVersion = 35 "UNSUPPORTED_VERSION",
@@ -67,7 +69,9 @@ rejection_codes! {
     EligibleLeadersNotAvailable = 83 "ELIGIBLE_LEADERS_NOT_AVAILABLE",
     ElectionNotNeeded = 84 "ELECTION_NOT_NEEDED",
     NoReassignmentInProgress = 85 "NO_REASSIGNMENT_IN_PROGRESS",
+    ResourceNotFound = 91 "RESOURCE_NOT_FOUND",
     DuplicateResource = 92 "DUPLICATE_RESOURCE",
+    UnacceptableCredential = 93 "UNACCEPTABLE_CREDENTIAL",
     InvalidUpdateVersion = 95 "INVALID_UPDATE_VERSION",
     UnknownTopicId = 100 "UNKNOWN_TOPIC_ID",
     DuplicateBrokerRegistration = 101 "DUPLICATE_BROKER_REGISTRATION",

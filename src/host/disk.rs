@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -40,6 +40,17 @@ impl Disk for SystemDisk {
         };
         let file = options.open(path)?;
         Ok(Arc::new(OpenFile { file, fallback: OnceLock::new(), fallback_logged: Arc::clone(&self.fallback_logged) }))
+    }
+
+    fn create_private(&self, path: &Path, template: &Path) -> io::Result<Arc<dyn File>> {
+        let file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+        // This fails if there is no template, or if the caller may not give files away.
+        drop(fs::metadata(template).and_then(|template| fchown(&file, Some(template.uid()), Some(template.gid()))));
+        Ok(Arc::new(OpenFile { file, fallback: OnceLock::new(), fallback_logged: Arc::clone(&self.fallback_logged) }))
+    }
+
+    fn make_dir_private(&self, dir: &Path) -> io::Result<()> {
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {

@@ -2,15 +2,17 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::base::disk::{FileRange, truncated_error};
 use crate::base::executor::BoxFuture;
+use crate::base::limits::LISTEN_BACKLOG;
 use crate::base::network::{ByteStream, Connection, DetachedStream, Listener, Network, poll_copy};
 
 pub(super) struct TcpNetwork;
@@ -22,7 +24,7 @@ impl Network for TcpNetwork {
                 Some(port) => bind_wildcard(port).await?,
                 None => TcpListener::bind(address).await?,
             };
-            Ok(Box::new(listener) as Box<dyn Listener>)
+            Ok(Box::new(raise_backlog(listener)?) as Box<dyn Listener>)
         })
     }
 
@@ -52,6 +54,11 @@ async fn bind_wildcard(port: &str) -> io::Result<TcpListener> {
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => TcpListener::bind(format!("0.0.0.0:{port}")).await,
         bound => bound,
     }
+}
+
+/// Calls `listen` again, because `TcpListener::bind` has no parameter for the backlog.
+fn raise_backlog(listener: TcpListener) -> io::Result<TcpListener> {
+    TcpSocket::from_std_stream(OwnedFd::from(listener.into_std()?).into()).listen(LISTEN_BACKLOG)
 }
 
 impl Listener for TcpListener {

@@ -3,14 +3,18 @@
 //! Each record is validated: its epochs must follow the previous ones, and whatever it refers to must exist. An invalid
 //! record comes from a bug or a damaged disk, so the node stops and reports its log index.
 
+use super::acls::Acl;
 use super::codec::MetadataError;
 use super::configs::{self, ConfigScope};
 use super::features::Feature;
 use super::image::{ActiveController, Cluster};
 use super::nodes::{Node, NodeState, Registration, node_id_digest};
 use super::partitions::Partition;
+use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 use super::record::{FeatureLevel, MetadataBatch, MetadataRecord, PartitionChange};
+use super::security::SecurityStage;
 use super::topics::{Topic, partition_digest, tombstone_digest};
+use super::users::{ScramCredential, ScramMechanism};
 use super::{Delta, Image};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId};
@@ -116,6 +120,13 @@ impl Image {
                 self.change_cluster(|it| it.next_producer_id = *next);
                 Ok(())
             }
+            MetadataRecord::AclCreated { acl } => self.create_acl(acl),
+            MetadataRecord::AclDeleted { acl } => self.delete_acl(acl),
+            MetadataRecord::CredentialChanged { user, mechanism, credential } => {
+                self.set_credential(user, *mechanism, credential.as_ref())
+            }
+            MetadataRecord::QuotaChanged { entity, kind, value } => self.set_quota(entity, *kind, *value),
+            MetadataRecord::SecurityStageSet { stage } => self.set_security_stage(*stage),
         }
     }
 
@@ -289,6 +300,44 @@ impl Image {
         for value in [before.as_deref(), value].into_iter().flatten() {
             self.hash.toggle(configs::digest(scope, key, value));
         }
+        Ok(())
+    }
+
+    fn create_acl(&mut self, acl: &Acl) -> Result<(), Violation> {
+        self.hash.toggle(acl.digest());
+        require(Arc::make_mut(&mut self.acls).insert(acl.clone()), "the ACL already exists")
+    }
+
+    fn delete_acl(&mut self, acl: &Acl) -> Result<(), Violation> {
+        self.hash.toggle(acl.digest());
+        require(Arc::make_mut(&mut self.acls).remove(acl), "no such ACL")
+    }
+
+    fn set_credential(
+        &mut self,
+        user: &str,
+        mechanism: ScramMechanism,
+        credential: Option<&ScramCredential>,
+    ) -> Result<(), Violation> {
+        let before = Arc::make_mut(&mut self.users).replace(user, mechanism, credential.cloned());
+        for credential in [before.as_ref(), credential].into_iter().flatten() {
+            self.hash.toggle(credential.digest(user, mechanism));
+        }
+        require(before.is_some() || credential.is_some(), "no such credential")
+    }
+
+    fn set_quota(&mut self, entity: &QuotaEntity, kind: QuotaKind, value: Option<QuotaValue>) -> Result<(), Violation> {
+        require(value.is_none_or(|value| value.0.is_finite() && value.0 > 0.0), "the quota is not a positive number")?;
+        let before = Arc::make_mut(&mut self.quotas).replace(entity, kind, value);
+        for value in [before, value].into_iter().flatten() {
+            self.hash.toggle(entity.digest(kind, value));
+        }
+        require(before.is_some() || value.is_some(), "no such quota")
+    }
+
+    fn set_security_stage(&mut self, stage: SecurityStage) -> Result<(), Violation> {
+        require(stage > self.cluster.security_stage, "the security stage did not increase")?;
+        self.change_cluster(|it| it.security_stage = stage);
         Ok(())
     }
 

@@ -11,6 +11,11 @@ use super::configs::ConfigScope;
 use super::features::Feature;
 use super::nodes::{BootKind, BrokerEndpoint, LogEnds, Registration, StrayTopic, Strays};
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
+use super::security::AclVersion;
+use super::security_codec::{
+    credential_record, decode_acl, decode_credential_record, decode_quota_record, decode_stage, encode_acl,
+    quota_record,
+};
 use super::{StateHash, columns};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
@@ -69,19 +74,13 @@ pub enum MalformedRecord {
 /// Encodes a batch for the metadata log.
 pub fn encode(batch: &MetadataBatch) -> Bytes {
     let MetadataHeader { controller_epoch, sequence, wall, state_hash, feature_level, origins } = &batch.header;
-    let origins = origins.iter().map(|origin| proto::Origin {
-        principal: origin.principal.clone(),
-        api: origin.api.clone(),
-        client_id: origin.client_id.clone(),
-        records: origin.record_count,
-    });
     let message = proto::Batch {
         controller_epoch: controller_epoch.0,
         sequence: *sequence,
         timestamp_ms: wall.0,
         state_hash: state_hash.0,
         feature_level: feature_level.0,
-        origins: origins.collect(),
+        origins: origins.iter().map(encode_origin).collect(),
         records: batch.records.iter().map(encode_record).collect(),
     };
     message.encode_to_vec().into()
@@ -95,21 +94,30 @@ pub fn decode(at: MetadataIndex, bytes: Bytes) -> Result<MetadataBatch, Metadata
     if feature_level > FeatureLevel::MAX {
         return Err(MetadataError::TooNew { at, level: feature_level });
     }
-    let origins = message.origins.into_iter().map(|origin| RecordOrigin {
-        principal: origin.principal,
-        api: origin.api,
-        client_id: origin.client_id,
-        record_count: origin.records,
-    });
     let header = MetadataHeader {
         controller_epoch: ControllerEpoch(message.controller_epoch),
         sequence: message.sequence,
         wall: WallMillis(message.timestamp_ms),
         state_hash: StateHash(message.state_hash),
         feature_level,
-        origins: origins.collect(),
+        origins: message.origins.into_iter().map(decode_origin).collect(),
     };
     Ok(MetadataBatch { header, records: decode_records(at, message.records)? })
+}
+
+pub(crate) fn encode_origin(origin: &RecordOrigin) -> proto::Origin {
+    proto::Origin {
+        principal: origin.principal.clone(),
+        api: origin.api.clone(),
+        client_id: origin.client_id.clone(),
+        records: origin.record_count,
+        acl_version: origin.acl_version.map(|version| version.0),
+    }
+}
+
+pub(crate) fn decode_origin(origin: proto::Origin) -> RecordOrigin {
+    let proto::Origin { principal, api, client_id, records, acl_version } = origin;
+    RecordOrigin { principal, api, client_id, record_count: records, acl_version: acl_version.map(AclVersion) }
 }
 
 /// Encodes one chunk of a snapshot's records, for storage or transfer.
@@ -133,74 +141,72 @@ fn decode_records(
 }
 
 fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
+    use MetadataRecord::*;
     let kind = match record {
-        MetadataRecord::ClusterCreated { cluster } => {
+        ClusterCreated { cluster } => {
             Kind::ClusterBootstrapped(proto::ClusterBootstrapped { cluster_id: id(cluster.0) })
         }
-        MetadataRecord::FeatureLevelSet { level } => Kind::FeatureLevelSet(proto::FeatureLevelSet { level: level.0 }),
-        MetadataRecord::FeatureSet { feature, level } => {
+        FeatureLevelSet { level } => Kind::FeatureLevelSet(proto::FeatureLevelSet { level: level.0 }),
+        FeatureSet { feature, level } => {
             Kind::FeatureSet(proto::FeatureSet { feature: (*feature).to_owned(), level: (*level).into() })
         }
-        MetadataRecord::ControllerActivated { node, epoch, activation } => {
+        ControllerActivated { node, epoch, activation } => {
             let (node_id, controller_epoch, activation_count) = (node.0, epoch.0, activation.0);
             Kind::ControllerActivated(proto::ControllerActivated { node_id, controller_epoch, activation_count })
         }
-        MetadataRecord::NodeIdAllocated { node, directory } => {
+        NodeIdAllocated { node, directory } => {
             Kind::NodeIdAllocated(proto::NodeIdAllocated { node_id: node.0, directory_id: id(directory.0) })
         }
-        MetadataRecord::NodeRegistered { node, epoch, at, registration } => {
+        NodeRegistered { node, epoch, at, registration } => {
             let registration = encode_registration(*node, *epoch, registration);
             Kind::NodeRegistered(proto::NodeRegistered { registered_ms: at.0, ..registration })
         }
-        MetadataRecord::NodeFenced { node, epoch } => {
-            Kind::NodeFenced(proto::NodeFenced { node_id: node.0, broker_epoch: epoch.0 })
-        }
-        MetadataRecord::NodeUnfenced { node, epoch } => {
+        NodeFenced { node, epoch } => Kind::NodeFenced(proto::NodeFenced { node_id: node.0, broker_epoch: epoch.0 }),
+        NodeUnfenced { node, epoch } => {
             Kind::NodeUnfenced(proto::NodeUnfenced { node_id: node.0, broker_epoch: epoch.0 })
         }
-        MetadataRecord::NodeShuttingDown { node, epoch } => {
+        NodeShuttingDown { node, epoch } => {
             Kind::NodeShuttingDown(proto::NodeShuttingDown { node_id: node.0, broker_epoch: epoch.0 })
         }
-        MetadataRecord::NodeDraining { node, draining } => {
+        NodeDraining { node, draining } => {
             Kind::NodeDraining(proto::NodeDraining { node_id: node.0, draining: *draining })
         }
-        MetadataRecord::NodeFull { node, epoch, log_dirs } => {
+        NodeFull { node, epoch, log_dirs } => {
             let (node_id, broker_epoch, log_dirs) = (node.0, epoch.0, log_dirs.clone());
             Kind::NodeLogDirsFull(proto::NodeLogDirsFull { node_id, broker_epoch, log_dirs })
         }
-        MetadataRecord::NodeDiskSize { node, bytes } => {
-            Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes })
-        }
-        MetadataRecord::NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
-        MetadataRecord::NodeLogEnds { node, log_ends } => {
-            Kind::NodeLogEnds(node_logs(*node, encode_log_ends(log_ends)))
-        }
-        MetadataRecord::TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
-        MetadataRecord::NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
-        MetadataRecord::TopicCreated { topic, name } => {
+        NodeDiskSize { node, bytes } => Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes }),
+        NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
+        NodeLogEnds { node, log_ends } => Kind::NodeLogEnds(node_logs(*node, encode_log_ends(log_ends))),
+        TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
+        NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
+        TopicCreated { topic, name } => {
             Kind::TopicCreated(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
         }
-        MetadataRecord::TopicDeleted { topic } => Kind::TopicDeleted(proto::TopicDeleted { topic_id: id(topic.0) }),
-        MetadataRecord::PartitionsCreated { topic, first, partitions } => {
+        TopicDeleted { topic } => Kind::TopicDeleted(proto::TopicDeleted { topic_id: id(topic.0) }),
+        PartitionsCreated { topic, first, partitions } => {
             Kind::PartitionsCreated(columns::encode_created(id(topic.0), *first, partitions))
         }
-        MetadataRecord::PartitionsChanged { topic, changes } => {
-            Kind::PartitionsChanged(columns::encode_changed(id(topic.0), changes))
-        }
-        MetadataRecord::PartitionsReassigned { topic, partitions } => {
+        PartitionsChanged { topic, changes } => Kind::PartitionsChanged(columns::encode_changed(id(topic.0), changes)),
+        PartitionsReassigned { topic, partitions } => {
             Kind::PartitionsReassigned(columns::encode_reassigned(id(topic.0), partitions))
         }
-        MetadataRecord::ConfigSet { scope, key, value } => {
+        ConfigSet { scope, key, value } => {
             let scope = Some(encode_scope(scope));
             Kind::ConfigSet(proto::ConfigSet { scope, key: key.clone(), value: value.clone() })
         }
-        MetadataRecord::ConfigUnset { scope, key } => {
+        ConfigUnset { scope, key } => {
             Kind::ConfigUnset(proto::ConfigUnset { scope: Some(encode_scope(scope)), key: key.clone() })
         }
-        MetadataRecord::ProducerIdsAllocated { node, epoch, next } => {
+        ProducerIdsAllocated { node, epoch, next } => {
             let (node_id, broker_epoch, next_producer_id) = (node.0, epoch.0, next.0);
             Kind::ProducerIdsAllocated(proto::ProducerIdsAllocated { node_id, broker_epoch, next_producer_id })
         }
+        AclCreated { acl } => Kind::AclCreated(encode_acl(acl)),
+        AclDeleted { acl } => Kind::AclDeleted(encode_acl(acl)),
+        CredentialChanged { user, mechanism, credential } => credential_record(user, *mechanism, credential.as_ref()),
+        QuotaChanged { entity, kind, value } => quota_record(entity, *kind, *value),
+        SecurityStageSet { stage } => Kind::SecurityStageSet(stage.code()),
     };
     proto::MetadataRecord { metadata_record: Some(kind) }
 }
@@ -214,74 +220,69 @@ fn encode_tombstones(topics: &[TopicId]) -> proto::TopicTombstones {
 }
 
 fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, MalformedRecord> {
+    use MetadataRecord::*;
     Ok(match record.metadata_record.ok_or(MalformedRecord::UnknownKind)? {
-        Kind::ClusterBootstrapped(it) => {
-            MetadataRecord::ClusterCreated { cluster: ClusterId(uuid(&it.cluster_id, "cluster_id")?) }
-        }
-        Kind::FeatureLevelSet(it) => MetadataRecord::FeatureLevelSet { level: FeatureLevel(it.level) },
-        Kind::FeatureSet(it) => MetadataRecord::FeatureSet {
+        Kind::ClusterBootstrapped(it) => ClusterCreated { cluster: ClusterId(uuid(&it.cluster_id, "cluster_id")?) },
+        Kind::FeatureLevelSet(it) => FeatureLevelSet { level: FeatureLevel(it.level) },
+        Kind::FeatureSet(it) => FeatureSet {
             feature: Feature::named(&it.feature).ok_or(MalformedRecord::UnknownValue("feature"))?.name,
             level: it.level.try_into().map_err(|_| MalformedRecord::OutOfRange("level"))?,
         },
         Kind::ControllerActivated(it) => {
             let (node, epoch) = (NodeId(it.node_id), ControllerEpoch(it.controller_epoch));
-            MetadataRecord::ControllerActivated { node, epoch, activation: Activation(it.activation_count) }
+            ControllerActivated { node, epoch, activation: Activation(it.activation_count) }
         }
-        Kind::NodeIdAllocated(it) => MetadataRecord::NodeIdAllocated {
+        Kind::NodeIdAllocated(it) => NodeIdAllocated {
             node: NodeId(it.node_id),
             directory: DirectoryId(uuid(&it.directory_id, "directory_id")?),
         },
-        Kind::NodeRegistered(it) => MetadataRecord::NodeRegistered {
+        Kind::NodeRegistered(it) => NodeRegistered {
             node: NodeId(it.node_id),
             epoch: BrokerEpoch(it.broker_epoch),
             at: WallMillis(it.registered_ms),
             registration: Box::new(decode_registration(it)?),
         },
-        Kind::NodeFenced(it) => {
-            MetadataRecord::NodeFenced { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
-        }
-        Kind::NodeUnfenced(it) => {
-            MetadataRecord::NodeUnfenced { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
-        }
+        Kind::NodeFenced(it) => NodeFenced { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
+        Kind::NodeUnfenced(it) => NodeUnfenced { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
         Kind::NodeShuttingDown(it) => {
-            MetadataRecord::NodeShuttingDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
+            NodeShuttingDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
         }
-        Kind::NodeDraining(it) => MetadataRecord::NodeDraining { node: NodeId(it.node_id), draining: it.draining },
+        Kind::NodeDraining(it) => NodeDraining { node: NodeId(it.node_id), draining: it.draining },
         Kind::NodeLogDirsFull(proto::NodeLogDirsFull { node_id, broker_epoch, log_dirs }) => {
-            MetadataRecord::NodeFull { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), log_dirs }
+            NodeFull { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), log_dirs }
         }
-        Kind::NodeDiskSize(it) => MetadataRecord::NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
-        Kind::NodeStrays(it) => {
-            MetadataRecord::NodeStrays { node: NodeId(it.node_id), strays: decode_strays(it.topics)?.into() }
-        }
+        Kind::NodeDiskSize(it) => NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
+        Kind::NodeStrays(it) => NodeStrays { node: NodeId(it.node_id), strays: decode_strays(it.topics)?.into() },
         Kind::NodeLogEnds(it) => {
-            MetadataRecord::NodeLogEnds { node: NodeId(it.node_id), log_ends: decode_log_ends(&it.topics)?.into() }
+            NodeLogEnds { node: NodeId(it.node_id), log_ends: decode_log_ends(&it.topics)?.into() }
         }
         Kind::TopicTombstones(it) => {
-            MetadataRecord::TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
+            TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
         }
-        Kind::NodeRemoved(it) => MetadataRecord::NodeRemoved { node: NodeId(it.node_id) },
-        Kind::TopicCreated(it) => MetadataRecord::TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
-        Kind::TopicDeleted(it) => MetadataRecord::TopicDeleted { topic: topic(&it.topic_id)? },
+        Kind::NodeRemoved(it) => NodeRemoved { node: NodeId(it.node_id) },
+        Kind::TopicCreated(it) => TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
+        Kind::TopicDeleted(it) => TopicDeleted { topic: topic(&it.topic_id)? },
         Kind::PartitionsCreated(it) => {
             let (topic, first) = (topic(&it.topic_id)?, PartitionIndex(it.first_partition));
-            MetadataRecord::PartitionsCreated { topic, first, partitions: columns::decode_created(it)? }
+            PartitionsCreated { topic, first, partitions: columns::decode_created(it)? }
         }
         Kind::PartitionsChanged(it) => {
-            MetadataRecord::PartitionsChanged { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? }
+            PartitionsChanged { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? }
         }
-        Kind::PartitionsReassigned(it) => MetadataRecord::PartitionsReassigned {
-            topic: topic(&it.topic_id)?,
-            partitions: columns::decode_reassigned(it)?,
-        },
-        Kind::ConfigSet(it) => {
-            MetadataRecord::ConfigSet { scope: decode_scope(it.scope)?, key: it.key, value: it.value }
+        Kind::PartitionsReassigned(it) => {
+            PartitionsReassigned { topic: topic(&it.topic_id)?, partitions: columns::decode_reassigned(it)? }
         }
-        Kind::ConfigUnset(it) => MetadataRecord::ConfigUnset { scope: decode_scope(it.scope)?, key: it.key },
+        Kind::ConfigSet(it) => ConfigSet { scope: decode_scope(it.scope)?, key: it.key, value: it.value },
+        Kind::ConfigUnset(it) => ConfigUnset { scope: decode_scope(it.scope)?, key: it.key },
         Kind::ProducerIdsAllocated(it) => {
             let (node, epoch) = (NodeId(it.node_id), BrokerEpoch(it.broker_epoch));
-            MetadataRecord::ProducerIdsAllocated { node, epoch, next: ProducerId(it.next_producer_id) }
+            ProducerIdsAllocated { node, epoch, next: ProducerId(it.next_producer_id) }
         }
+        Kind::AclCreated(it) => AclCreated { acl: decode_acl(it)? },
+        Kind::AclDeleted(it) => AclDeleted { acl: decode_acl(it)? },
+        Kind::CredentialChanged(it) => decode_credential_record(it)?,
+        Kind::QuotaChanged(it) => decode_quota_record(it)?,
+        Kind::SecurityStageSet(stage) => SecurityStageSet { stage: decode_stage(stage)? },
     })
 }
 

@@ -16,6 +16,9 @@ pub struct Delta {
     pub nodes: BTreeSet<NodeId>,
     pub topics: BTreeMap<TopicId, TopicDelta>,
     pub configs: BTreeSet<ConfigScope>,
+    pub acls: bool,
+    pub users: bool,
+    pub quotas: bool,
 }
 
 /// The changes to one topic.
@@ -37,6 +40,10 @@ impl Delta {
             nodes: node_ids.filter(|id| old.nodes().get(*id) != new.nodes().get(*id)).collect(),
             topics: BTreeMap::new(),
             configs: scopes.filter(|scope| !old.configs().entries(scope).eq(new.configs().entries(scope))).collect(),
+            // Comparing two `Arc`s is cheap if they share their value, as they do unless it has changed.
+            acls: old.acls() != new.acls(),
+            users: old.users() != new.users(),
+            quotas: old.quotas() != new.quotas(),
         };
         for topic in old.topics().iter().filter(|topic| new.topics().get(topic.id).is_none()) {
             delta.topics.entry(topic.id).or_default().deleted = true;
@@ -56,6 +63,7 @@ impl Delta {
             | MetadataRecord::FeatureLevelSet { .. }
             | MetadataRecord::FeatureSet { .. }
             | MetadataRecord::ControllerActivated { .. }
+            | MetadataRecord::SecurityStageSet { .. }
             | MetadataRecord::TopicTombstones { .. }
             | MetadataRecord::ProducerIdsAllocated { .. } => self.cluster = true,
             MetadataRecord::NodeIdAllocated { node, .. }
@@ -90,6 +98,9 @@ impl Delta {
             MetadataRecord::ConfigSet { scope, .. } | MetadataRecord::ConfigUnset { scope, .. } => {
                 self.configs.insert(scope.clone());
             }
+            MetadataRecord::AclCreated { .. } | MetadataRecord::AclDeleted { .. } => self.acls = true,
+            MetadataRecord::CredentialChanged { .. } => self.users = true,
+            MetadataRecord::QuotaChanged { .. } => self.quotas = true,
         }
     }
 }

@@ -42,6 +42,10 @@ pub(super) enum DigestKind {
     Partition = 5,
     Config = 6,
     Tombstone = 7,
+    Acl = 8,
+    Credential = 9,
+    Quota = 10,
+    SecurityStage = 11,
 }
 
 /// The hash of one metadata entry, built up field by field.

@@ -2,13 +2,19 @@
 //!
 //! Only `apply.rs` modifies an image, so the hash always matches the contents.
 
+use std::sync::Arc;
+
 use super::StateHash;
+use super::acls::Acls;
 use super::configs::Configs;
 use super::features::Features;
 use super::hash::{Digest, DigestKind};
 use super::nodes::Nodes;
+use super::quotas::Quotas;
 use super::record::{Activation, FeatureLevel};
+use super::security::{AclVersion, SecurityStage};
 use super::topics::Topics;
+use super::users::Users;
 use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, ProducerId};
 
 /// An immutable view of all cluster metadata as of one log index.
@@ -20,6 +26,9 @@ pub struct Image {
     pub(super) nodes: Nodes,
     pub(super) topics: Topics,
     pub(super) configs: Configs,
+    pub(super) acls: Arc<Acls>,
+    pub(super) users: Arc<Users>,
+    pub(super) quotas: Arc<Quotas>,
     pub(super) hash: StateHash,
 }
 
@@ -44,6 +53,30 @@ impl Image {
         &self.configs
     }
 
+    /// Returns the ACLs. A reader that keeps a clone of the `Arc` can detect changes with `Arc::ptr_eq`. The same holds
+    /// for [`Self::users`] and [`Self::quotas`].
+    pub fn acls(&self) -> &Arc<Acls> {
+        &self.acls
+    }
+
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    pub fn quotas(&self) -> &Arc<Quotas> {
+        &self.quotas
+    }
+
+    pub fn security_stage(&self) -> SecurityStage {
+        self.cluster.security_stage
+    }
+
+    pub fn acl_version(&self) -> AclVersion {
+        let mut hash = self.acls.hash;
+        hash.toggle(self.security_stage().digest(Digest::new(DigestKind::SecurityStage)));
+        AclVersion(hash.0)
+    }
+
     pub fn hash(&self) -> StateHash {
         self.hash
     }
@@ -59,6 +92,7 @@ pub struct Cluster {
     /// The lowest producer id that has not been allocated.
     pub next_producer_id: ProducerId,
     pub features: Features,
+    pub security_stage: SecurityStage,
 }
 
 /// The active controller and the epoch in which it became active.
@@ -74,6 +108,7 @@ impl Cluster {
         let id = self.id.unwrap_or_default();
         let digest = Digest::new(DigestKind::Cluster).bytes(&id.0.0).word(u64::from(self.feature_level.0));
         let digest = self.features.digest(digest.word(self.next_producer_id.0 as u64));
+        let digest = self.security_stage.digest(digest);
         match self.controller {
             None => digest,
             Some(ActiveController { node, epoch, activation }) => {

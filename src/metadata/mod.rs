@@ -14,18 +14,22 @@
 //!
 //! Start reading at `record` and `image`, then `apply` and `delta`. `codec` and `snapshot` define the formats.
 //!
-//! To add a record type (for ACLs or quotas, for example), follow `NodeDiskSize` through `record.rs` (the variant and
-//! its feature level), `proto/metadata.proto`, `codec.rs`, `apply.rs` (the image and the hash), `delta.rs`,
-//! `snapshot.rs` and `tests.rs`. The compiler does not catch an omission in `snapshot.rs`.
+//! To add a record type, follow `NodeDiskSize` through `record.rs` (the variant and its feature level),
+//! `proto/metadata.proto`, `codec.rs`, `apply.rs` (the image and the hash), `delta.rs`, `snapshot.rs` and `tests.rs`.
+//! The compiler does not catch an omission in `snapshot.rs`.
 
 pub mod record;
 
+pub mod acls;
 pub mod configs;
 pub mod features;
 pub mod image;
 pub mod nodes;
 pub mod partitions;
+pub mod quotas;
+pub mod security;
 pub mod topics;
+pub mod users;
 
 mod apply;
 pub mod delta;
@@ -34,6 +38,7 @@ mod hash;
 pub mod codec;
 mod columns;
 pub mod recovery;
+pub(crate) mod security_codec;
 pub mod snapshot;
 
 pub use delta::Delta;

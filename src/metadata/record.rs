@@ -4,9 +4,13 @@
 //! Heartbeats, sessions and load are not replicated, so they have no records.
 
 use super::StateHash;
+use super::acls::Acl;
 use super::configs::ConfigScope;
 use super::nodes::{LogEnds, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
+use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
+use super::security::{AclVersion, SecurityStage};
+use super::users::{ScramCredential, ScramMechanism};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, NodeId, PartitionIndex, ProducerId, TopicId,
@@ -46,6 +50,12 @@ pub enum MetadataRecord {
     ConfigUnset { scope: ConfigScope, key: String },
 
     ProducerIdsAllocated { node: NodeId, epoch: BrokerEpoch, next: ProducerId },
+
+    AclCreated { acl: Acl },
+    AclDeleted { acl: Acl },
+    CredentialChanged { user: String, mechanism: ScramMechanism, credential: Option<ScramCredential> },
+    QuotaChanged { entity: QuotaEntity, kind: QuotaKind, value: Option<QuotaValue> },
+    SecurityStageSet { stage: SecurityStage },
 }
 
 impl MetadataRecord {
@@ -57,6 +67,11 @@ impl MetadataRecord {
             Self::NodeStrays { .. } | Self::NodeLogEnds { .. } | Self::TopicTombstones { .. } => {
                 Some(FeatureLevel::DATA_PROTECTION)
             }
+            Self::AclCreated { .. }
+            | Self::AclDeleted { .. }
+            | Self::CredentialChanged { .. }
+            | Self::QuotaChanged { .. }
+            | Self::SecurityStageSet { .. } => Some(FeatureLevel::SECURITY),
             Self::ClusterCreated { .. }
             | Self::FeatureLevelSet { .. }
             | Self::FeatureSet { .. }
@@ -116,6 +131,9 @@ pub struct RecordOrigin {
     pub api: String,
     pub client_id: String,
     pub record_count: u32,
+    /// The ACLs with which a node authorized the request, or `None` if the request does not depend on ACLs. The
+    /// controller rejects the command if they are no longer current.
+    pub acl_version: Option<AclVersion>,
 }
 
 /// The version of the metadata log format, which defines the records and fields that a node must understand. The
@@ -133,9 +151,11 @@ impl FeatureLevel {
     pub(crate) const DISK_SIZES: Self = Self(2);
     /// The level that adds protections against data loss, such as leader elections that compare the replicas' logs.
     pub(crate) const DATA_PROTECTION: Self = Self(3);
+    /// The level that adds ACLs, users, client quotas and the security stage.
+    pub const SECURITY: Self = Self(4);
 
     /// The highest level that this release supports.
-    pub const MAX: Self = Self::DATA_PROTECTION;
+    pub const MAX: Self = Self::SECURITY;
 
     /// Returns the highest feature level that this node advertises: `MAX`, capped by `dohle.feature.level.max`.
     pub(crate) fn max_supported(settings: &ResolvedConfig) -> Self {

@@ -5,7 +5,9 @@
 
 use super::codec::MetadataError;
 use super::nodes::{Node, NodeState};
+use super::quotas::QuotaValue;
 use super::record::MetadataRecord;
+use super::security::SecurityStage;
 use super::{Image, StateHash, configs::ConfigScope, topics::Topic};
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId};
 
@@ -22,6 +24,7 @@ pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         .chain(image.topics().iter().flat_map(topic_records))
         .chain(tombstone_record(image))
         .chain(image.configs().scopes().flat_map(|scope| config_records(image, scope)))
+        .chain(security_records(image))
 }
 
 /// Builds the image at log index `applied` from snapshot records, and verifies its hash.
@@ -93,4 +96,21 @@ fn tombstone_record(image: &Image) -> Option<MetadataRecord> {
 fn config_records(image: &Image, scope: ConfigScope) -> impl Iterator<Item = MetadataRecord> + '_ {
     let entries = image.configs().entries(&scope).map(|(key, value)| (key.to_owned(), value.to_owned()));
     entries.map(move |(key, value)| MetadataRecord::ConfigSet { scope: scope.clone(), key, value })
+}
+
+fn security_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
+    let acls = image.acls().iter().map(|acl| MetadataRecord::AclCreated { acl: acl.clone() });
+    let users = image.users().iter().map(|(user, mechanism, credential)| MetadataRecord::CredentialChanged {
+        user: user.to_owned(),
+        mechanism,
+        credential: Some(credential.clone()),
+    });
+    let quotas = image.quotas().iter().map(|(entity, kind, value)| MetadataRecord::QuotaChanged {
+        entity: entity.clone(),
+        kind,
+        value: Some(QuotaValue(value)),
+    });
+    let stage = image.security_stage();
+    let stage = (stage != SecurityStage::Open).then_some(MetadataRecord::SecurityStageSet { stage });
+    acls.chain(users).chain(quotas).chain(stage)
 }

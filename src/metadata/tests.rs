@@ -1,10 +1,14 @@
 //! Tests for applying, encoding and decoding metadata records, and for rejecting invalid ones.
 
+use super::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use super::codec::{self, MalformedRecord, MetadataError};
 use super::configs::ConfigScope;
 use super::nodes::{BootKind, Registration};
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
+use super::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use super::record::{Activation, FeatureLevel, MetadataHeader, PartitionChange, RecordOrigin};
+use super::security::{AclVersion, SecurityStage};
+use super::users::{ScramCredential, ScramMechanism};
 use super::{Delta, Image, MetadataBatch, MetadataRecord, StateHash, snapshot};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
@@ -13,6 +17,7 @@ use crate::base::ids::{
 };
 use crate::rpc::metadata as proto;
 use prost::Message;
+use std::sync::Arc;
 
 const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 const TRACES: TopicId = TopicId(Uuid([8; 16]));
@@ -43,7 +48,7 @@ fn partitions_created(topic: TopicId, first: i32, partitions: Vec<Partition>) ->
 
 /// Returns a short sequence of valid records of many types.
 fn history() -> Vec<MetadataRecord> {
-    [cluster_history(), topic_history()].concat()
+    [cluster_history(), security_history(), topic_history()].concat()
 }
 
 fn node(number: i32) -> (NodeId, BrokerEpoch) {
@@ -83,6 +88,45 @@ fn cluster_history() -> Vec<MetadataRecord> {
         MetadataRecord::NodeShuttingDown { node: leaving, epoch: leaving_epoch },
     ]);
     records
+}
+
+fn acl(name: &str) -> Acl {
+    Acl {
+        resource_type: ResourceType::Topic,
+        pattern_type: PatternType::Prefixed,
+        name: name.into(),
+        principal: "User:ada".into(),
+        host: "*".into(),
+        operation: Operation::Read,
+        effect: Effect::Deny,
+    }
+}
+
+fn credential_changed(mechanism: ScramMechanism, salt: Option<u8>) -> MetadataRecord {
+    let new = |salt| ScramCredential { salt: vec![salt], iterations: 4096, stored_key: vec![1], server_key: vec![2] };
+    MetadataRecord::CredentialChanged { user: "ada".into(), mechanism, credential: salt.map(new) }
+}
+
+fn quota_changed(client_id: Option<QuotaName>, value: Option<f64>) -> MetadataRecord {
+    let entity = QuotaEntity { user: Some(QuotaName::Named("ada".into())), client_id };
+    MetadataRecord::QuotaChanged { entity, kind: QuotaKind::RequestPercentage, value: value.map(QuotaValue) }
+}
+
+fn security_history() -> Vec<MetadataRecord> {
+    vec![
+        MetadataRecord::AclCreated { acl: acl("a") },
+        MetadataRecord::AclCreated { acl: acl("b") },
+        MetadataRecord::AclDeleted { acl: acl("a") },
+        credential_changed(ScramMechanism::Sha512, Some(1)),
+        credential_changed(ScramMechanism::Sha256, Some(2)),
+        credential_changed(ScramMechanism::Sha512, Some(3)),
+        credential_changed(ScramMechanism::Sha256, None),
+        quota_changed(None, Some(1.0)),
+        quota_changed(Some(QuotaName::Default), Some(2.0)),
+        quota_changed(Some(QuotaName::Default), Some(2.5)),
+        quota_changed(None, None),
+        MetadataRecord::SecurityStageSet { stage: SecurityStage::Audit },
+    ]
 }
 
 fn topic_history() -> Vec<MetadataRecord> {
@@ -130,6 +174,7 @@ fn batch(image: &Image, records: Vec<MetadataRecord>) -> MetadataBatch {
         api: "CreateTopics".into(),
         client_id: "cli".into(),
         record_count: 3,
+        acl_version: Some(AclVersion(0)),
     };
     let header = MetadataHeader {
         controller_epoch: ControllerEpoch(2),
@@ -203,6 +248,49 @@ fn hash_does_not_depend_on_history() {
     after.apply(MetadataIndex(8), &MetadataRecord::NodeDraining { node: NodeId(1), draining: false });
     after.apply(MetadataIndex(8), &full(&[]));
     assert_eq!(after, before);
+}
+
+#[test]
+fn security_record_changes_the_hash_and_replaces_only_its_own_part() {
+    let before = image();
+    for (record, expected) in [
+        (MetadataRecord::AclCreated { acl: acl("c") }, [true, false, false]),
+        (MetadataRecord::AclDeleted { acl: acl("b") }, [true, false, false]),
+        (credential_changed(ScramMechanism::Sha512, Some(4)), [false, true, false]),
+        (quota_changed(Some(QuotaName::Default), Some(3.0)), [false, false, true]),
+        (MetadataRecord::SecurityStageSet { stage: SecurityStage::Locked }, [false; 3]),
+    ] {
+        let mut after = before.clone();
+        let delta = after.apply_batch(MetadataIndex(8), &batch(&before, vec![record.clone()])).unwrap();
+        assert_ne!(after.hash(), before.hash(), "{record:?}");
+        assert_eq!(delta, Delta::between(&before, &after), "{record:?}");
+        assert_eq!([delta.acls, delta.users, delta.quotas], expected, "{record:?}");
+        let is_shared = [
+            Arc::ptr_eq(before.acls(), after.acls()),
+            Arc::ptr_eq(before.users(), after.users()),
+            Arc::ptr_eq(before.quotas(), after.quotas()),
+        ];
+        assert_eq!(is_shared.map(|is_shared| !is_shared), expected, "{record:?}");
+    }
+}
+
+#[test]
+fn invalid_security_records_are_rejected() {
+    for (record, reason) in [
+        (MetadataRecord::AclCreated { acl: acl("b") }, "the ACL already exists"),
+        (MetadataRecord::AclDeleted { acl: acl("a") }, "no such ACL"),
+        (credential_changed(ScramMechanism::Sha256, None), "no such credential"),
+        (quota_changed(None, None), "no such quota"),
+        (quota_changed(None, Some(f64::NAN)), "the quota is not a positive number"),
+        (MetadataRecord::SecurityStageSet { stage: SecurityStage::Open }, "the security stage did not increase"),
+    ] {
+        assert_eq!(image().try_apply(&record), Err(reason));
+    }
+    let mut old = Image::default();
+    old.apply(MetadataIndex(1), &MetadataRecord::FeatureLevelSet { level: FeatureLevel::DATA_PROTECTION });
+    for record in security_history() {
+        assert_eq!(old.try_apply(&record), Err("the record requires a higher feature level than the cluster has"));
+    }
 }
 
 #[test]

@@ -132,7 +132,7 @@ impl Peer {
     }
 
     async fn dial(&self) -> io::Result<Connection> {
-        let mut connection = self.network.connect(&self.address).await?;
+        let mut connection = self.network.connect_peer(&self.address).await?;
         self.lane.send_handshake(&mut connection).await?;
         Ok(connection)
     }

@@ -9,7 +9,7 @@
 use std::time::Duration;
 use std::{fmt, io};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 use tonic::transport::{Endpoint, Server};
 
@@ -65,17 +65,16 @@ impl Lane {
         connection.write_u8(self.byte()).await
     }
 
-    /// Reads the traffic class from a connection's first byte. Returns `None` after answering a liveness probe.
-    pub(crate) async fn read_handshake(connection: &mut Connection) -> io::Result<Option<Self>> {
-        let time_limit = LANE_HANDSHAKE_TIMEOUT;
-        match timeout(time_limit, connection.read_u8()).await?? {
+    /// Returns the traffic class that a connection's `first` byte names, or `None` after answering a liveness probe.
+    pub(crate) async fn read_handshake(first: u8, connection: &mut Connection) -> io::Result<Option<Self>> {
+        match first {
             CONTROL => Ok(Some(Self::Control)),
             LIVE => Ok(Some(Self::Live)),
             CATCH_UP => Ok(Some(Self::CatchUp)),
             PROBE => connection.write_u8(PROBE).await.map(|()| None),
             byte => {
                 // The connection is about to be closed, so a failure to send the explanation does not matter.
-                let _ = timeout(time_limit, connection.write_all(WRONG_PORT_MESSAGE)).await;
+                let _ = timeout(LANE_HANDSHAKE_TIMEOUT, connection.write_all(WRONG_PORT_MESSAGE)).await;
                 let message = format!("the first byte, {byte:#04x}, is not a known connection type");
                 Err(io::Error::new(io::ErrorKind::InvalidData, message))
             }

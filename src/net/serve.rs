@@ -42,12 +42,6 @@ impl Stream for Incoming {
 /// A connection that implements the traits that a tonic server requires.
 pub(crate) struct ServerConnection(Connection);
 
-impl ServerConnection {
-    pub fn new(connection: Connection) -> Self {
-        Self(connection)
-    }
-}
-
 impl Connected for ServerConnection {
     type ConnectInfo = ();
 

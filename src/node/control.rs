@@ -19,7 +19,7 @@ use crate::base::limits::{BOOTSTRAP_STAGGER, QUORUM_JOIN_INTERVAL};
 use crate::base::mutants::Mutant;
 use crate::config::{NodeConfig, SeedConfig, cluster_settings, key};
 use crate::controller::liveness::FailureDetectorConfig;
-use crate::controller::{CreateCluster, Defaults};
+use crate::controller::{CreateCluster, Defaults, SetSecurityStage};
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::{
     Bootstrap, BootstrapState, Controller, ControllerConfig, ControllerTasks, Discovery, HardState, ImageState,
@@ -52,7 +52,8 @@ pub(super) async fn promote_to_controller(
     mut identity: NodeIdentity,
     services: ControlServices,
 ) {
-    let startup = Startup { world: &world, config: &config, health: &health, peer_address: &peer_address };
+    let startup =
+        Startup { world: &world, config: &config, health: &health, peer_address: &peer_address, initial_stage: None };
     startup.wait_for_vacancy(&identity, &services).await;
     info!(
         event = "node.controller_starting",
@@ -72,6 +73,8 @@ pub(super) struct Startup<'a> {
     pub health: &'a Health,
     /// The peer address that this node advertises.
     pub peer_address: &'a str,
+    /// The security stage of a new cluster, if this node creates one that is not open.
+    pub initial_stage: Option<SetSecurityStage>,
 }
 
 impl Startup<'_> {
@@ -358,7 +361,8 @@ impl Startup<'_> {
         let count =
             |key| usize::try_from(settings.number(key)).expect("a validated count setting should be at least 1");
         let configs = cluster_settings(settings);
-        let create_cluster = CreateCluster { cluster: roster.cluster, initial_voters, configs };
+        let create_cluster =
+            CreateCluster { cluster: roster.cluster, initial_voters, configs, security: self.initial_stage.clone() };
         ControllerConfig {
             node: identity.node,
             create_cluster,

@@ -23,8 +23,10 @@ use crate::config::{NodeConfig, key};
 use crate::log::{DirMeta, LastShutdown};
 use crate::metadata::nodes::{BootKind, BrokerEndpoint as AdvertisedListener, Registration};
 use crate::metadata::record::FeatureLevel;
+use crate::server::authorizer::NodeAuthorizer;
 use crate::server::kafka::listener::{BoundListener, KafkaPort};
-use crate::server::kafka::{AllowAll, PeerRequestHandler, PortMetrics};
+use crate::server::kafka::{PeerRequestHandler, PortMetrics};
+use crate::server::security::NodeSecurity;
 use crate::telemetry::{Condition, Health};
 
 /// The node's health state, which the data plane updates.
@@ -40,6 +42,7 @@ pub(super) struct DataPlane {
     running: RunningBroker,
     addresses: String,
     _health: (Task, Option<Task>),
+    _authorizer_check: Task,
 }
 
 impl DataPlane {
@@ -50,21 +53,23 @@ impl DataPlane {
         membership: &Membership,
         admin_address: &str,
         NodeHealth { health, is_controller }: NodeHealth<'_>,
-        (reactors, ports): (&[Arc<dyn Reactor>], Vec<Port>),
+        (reactors, ports, security): (&[Arc<dyn Reactor>], Vec<Port>, NodeSecurity),
     ) -> Result<Self, StartError> {
         let mut bound = Vec::new();
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
-        for (listener, Port { listener: socket, address }) in config.listeners.iter().zip(ports) {
+        for (listener, Port { listener: socket, address, tls }) in config.listeners.iter().zip(ports) {
             listeners.push(advertised_listener(listener, address.port(), config.hostname.as_deref()));
             addresses.push(address.to_string());
-            let is_guessed = is_guessed(listener);
-            bound.push(BoundListener { name: listener.name.clone(), is_address_guessed: is_guessed, listener: socket });
+            let (name, is_address_guessed, protocol) = (listener.name.clone(), is_guessed(listener), listener.protocol);
+            bound.push(BoundListener { name, is_address_guessed, protocol, tls, listener: socket });
         }
         let writers = SessionWriters::new(world, config, membership);
         let identity = broker_identity(config, membership, listeners, admin_address, &writers);
         let running = RunningBroker::start(world, identity, &config.settings, reactors)
             .map_err(|cause| StartError::LogDirs { cause: cause.to_string() })?;
-        let port = KafkaPort::open(&running.broker, reactors, bound, Arc::new(AllowAll));
+        let check = check_authorizer(running.broker.clone(), security.authorizer.clone());
+        let _authorizer_check = world.executor.spawn("authorizer.check", Box::pin(check));
+        let port = KafkaPort::open(&running.broker, reactors, bound, security);
         let recovered = (writers.recovered, world.executor.worker("node-state"));
         let watcher = watch_broker_state(running.broker.clone(), membership.incarnation, health.clone(), recovered);
         let watcher = world.executor.spawn_essential("broker.health", Box::pin(watcher));
@@ -72,7 +77,7 @@ impl DataPlane {
             let watcher = watch_controllers(running.broker.clone(), health.clone());
             world.executor.spawn_essential("node.health", Box::pin(watcher))
         });
-        Ok(Self { port, running, addresses: addresses.join(","), _health: (watcher, controllers) })
+        Ok(Self { port, running, addresses: addresses.join(","), _health: (watcher, controllers), _authorizer_check })
     }
 
     pub(super) fn broker(&self) -> &Broker {
@@ -114,6 +119,12 @@ impl DataPlane {
             );
         }
     }
+}
+
+/// Warns about questionable authorizer settings once the broker has the cluster's ACLs.
+async fn check_authorizer(broker: Broker, authorizer: NodeAuthorizer) {
+    broker.wait_until_caught_up().await;
+    authorizer.warn_about_policy(&broker.image());
 }
 
 /// Updates the node's health when the broker is fenced or unfenced. Also records when log recovery has finished.

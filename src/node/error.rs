@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use super::identity::IdentityError;
 use crate::base::ids::{ClusterId, ClusterIdentity, NodeId, RecoveryId};
 use crate::broker::MissingLogDir;
+use crate::controller::Rejection;
 use crate::metadata::record::FeatureLevel;
+use crate::net::tls::TlsError;
 use crate::quorum::QuorumError;
 
 /// An error that prevents a node from starting.
@@ -24,6 +26,8 @@ pub enum StartError {
     InUse { path: PathBuf },
     #[error("failed to bind {port_name} to {address}: {cause}\nhint: set another address with {flag}")]
     Listen { port_name: &'static str, flag: &'static str, address: String, cause: io::Error },
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     #[error("failed to open the log directories: {cause}")]
     LogDirs { cause: String },
     #[error(
@@ -89,4 +93,40 @@ pub enum StartError {
          --roles"
     )]
     MissingControllerRole,
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+}
+
+/// The reason why a node cannot run as securely as its settings or its cluster require.
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityError {
+    #[error(
+        "this node needs the cluster's secret, but {} does not exist\nhint: copy the secret file from another node, \
+         and name it with --secret-file. If no copy is left, run `dohle secret create` and give that file to all nodes",
+        .path.display()
+    )]
+    MissingSecret { path: PathBuf },
+    #[error(
+        "failed to load the secret file {}: {cause}\nhint: check its permissions, or copy it again from another node",
+        .path.display()
+    )]
+    InvalidSecret { path: PathBuf, cause: io::Error },
+    #[error(
+        "this node belongs to an open cluster, and locking it now would shut out the other nodes and their \
+         clients\nhint: start the node without --secure and --secret-file, then run `dohle cluster secure`"
+    )]
+    OpenCluster,
+    #[error(
+        "an authorizer is configured, but anyone on the network could bypass it through {ports}\nhint: create a secret \
+         with `dohle secret create FILE` and start every node with --secret-file FILE, or bind these ports to \
+         127.0.0.1 with --admin-listen and --peer-listen"
+    )]
+    ExposedPorts { ports: String },
+    #[error("a secure cluster needs feature level {}\nhint: unset dohle.feature.level.max", FeatureLevel::SECURITY)]
+    FeatureLevelLimited,
+    #[error(
+        "failed to lock the cluster: {0}\nhint: start the node without --secure and --secret-file, and run `dohle \
+         cluster upgrade finalize` first"
+    )]
+    Rejected(Rejection),
 }

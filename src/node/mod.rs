@@ -17,6 +17,7 @@ mod identity;
 mod membership;
 mod ports;
 pub mod recovery;
+mod security;
 pub mod session;
 
 use std::io;
@@ -33,18 +34,20 @@ use crate::base::limits::QUORUM_STATUS_TIMEOUT;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::{NodeConfig, key};
 use crate::quorum::{Controller, Quorum, SetOnce};
-use crate::server::admin::{AdminPort, NodeServices, QuorumQuery};
+use crate::server::admin::{AdminGate, AdminPort, NodeServices, QuorumQuery};
 use crate::server::grpc;
 use crate::server::peer::{PeerPort, PeerServices};
+use crate::server::security::NodeSecurity;
 use crate::telemetry::{Condition, Health};
 use control::{ControlPlane, ControlServices, Startup};
 use data::{DataPlane, NodeHealth};
-pub use error::StartError;
+pub use error::{SecurityError, StartError};
 pub use identity::IdentityError;
 use identity::NodeIdentity;
 pub use membership::Membership;
 use membership::load_membership;
-use ports::{Ports, hold_clients};
+use ports::{Ports, hold_clients, load_tls};
+use security::SecurityManager;
 
 const LOCK_FILE: &str = ".lock";
 
@@ -76,28 +79,33 @@ impl RunningNode {
     async fn assemble(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
         let config = &identity::resolve_data_dir(world, config)?;
         let health = Health::default();
-        let data_directory = lock_data_directory(world, &config.data_dir)?;
-        membership::check_second_cluster_marker(world, &config.data_dir)?;
-        if config.roles.broker {
-            let lost_ids = config.settings.list(key!("dohle.lost.log.dir.ids"));
-            crate::broker::check_for_missing_log_dirs(&world.disk, &config.data_dir, &config.log_dirs, lost_ids)?;
-        }
+        let data_directory = open_data_directory(world, config)?;
         health.set(Condition::DataDirectory, true);
         let Ports { admin, peer, mut kafka } = Ports::bind(world, config).await?;
         let (admin_address, peer_bound) = (admin.address, peer.address);
-        let mut admin = AdminPort::open(world, admin.listener, health.clone());
         let known = NodeIdentity::read(&*world.disk, &config.data_dir, config.node_id)?;
+        let manager = SecurityManager::load(world, config, known.as_ref())?;
+        manager.check_exposure(config, admin_address, peer_bound)?;
+        let security = manager.security().clone();
+        load_tls(world, config, &security, &mut kafka)?;
+        let admin_gate = AdminGate::new(world, config, security.clone())?;
+        admin_gate.save_token(&config.data_dir);
+        let mut admin = AdminPort::open(world, admin.listener, health.clone(), admin_gate);
 
         let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
-        let world = &address::with_loopback(world, &peer_address, peer_bound);
-        let startup = Startup { world, config, health: &health, peer_address: &peer_address };
+        let world = &security.peers.secure_world(&address::with_loopback(world, &peer_address, peer_bound));
+        let initial_stage = manager.initial_stage();
+        let startup = Startup { world, config, health: &health, peer_address: &peer_address, initial_stage };
         let plane = startup.control_services(known.as_ref())?;
         let control = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
+        let control = control.add_service(admin.security_service());
         let (leading, broker) = (SetOnce::default(), SetOnce::default());
         let reactors = if config.roles.broker { data::create_reactors(world) } else { Vec::new() };
         let services =
             PeerServices { control, leader: leading.clone(), broker: broker.clone(), reactors: reactors.clone() };
-        let peer = PeerPort::open(world, peer.listener, services);
+        let peer = PeerPort::open(world, peer.listener, services, security.peers.clone());
+        let (gate, started) = (manager.gate(), SetOnce::default());
+        let security_task = manager.spawn(&peer_address, plane.controller.clone(), started.clone());
 
         let missed_recovery = recovery::watch(world.clone(), health.clone(), plane.clone());
         let missed_recovery = world.executor.spawn_essential("node.recovery", Box::pin(missed_recovery));
@@ -110,7 +118,8 @@ impl RunningNode {
         let data = if config.roles.broker {
             let admin_address = address::advertised_admin(config, &membership.peer_address, admin_address.port());
             let health = NodeHealth { health: &health, is_controller: control.is_some() };
-            let data = DataPlane::start(world, config, &membership, &admin_address, health, (&reactors, kafka))?;
+            let ports = (&reactors[..], gate.guard(kafka), security.clone());
+            let data = DataPlane::start(world, config, &membership, &admin_address, health, ports)?;
             leading.set(data.broker().leading());
             broker.set(data.peer_handler().clone());
             Some(data)
@@ -119,8 +128,9 @@ impl RunningNode {
             None
         };
         let mut watchers = spawn_watchers((world, config, &health), &membership, identity, &plane, data.as_ref());
-        watchers.push(missed_recovery);
-        if let Some(services) = node_services(world, &membership, data.as_ref(), &plane) {
+        watchers.extend([missed_recovery, security_task]);
+        started.set(data.as_ref().map(|data| data.broker().clone()));
+        if let Some(services) = node_services(world, &membership, data.as_ref(), &plane, security) {
             admin.attach(world, services);
         }
         health.set(Condition::Started, true);
@@ -226,6 +236,7 @@ fn node_services(
     membership: &Membership,
     data: Option<&DataPlane>,
     control: &ControlServices,
+    security: NodeSecurity,
 ) -> Option<NodeServices> {
     let broker = data.map(|data| data.broker().clone());
     let broker_images = broker.as_ref().map(Broker::images);
@@ -252,7 +263,8 @@ fn node_services(
     };
     let kafka = data.map(|data| data.metrics().clone());
     let controller = control.controller.clone();
-    Some(NodeServices { cluster: membership.cluster, node: membership.node, images, broker, controller, kafka, quorum })
+    let (cluster, node) = (membership.cluster, membership.node);
+    Some(NodeServices { cluster, node, images, broker, controller, kafka, quorum, security })
 }
 
 fn log_started(config: &NodeConfig, membership: &Membership, admin: SocketAddr, peer: SocketAddr, kafka: &str) {
@@ -267,6 +279,17 @@ fn log_started(config: &NodeConfig, membership: &Membership, admin: SocketAddr, 
         admin = %admin,
         "the node has started"
     );
+}
+
+/// Locks the data directory, and checks that the node may run with it and its log directories.
+fn open_data_directory(world: &World, config: &NodeConfig) -> Result<Box<dyn FileLock>, StartError> {
+    let lock = lock_data_directory(world, &config.data_dir)?;
+    membership::check_second_cluster_marker(world, &config.data_dir)?;
+    if config.roles.broker {
+        let lost_ids = config.settings.list(key!("dohle.lost.log.dir.ids"));
+        crate::broker::check_for_missing_log_dirs(&world.disk, &config.data_dir, &config.log_dirs, lost_ids)?;
+    }
+    Ok(lock)
 }
 
 fn lock_data_directory(world: &World, path: &Path) -> Result<Box<dyn FileLock>, StartError> {

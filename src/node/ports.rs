@@ -8,13 +8,16 @@ use std::net::SocketAddr;
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
+use tracing::warn;
 
 use super::error::StartError;
 use crate::base::World;
 use crate::base::limits::{ACCEPT_RETRY, MAX_STARTUP_HOLD};
 use crate::base::network::Listener;
 use crate::config::NodeConfig;
-use crate::config::listener::Address;
+use crate::config::listener::{Address, ListenerConfig, Protocol};
+use crate::net::tls::{ServerTls, TlsError};
+use crate::server::security::NodeSecurity;
 
 pub(super) struct Ports {
     pub admin: Port,
@@ -28,6 +31,8 @@ pub(super) struct Port {
     pub listener: Box<dyn Listener>,
     /// The bound address, which has the actual port if port 0 was configured.
     pub address: SocketAddr,
+    /// The TLS configuration of a Kafka port, which `load_tls` sets.
+    pub tls: Option<ServerTls>,
 }
 
 impl Ports {
@@ -54,7 +59,7 @@ impl Port {
         let failed = |cause| StartError::Listen { port_name, flag, address: address.clone(), cause };
         let listener = world.network.listen(&address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, address })
+        Ok(Self { listener, address, tls: None })
     }
 
     /// Accepts and immediately closes every connection.
@@ -65,6 +70,35 @@ impl Port {
             }
         }
     }
+}
+
+/// Loads the certificates of the Kafka ports. `PLAINTEXT` listeners get one too, because securing the cluster makes
+/// them use TLS.
+pub(super) fn load_tls(
+    world: &World,
+    config: &NodeConfig,
+    security: &NodeSecurity,
+    ports: &mut [Port],
+) -> Result<(), TlsError> {
+    let has_secret = security.cluster_secret().is_some();
+    for (ListenerConfig { name, protocol, .. }, port) in config.listeners.iter().zip(ports) {
+        if *protocol == Protocol::SaslPlaintext {
+            continue;
+        }
+        let needs_tls = *protocol != Protocol::Plaintext || has_secret;
+        match ServerTls::new(world, &config.settings, name, *protocol, security.certificate.clone()) {
+            Ok(tls) if needs_tls && !has_secret && !tls.has_key_store() => {
+                let hint = "set ssl.keystore.location, or start the node with --secure to generate a certificate";
+                return Err(TlsError::new(format!("listener {name} uses {protocol}, but has no certificate"), hint));
+            }
+            Ok(tls) => port.tls = Some(tls),
+            Err(error) if needs_tls => return Err(error),
+            Err(TlsError { problem, .. }) => {
+                warn!(event = "tls.settings_unusable", problem, "ignored invalid TLS settings of a plaintext listener");
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Leaves clients waiting briefly during startup. If startup takes longer, disconnects them so they try other nodes.

@@ -2,7 +2,11 @@
 //! make no decisions of their own.
 
 pub mod admin;
+pub(crate) mod admin_auth;
+pub mod authorizer;
 pub mod grpc;
 pub mod http;
 pub mod kafka;
+pub mod login;
 pub mod peer;
+pub mod security;

@@ -4,12 +4,11 @@
 //! Partitions are therefore accessed only from reactors, and Raft never waits behind bulk transfers.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::transport::server::Router;
 use tracing::{debug, warn};
 
@@ -17,9 +16,9 @@ use super::grpc;
 use super::kafka::PeerRequestHandler;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
-use crate::base::limits::{ACCEPT_RETRY, MAX_PEER_HANDSHAKES};
+use crate::base::limits::{ACCEPT_RETRY, LANE_HANDSHAKE_TIMEOUT, MAX_PEER_HANDSHAKES};
 use crate::base::network::{Connection, DetachedStream, Listener};
-use crate::net::{Incoming, Lane};
+use crate::net::{Greeting, Handshakes, Incoming, Lane, PeerTls};
 use crate::quorum::SetOnce;
 use crate::replication::ReplicationLeader;
 
@@ -53,13 +52,13 @@ struct LaneRouter {
 }
 
 impl PeerPort {
-    pub fn open(world: &World, listener: Box<dyn Listener>, services: PeerServices) -> Self {
+    pub fn open(world: &World, listener: Box<dyn Listener>, services: PeerServices, tls: PeerTls) -> Self {
         let PeerServices { control: router, leader, broker, reactors } = services;
         let (control, incoming) = Incoming::queue();
         let catch_up = reactors.first().map(|_| world.executor.reactor("catch-up-out"));
         let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up };
         Self {
-            _acceptor: world.executor.spawn_essential("peer.accept", Box::pin(accept(listener, lanes))),
+            _acceptor: world.executor.spawn_essential("peer.accept", Box::pin(accept(listener, lanes, tls))),
             _control: world.executor.spawn_essential("peer.serve", Box::pin(serve(router, incoming))),
         }
     }
@@ -104,30 +103,46 @@ async fn serve_replication(services: Router, connection: Box<dyn DetachedStream>
     }
 }
 
-/// Accepts connections forever. Handshakes run concurrently, up to a limit, so a slow peer delays no others.
-async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter) {
-    let mut handshakes = FuturesUnordered::new();
+/// Accepts connections forever. Handshakes run concurrently, so a slow peer delays no others. Those that have named a
+/// valid secret move to a set of their own, where silent connections cannot displace them.
+async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter, tls: PeerTls) {
+    let mut greetings = Handshakes::<io::Result<Greeting>>::new(MAX_PEER_HANDSHAKES);
+    let mut handshakes = Handshakes::<io::Result<Option<(Lane, Connection)>>>::new(MAX_PEER_HANDSHAKES);
     loop {
-        tokio::select! {
+        let result = tokio::select! {
             biased;
-            Some(result) = handshakes.next(), if !handshakes.is_empty() => match result {
-                Ok(Some((lane, connection))) => lanes.route(lane, connection).await,
-                Ok(None) => {} // a liveness probe, which opens no lane
-                Err(error) => debug!(event = "peer.handshake_failed", %error, "the handshake on the peer port failed"),
-            },
-            accepted = listener.accept(), if handshakes.len() < MAX_PEER_HANDSHAKES => match accepted {
-                Ok(connection) => handshakes.push(handshake(connection)),
-                Err(error) => {
-                    warn!(event = "peer.accept_failed", %error, "failed to accept a connection on the peer port");
-                    sleep(ACCEPT_RETRY).await;
+            result = handshakes.next() => result,
+            greeting = greetings.next() => match greeting {
+                Ok(Greeting::Probe) => Ok(None),
+                Ok(Greeting::Plaintext(lane, connection)) => Ok(Some((lane, connection))),
+                Ok(Greeting::Tls(pending)) => {
+                    let tls = tls.clone();
+                    handshakes.push(pending.from, async move { tls.accept(pending).await });
+                    continue;
                 }
+                Err(error) => Err(error),
             },
+            accepted = listener.accept() => {
+                match accepted.and_then(|connection| Ok((connection.peer_addr()?.ip().to_canonical(), connection))) {
+                    Ok((from, connection)) => greetings.push(from, read_greeting(tls.clone(), connection, from)),
+                    Err(error) => {
+                        warn!(event = "peer.accept_failed", %error, "failed to accept a connection on the peer port");
+                        sleep(ACCEPT_RETRY).await;
+                    }
+                }
+                continue;
+            }
+        };
+        match result {
+            Ok(Some((lane, connection))) => lanes.route(lane, connection).await,
+            Ok(None) => {} // a liveness probe, which opens no lane
+            Err(error) => debug!(event = "peer.handshake_failed", %error, "the handshake on the peer port failed"),
         }
     }
 }
 
-async fn handshake(mut connection: Connection) -> io::Result<Option<(Lane, Connection)>> {
-    Ok(Lane::read_handshake(&mut connection).await?.map(|lane| (lane, connection)))
+async fn read_greeting(tls: PeerTls, connection: Connection, from: IpAddr) -> io::Result<Greeting> {
+    timeout(LANE_HANDSHAKE_TIMEOUT, tls.read_greeting(connection, from)).await?
 }
 
 async fn serve(services: Router, incoming: Incoming) {

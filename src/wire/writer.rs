@@ -49,6 +49,8 @@ pub struct Writer {
     failure: Option<EncodeFailure>,
     /// The number of times that each error code occurs in the frame.
     errors: BTreeMap<ErrorCode, u64>,
+    /// The least value to write for a `throttle_time_ms` field.
+    min_throttle_time_ms: i32,
 }
 
 /// Defines the write methods for fixed-width numbers.
@@ -150,6 +152,17 @@ impl Writer {
         if value.is_error() {
             *self.errors.entry(value).or_default() += 1;
         }
+    }
+
+    /// Makes the following responses report at least this throttle time, so that handlers need not know about quotas.
+    pub(crate) fn set_throttle_time(&mut self, ms: i32) {
+        self.min_throttle_time_ms = ms;
+    }
+
+    /// Writes a `throttle_time_ms` field.
+    #[inline]
+    pub fn throttle_time(&mut self, ms: i32) {
+        self.int32(if self.min_throttle_time_ms > 0 { ms.max(self.min_throttle_time_ms) } else { ms });
     }
 
     /// Takes the error code counts of the last frame, for metrics.

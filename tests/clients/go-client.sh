@@ -14,7 +14,7 @@ fetch() {
     cp "$source"/*.go .
     [ -e go.mod ] || go mod init clients
     go get "${clients[@]}"
-    for program in story load copy; do
+    for program in story load copy secure; do
         go build "${go_flags[@]}" -o "$program" "$program.go"
     done
 }

@@ -10,7 +10,7 @@ use dohle::base::clock::WallMillis;
 use dohle::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, IncarnationId, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
 };
-use dohle::config::Roles;
+use dohle::config::{NodeConfig, Roles};
 use dohle::host;
 use dohle::metadata::nodes::{BootKind, Registration};
 use dohle::metadata::partitions::{Partition, PartitionState, ReplicaSet};
@@ -20,7 +20,8 @@ use dohle::quorum::SetOnce;
 use dohle::rpc::admin::WatchRequest;
 use dohle::rpc::admin::events_client::EventsClient;
 use dohle::rpc::controller::{Member, MemberState, QuorumState};
-use dohle::server::admin::{AdminPort, NodeServices};
+use dohle::server::admin::{AdminGate, AdminPort, NodeServices};
+use dohle::server::security::NodeSecurity;
 use dohle::telemetry::Health;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -44,7 +45,9 @@ async fn open(world: &World) -> (AdminPort, String, Health) {
     let listener = world.network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let health = Health::default();
-    (AdminPort::open(world, listener, health.clone()), address, health)
+    let (config, _) = NodeConfig::load(None, [], &[]);
+    let gate = AdminGate::new(world, &config, NodeSecurity::open(world, &config.settings)).unwrap();
+    (AdminPort::open(world, listener, health.clone(), gate), address, health)
 }
 
 async fn channel(address: &str) -> Channel {
@@ -178,6 +181,7 @@ async fn a_controller_only_node_serves_reads_and_redirects_writes_to_a_broker() 
             broker: None,
             controller: SetOnce::default(),
             kafka: None,
+            security: NodeSecurity::open(&world, &NodeConfig::load(None, [], &[]).0.settings),
             quorum: Box::new(|| Box::pin(async { Some(quorum()) })),
         },
     );

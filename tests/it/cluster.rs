@@ -124,6 +124,11 @@ impl Cluster {
         &self.nodes[id - 1].kafka
     }
 
+    /// Returns the address of a node's peer port.
+    pub fn peer(&self, id: usize) -> &str {
+        &self.nodes[id - 1].peer
+    }
+
     /// Returns the address of a node's admin port.
     pub fn admin(&self, id: usize) -> &str {
         &self.nodes[id - 1].admin

@@ -15,8 +15,9 @@ use dohle::base::store::Store;
 use dohle::config::{ResolvedConfig, Roles};
 use dohle::controller::liveness::FailureDetectorConfig;
 use dohle::controller::{
-    Command, CreateCluster, CreateTopics, Defaults, NewTopic, Register, RejectionCode, Reply, Unfence,
+    Command, CreateAcls, CreateCluster, CreateTopics, Defaults, NewTopic, Register, RejectionCode, Reply, Unfence,
 };
+use dohle::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use dohle::metadata::nodes::{BootKind, Node, Registration};
 use dohle::metadata::record::{FeatureLevel, RecordOrigin};
 use dohle::metadata::{Image, StateHash, codec, snapshot};
@@ -136,7 +137,7 @@ fn start_controller(
     session_timeout: Duration,
 ) -> (Controller, ControllerTasks) {
     let initial_voters = vec![(NODE, DIRECTORY)];
-    let create_cluster = CreateCluster { cluster: IDENTITY, initial_voters, configs: Vec::new() };
+    let create_cluster = CreateCluster { cluster: IDENTITY, initial_voters, configs: Vec::new(), security: None };
     let defaults = Defaults { partitions: 1, replication_factor: 1 };
     let config = ControllerConfig { node: NODE, create_cluster, defaults, settings: ResolvedConfig::default() };
     let detector = FailureDetectorConfig { session_timeout, ..FailureDetectorConfig::default() };
@@ -230,6 +231,34 @@ async fn a_rejected_command_returns_its_code_and_changes_nothing() {
     let Err(DecisionError::Rejected { rejection, index }) = rejection else { panic!("{rejection:?}") };
     assert_eq!((rejection.code, index), (RejectionCode::StaleBrokerEpoch, before.applied()));
     assert_eq!(fixture.controller.image(), before);
+}
+
+#[tokio::test]
+async fn a_command_that_was_authorized_with_outdated_acls_is_rejected() {
+    let fixture = TestController::new().await;
+    fixture.add_node(1).await;
+    let origin = || RecordOrigin { acl_version: Some(fixture.controller.image().acl_version()), ..Default::default() };
+    let outdated = origin();
+    let acl = Acl {
+        resource_type: ResourceType::Topic,
+        pattern_type: PatternType::Literal,
+        name: "a".into(),
+        principal: "User:ada".into(),
+        host: "*".into(),
+        operation: Operation::Create,
+        effect: Effect::Deny,
+    };
+    // The change is not committed yet when the second command is validated.
+    let (_, rejected) = tokio::join!(
+        biased;
+        fixture.submit(Command::CreateAcls(CreateAcls { acls: vec![acl] })),
+        fixture.controller.submit(create_topics(&["a"]), outdated),
+    );
+    let Err(DecisionError::Rejected { rejection, .. }) = rejected else { panic!("{rejected:?}") };
+    assert_eq!(rejection.code, RejectionCode::StaleAcls);
+    assert!(fixture.controller.image().topics().named("a").is_none());
+    fixture.controller.submit(create_topics(&["a"]), origin()).await.unwrap();
+    assert!(fixture.controller.image().topics().named("a").is_some());
 }
 
 /// If the controller accepted a log entry that is too large to replicate, that entry would block all later entries.

@@ -133,7 +133,7 @@ async fn listen(world: &World, scripts: &Scripts, on_command: &CommandHandler) -
     let control = Server::builder().add_service(ControllerServer::new(controller));
     let services =
         PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
-    (PeerPort::open(world, listener, services), address)
+    (PeerPort::open(world, listener, services, Default::default()), address)
 }
 
 /// A running broker that is connected to mock controllers.

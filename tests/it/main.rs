@@ -22,6 +22,7 @@ mod process;
 mod quorum;
 mod replication;
 mod runner;
+mod security;
 mod server;
 mod storage;
 mod supervision;

@@ -159,7 +159,7 @@ async fn start(
     // Leak the peer port and the crash watcher, so that their tasks run until the runtime shuts down.
     let services =
         PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
-    std::mem::forget(PeerPort::open(&world, listener, services));
+    std::mem::forget(PeerPort::open(&world, listener, services, Default::default()));
     std::mem::forget(quorum.spawn_crash_watcher(&world, |_| false));
     quorum
 }

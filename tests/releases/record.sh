@@ -2,8 +2,8 @@
 # Archives a release's data directory, to test that later releases can read it: `record.sh PROGRAM FEATURE_LEVEL`.
 #
 # The data is a topic with one config override, 100 non-transactional records, an aborted and a committed transaction of
-# 100 records each, and a group's committed offset. The node is killed, so a node that starts on the directory has to
-# run recovery. An existing archive is never overwritten.
+# 100 records each, and a group's committed offset. From level 4 on, there are also a user, an ACL and a quota. The node
+# is killed, so a node that starts on the directory has to run recovery. An existing archive is never overwritten.
 set -euo pipefail
 program=$(realpath "$1") here=$(dirname "$(realpath "$0")")
 archive=$here/level-$2.tar.gz
@@ -18,7 +18,14 @@ export DOHLE_ADMIN=127.0.0.1:19094
 "$program" cluster status --wait
 "$program" topic create orders --partitions 1 --config retention.ms=-1
 "$here/../clients/python-client.sh" release_story.py 127.0.0.1:19092
+if [ "$2" -ge 4 ]; then
+    echo release-test-password | "$program" user create alice --password-stdin
+    "$program" acl grant alice --operation read --topic orders
+    "$program" quota set --user alice producer_byte_rate=1048576
+fi
 kill -9 $!
 wait || true
 # RocksDB's info log and the list of log directories contain this machine's paths. A node can start without them.
-tar --exclude 'LOG*' --exclude log_dirs.toml --owner 0 --group 0 --numeric-owner --sort name -czf "$archive" .
+# It also creates a new admin token at each start.
+tar --exclude 'LOG*' --exclude log_dirs.toml --exclude admin.token --owner 0 --group 0 --numeric-owner --sort name \
+    -czf "$archive" .

@@ -275,6 +275,7 @@ async fn serve(cluster: &Arc<Cluster>, slot: usize, world: &World, trace: &Trace
         world,
         peers,
         PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() },
+        Default::default(),
     );
     let _election_task = quorum.spawn_crash_watcher(world, |_| false);
     if slot == 0 {

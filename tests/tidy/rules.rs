@@ -19,20 +19,21 @@ const MODULES: &str = "
     1      record       pure    base
     1      rpc          async   base
     2      metadata     core    base config rpc
+    3      security     pure    base config wire metadata
     3      controller   core    base config rpc wire metadata
     3      replica      core    base wire record metadata
     3      coordinator  core    base config wire record metadata
     4      host         world   base
     4      log          async   base telemetry config record
-    4      net          async   base telemetry config
+    4      net          async   base telemetry config security
     5      partition    async   base config wire record metadata replica log
     5      quorum       async   base telemetry config wire rpc metadata controller net
-    5      client       async   base wire record net
+    5      client       async   base wire record metadata security net
     6      replication  async   base wire record rpc metadata replica log net partition
     7      broker       async   ..6 -host -client -quorum
     8      server       async   ..7 -host -client
     9      node         async   ..8 -host -client
-    9      cli          async   base telemetry config wire record rpc host log net client node
+    9      cli          async   base telemetry config wire record rpc metadata security host log net client node
     10     main         async   cli
 ";
 

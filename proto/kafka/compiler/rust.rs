@@ -233,6 +233,9 @@ impl StructGen<'_> {
                 String::new(),
                 format!("w.nullable_{tagged}structure({name}.as_ref(), |w, it| {each})"),
             ),
+            Kind::Int32 if field.name == "throttle_time_ms" => {
+                (format!("w.throttle_time({name})"), String::new(), String::new())
+            }
             kind if is_copy(kind) => (format!("w.{}({name})", method_name(kind)), String::new(), String::new()),
             kind => (
                 format!("w.{}(&{name})", method_name(kind)),

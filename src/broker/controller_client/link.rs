@@ -21,6 +21,7 @@ use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT, CONTROLLER_RETRY, MAX_PEER_ME
 use crate::controller::codec::{decode_reply, encode_command};
 use crate::controller::{Command, DeleteTopics, Rejection, Reply, TopicNameOrId};
 use crate::metadata::Image;
+use crate::metadata::codec::encode_origin;
 use crate::metadata::nodes::Node;
 use crate::metadata::record::RecordOrigin;
 use crate::net::{Lane, Peer};
@@ -342,15 +343,6 @@ impl Retries {
         self.last_error = reason;
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         sleep(CONTROLLER_RETRY.min(remaining)).await;
-    }
-}
-
-fn encode_origin(origin: &RecordOrigin) -> crate::rpc::metadata::Origin {
-    crate::rpc::metadata::Origin {
-        principal: origin.principal.clone(),
-        api: origin.api.clone(),
-        client_id: origin.client_id.clone(),
-        records: 0, // filled in by the controller
     }
 }
 

@@ -19,4 +19,4 @@ mod verification;
 
 pub(super) use completion::{refill_producer_ids, run};
 pub(super) use state_machine::{CompletionQueue, TransactionContext, transaction_settings};
-pub(crate) use verification::TransactionClaim;
+pub(crate) use verification::{TransactionClaim, offset_commit_error};

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use super::peer_requests::PeerRequest;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
-use crate::broker::{Broker, Shard};
+use crate::broker::{Broker, Shard, TRANSACTION_STATE};
 use crate::config::key;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::{TxnCoordinatorShard, TxnResponse, build_result};
@@ -101,6 +101,31 @@ impl Broker {
         error.map_or(Ok(()), |code| Err(offset_commit_error(version, code)))
     }
 
+    /// Verifies that `producer` and `epoch` are the current ones of the transactional id.
+    pub(crate) async fn verify_producer(
+        &self,
+        transactional_id: &Text,
+        producer: ProducerId,
+        epoch: ProducerEpoch,
+    ) -> Result<(), ErrorCode> {
+        // The coordinator checks the producer before it looks for the partition, so any partition that exists will do.
+        let topic =
+            AddPartitionsToTxnTopic { name: TRANSACTION_STATE.name.into(), partitions: vec![0], ..Default::default() };
+        let request = AddPartitionsToTxnTransaction {
+            transactional_id: transactional_id.clone(),
+            producer_id: producer.0,
+            producer_epoch: epoch.0,
+            verify_only: true,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        let topics = self.query_coordinator(request).await.into_iter().flat_map(|result| result.topic_results);
+        match topics.flat_map(|topic| topic.results_by_partition).next().map(|it| it.partition_error_code) {
+            Some(ErrorCode::None | ErrorCode::TransactionAbortable) => Ok(()),
+            code => Err(code.unwrap_or(ErrorCode::CoordinatorNotAvailable)),
+        }
+    }
+
     /// Sends AddPartitionsToTxn to the transaction's coordinator. Returns `None` if the coordinator is unreachable.
     async fn query_coordinator(&self, transaction: AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
         let coordinator = self.find_coordinator::<TxnCoordinatorShard>(&transaction.transactional_id).await?;
@@ -144,7 +169,7 @@ fn code_for(partition: &Partition, result: Option<&AddPartitionsToTxnResult>) ->
 
 /// Maps a verification error to a TxnOffsetCommit error. Retriable errors become COORDINATOR_LOAD_IN_PROGRESS, so that
 /// the client retries without looking for a new group coordinator.
-fn offset_commit_error(version: i16, code: ErrorCode) -> ErrorCode {
+pub(crate) fn offset_commit_error(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
         ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable if version >= MIN_ABORTABLE_VERSION => {

@@ -1,4 +1,4 @@
-//! `dohle cluster status|restart|upgrade`.
+//! `dohle cluster status|restart|upgrade|secure`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use super::nodes::format_nodes;
 use super::target::{AdminClient, CliError, Target};
-use super::{join_ids, quorum, readiness, render, restart};
+use super::{join_ids, quorum, readiness, render, restart, secure};
 use crate::base::World;
 use crate::cli::console::TextTable;
 use crate::cli::{Console, Output};
@@ -51,6 +51,17 @@ Outside a lab, restart each node with your service manager, and check health thr
     /// Check or finalize a rolling upgrade, after restarting each node with the new release
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
+    /// Lock a running cluster step by step, while its clients keep working
+    #[command(after_help = "\
+Run this command on a node. It can be interrupted and repeated at any time, but a completed step cannot be undone.
+Exits with status 5 if a step would cut off clients.
+
+Examples:
+  dohle cluster secure                 # Lock the peer and admin ports, and let clients log in
+  dohle cluster secure --status        # List the clients that still use plaintext
+  dohle cluster secure --require-tls   # Reject plaintext clients
+  dohle cluster secure --enforce-acls  # Reject requests that no ACL allows")]
+    Secure(secure::SecureArgs),
 }
 
 pub(super) async fn run(
@@ -62,6 +73,7 @@ pub(super) async fn run(
     let address = || target.address(host::environment());
     let status = match command {
         ClusterCommand::Restart(arguments) => return restart::run(&arguments, target, world, console).await,
+        ClusterCommand::Secure(arguments) => return secure::run(&arguments, target, world, console).await,
         ClusterCommand::Upgrade(command) => {
             let node = AdminClient::connect(address(), world).await?;
             return run_upgrade(command, &node, target.output).await.map(|text| console.print(&text));
@@ -95,6 +107,9 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     }
     let (index, level) = (status.applied_index, status.feature_level);
     info.push(["metadata".into(), format!("applied index {index}, feature level {level}")]);
+    if let Some(security) = &status.security {
+        info.push(["security".into(), secure::format_summary(security)]);
+    }
     info.push(["topics".into(), status.topics.to_string()]);
     info.push(["partitions".into(), counts.total.to_string()]);
     info.push(["  under-replicated".into(), counts.under_replicated.to_string()]);

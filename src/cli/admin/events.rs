@@ -8,7 +8,7 @@ use super::{id_or_none, join_ids, to_json};
 use crate::cli::{Console, Output};
 use crate::rpc::admin::event::Kind;
 use crate::rpc::admin::events_client::EventsClient;
-use crate::rpc::admin::{Event, WatchRequest};
+use crate::rpc::admin::{Acl, Event, WatchRequest};
 use crate::rpc::words;
 
 #[derive(Args)]
@@ -83,6 +83,24 @@ fn describe(kind: &Kind) -> String {
             let (change, count) = (words::change(e.change), e.partitions);
             format!("topic {topic}: {change}, partitions {count}, id {id}", topic = e.topic, id = e.topic_id)
         }
+        Kind::AclChanged(e) => {
+            let Acl { resource_type, pattern_type, name, principal, host, operation, effect } =
+                e.acl.clone().unwrap_or_default();
+            let [name, principal, host] = [&name, &principal, &host].map(|text| text.escape_debug());
+            let change = if e.is_deleted { "deleted" } else { "created" };
+            format!(
+                "acl {change}: {effect} {principal} from {host} to {operation} {pattern_type} {resource_type} {name}"
+            )
+        }
+        Kind::UserChanged(e) if e.mechanisms.is_empty() => format!("user {}: deleted", e.name.escape_debug()),
+        Kind::UserChanged(e) => {
+            let change = if e.is_new { "created" } else { "credentials changed" };
+            format!("user {}: {change}, mechanisms {}", e.name.escape_debug(), e.mechanisms.join(","))
+        }
+        Kind::QuotaChanged(e) => {
+            format!("quota {}: {} {}", e.entity, e.key, if e.is_removed { "removed" } else { "set" })
+        }
+        Kind::SecurityStageChanged(e) => format!("security stage: {} -> {}", e.before, e.after),
     }
 }
 

@@ -4,8 +4,10 @@
 //! The group and transaction commands use the Kafka protocol instead, and define their own JSON types.
 
 mod calendar;
+mod login;
 mod target;
 
+mod acls;
 mod cluster;
 mod events;
 mod groups;
@@ -13,13 +15,16 @@ mod health;
 mod nodes;
 mod operator;
 mod quorum;
+mod quotas;
 mod readiness;
 mod rebalance;
 mod recovery;
 mod restart;
+mod secure;
 mod strays;
 mod topics;
 mod transactions;
+mod users;
 
 #[cfg(test)]
 mod tests;
@@ -38,7 +43,7 @@ use target::{AdminClient, Target, id_or_none, join_ids, render, to_json};
 
 #[derive(Subcommand)]
 pub(super) enum AdminCommand {
-    /// Check, restart and upgrade the cluster
+    /// Check, restart, upgrade and secure the cluster
     Cluster(WithTarget<cluster::ClusterCommand>),
     /// Manage the controller quorum that replicates the cluster metadata
     Quorum(WithTarget<QuorumCommand>),
@@ -56,6 +61,12 @@ pub(super) enum AdminCommand {
     Group(WithTarget<groups::GroupCommand>),
     /// List, describe and abort transactions
     Transaction(WithTarget<transactions::TransactionCommand>),
+    /// Create, list and delete users, and change their passwords
+    User(WithTarget<users::UserCommand>),
+    /// Grant, deny, list and explain access to topics and other resources
+    Acl(WithTarget<acls::AclCommand>),
+    /// Limit the throughput and request rate of clients
+    Quota(WithTarget<quotas::QuotaCommand>),
     /// Print changes to leaders, ISRs, nodes, topics and the active controller
     Events(events::EventsArgs),
     /// Check whether a node is ready; exit with status 1 if it is not
@@ -123,6 +134,12 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Stray(args) => strays::run(args.command, &admin, output).await?,
         AdminCommand::Group(args) => groups::run(args.command, &admin, world, output).await?,
         AdminCommand::Transaction(args) => transactions::run(args.command, &admin, world, output).await?,
+        AdminCommand::User(args) => {
+            admin.reject_downgrade()?; // the request may contain a new user's credentials
+            users::run(args.command, &admin, world, output).await?
+        }
+        AdminCommand::Acl(args) => acls::run(args.command, &admin, output, console).await?,
+        AdminCommand::Quota(args) => quotas::run(args.command, &admin, output).await?,
         AdminCommand::Events(args) => return events::run(&args, &admin, console).await,
         AdminCommand::Health(args) => health::run(&args, &admin).await?,
     };
@@ -142,6 +159,9 @@ impl AdminCommand {
             Self::Group(_) => Some("group"),
             Self::Stray(_) => Some("stray"),
             Self::Transaction(_) => Some("transaction"),
+            Self::User(_) => Some("user"),
+            Self::Acl(_) => Some("acl"),
+            Self::Quota(_) => Some("quota"),
             Self::Cluster(_) | Self::Metadata(_) | Self::Rebalance(_) | Self::Events(_) | Self::Health(_) => None,
         }
     }
@@ -157,6 +177,9 @@ impl AdminCommand {
             Self::Stray(args) => &args.target,
             Self::Group(args) => &args.target,
             Self::Transaction(args) => &args.target,
+            Self::User(args) => &args.target,
+            Self::Acl(args) => &args.target,
+            Self::Quota(args) => &args.target,
             Self::Events(args) => &args.target,
             Self::Health(args) => &args.target,
         }

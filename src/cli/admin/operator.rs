@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::rebalance::{MoveLimit, Progress, reassign};
-use super::target::{AdminClient, CliError};
+use super::target::{AdminAddress, AdminClient, CliError};
 use super::{nodes, readiness};
 use crate::base::World;
 use crate::base::ids::NodeId;
@@ -18,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Runs admin commands against one node, with retries and without progress output.
 pub(in crate::cli) struct Operator {
     world: World,
-    address: String,
+    address: AdminAddress,
     /// How long to keep waiting or retrying while the cluster is not ready.
     timeout: Duration,
 }
@@ -26,7 +26,7 @@ pub(in crate::cli) struct Operator {
 impl Operator {
     /// Creates a client for the admin port at `address`. That node must stay up while commands run.
     pub(in crate::cli) fn new(address: String, world: &World, timeout: Duration) -> Self {
-        Self { world: world.clone(), address, timeout }
+        Self { world: world.clone(), address: address.into(), timeout }
     }
 
     /// Like `dohle cluster status --wait`: waits until the cluster is healthy and `extra_check` reports no problem.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::quorum::format_tolerance;
-use super::target::{AdminClient, CliError};
+use super::target::{AdminAddress, AdminClient, CliError};
 use crate::base::World;
 use crate::cli::Exit;
 use crate::rpc::admin::cluster_client::ClusterClient;
@@ -51,7 +51,7 @@ pub(super) fn check_broker_count(status: &ClusterStatus, expected: usize) -> Opt
 
 /// Polls until the cluster is healthy and `extra_check` reports no problem. Connection errors are retried.
 pub(super) async fn wait(
-    address: &str,
+    address: &AdminAddress,
     world: &World,
     timeout: Duration,
     extra_check: impl Fn(&ClusterStatus) -> Option<String>,
@@ -75,8 +75,8 @@ pub(super) async fn wait(
 }
 
 /// Fetches the cluster status from the node at `address`.
-pub(super) async fn fetch_status(address: &str, world: &World) -> Result<ClusterStatus, CliError> {
-    let admin = AdminClient::connect(address.to_owned(), world).await?;
+pub(super) async fn fetch_status(address: &AdminAddress, world: &World) -> Result<ClusterStatus, CliError> {
+    let admin = AdminClient::connect(address.clone(), world).await?;
     let mut client = ClusterClient::new(admin.channel());
     admin.call(client.status(ClusterStatusRequest {})).await
 }

@@ -89,7 +89,8 @@ pub(super) async fn backup(
             return Err(failure(Exit::Unsafe, format!("{problem}\nhint: choose another file, or delete this one")));
         }
     }
-    world.disk.replace(&path, &bytes).map_err(failed)?;
+    // A backup contains the users' credentials.
+    world.disk.replace_private(&path, &bytes).map_err(failed)?;
     let topics = metadata.image.topics().iter().count();
     let report = json!({
         "cluster_id": cluster.id.to_string(), "metadata_index": index.0, "topics": topics, "bytes": bytes.len(),

@@ -70,7 +70,7 @@ pub(super) async fn run(
 /// Returns the node ids in restart order. The active controller comes last, so that only one election is needed.
 async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> Result<Vec<i32>, CliError> {
     let first = lab.nodes.first().ok_or_else(|| not_found("the lab has no nodes".to_owned()))?;
-    let status = readiness::wait(&first.admin, world, timeout, |_| None).await?;
+    let status = readiness::wait(&first.admin.clone().into(), world, timeout, |_| None).await?;
     let active = status.controller.map(|controller| controller.node_id);
     let mut nodes: Vec<i32> = lab.nodes.iter().map(|node| node.node).collect();
     nodes.sort_by_key(|node| (Some(*node) == active, *node));
@@ -81,7 +81,7 @@ async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration)
     let current = lab.reload(world).map_err(not_found)?;
     let (before, other) = (find_node(&current, |n| n.node == node)?, find_node(&current, |n| n.node != node)?);
     // Wait until `other` also reports a healthy cluster. Its metadata may be stale if it has just been restarted.
-    let status = readiness::wait(&other.admin, world, timeout, |_| None).await?;
+    let status = readiness::wait(&other.admin.clone().into(), world, timeout, |_| None).await?;
     let epoch = |nodes: &[crate::rpc::admin::Node]| nodes.iter().find(|n| n.node_id == node).map(|n| n.broker_epoch);
     let old_epoch = epoch(&status.nodes);
     let start = Instant::now();
@@ -97,7 +97,7 @@ async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration)
     let downtime_ms = elapsed_ms(start);
     let is_old = |status: &crate::rpc::admin::ClusterStatus| epoch(&status.nodes) == old_epoch;
     let epoch_check = |status: &_| is_old(status).then(|| format!("node {node} has not re-registered"));
-    readiness::wait(&other.admin, world, timeout, epoch_check).await?;
+    readiness::wait(&other.admin.clone().into(), world, timeout, epoch_check).await?;
     Ok(RestartReport { node, downtime_ms, recovery_ms: elapsed_ms(start) })
 }
 

@@ -1,6 +1,7 @@
 //! Helpers shared by all admin commands: connecting to the admin port or the brokers, mapping errors to messages and
 //! exit codes, and formatting output as text or JSON.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::future::Future;
 use std::io;
@@ -10,17 +11,17 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::timeout;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
+use super::login::{AdminChannel, Login, log_in};
 use crate::base::World;
 use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_REQUEST_TIMEOUT};
 use crate::base::spelling::nearest;
+use crate::cli::credentials::{ClientProperties, CredentialArgs};
 use crate::cli::{Console, Exit, Output};
-use crate::client::{ClientError, KafkaCluster};
+use crate::client::{ClientError, ClientRuntime, ClientSecurity, KafkaCluster};
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
-use crate::net;
 use crate::rpc::STALE_HEADER;
 use crate::rpc::admin::nodes_client::NodesClient;
 use crate::rpc::admin::{ListNodesRequest, Node, NodeState};
@@ -34,15 +35,31 @@ pub(super) struct Target {
     /// Admin address of any node [env: DOHLE_ADMIN] [default: DOHLE_ADMIN_LISTEN if set, otherwise localhost:9094]
     #[arg(long, global = true, value_name = "HOST:PORT")]
     admin: Option<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
     pub(super) output: Output,
 }
 
+/// The address of an admin port, with the credentials that the command line names for it.
+#[derive(Clone)]
+pub(super) struct AdminAddress {
+    pub(super) address: String,
+    credentials: CredentialArgs,
+}
+
+impl From<String> for AdminAddress {
+    fn from(address: String) -> Self {
+        Self { address, credentials: CredentialArgs::default() }
+    }
+}
+
 impl Target {
-    pub(super) fn address(&self, env: impl Iterator<Item = (String, String)>) -> String {
+    pub(super) fn address(&self, env: impl Iterator<Item = (String, String)>) -> AdminAddress {
         let env: Vec<_> = env.collect();
-        self.explicit_address(env.iter().cloned()).unwrap_or_else(|| local_address(env))
+        let address = self.explicit_address(env.iter().cloned()).unwrap_or_else(|| local_address(env));
+        AdminAddress { address, credentials: self.credentials.clone() }
     }
 
     /// Returns the address from `--admin`, or else from `DOHLE_ADMIN`. An empty variable counts as unset.
@@ -72,28 +89,36 @@ pub(in crate::cli) struct CliError {
 /// A connection to one node's admin port.
 pub(super) struct AdminClient {
     address: String,
-    channel: Channel,
+    login: Login,
     /// Whether the node marked its last response as possibly stale, which happens when the quorum is unreachable.
     is_stale: AtomicBool,
 }
 
 impl AdminClient {
-    pub(super) async fn connect(address: String, world: &World) -> Result<Self, CliError> {
+    pub(super) async fn connect(target: AdminAddress, world: &World) -> Result<Self, CliError> {
+        let AdminAddress { address, credentials } = target;
         let address = strip_scheme(&address)?.to_owned();
-        let dial = async {
-            let connection = world.network.connect(&address).await?;
-            net::channel_over(connection, net::Lane::Control).await.map_err(io::Error::other)
-        };
-        let result = timeout(ADMIN_CONNECT_TIMEOUT, dial).await;
-        match result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut))) {
-            Ok(channel) => Ok(Self { address, channel, is_stale: AtomicBool::new(false) }),
-            Err(error) => Err(connect_error(&address, &error)),
+        let explicit = credentials.explicit(world).map_err(|message| CliError { exit: Exit::Usage, message })?;
+        let requires_tls = explicit.as_ref().is_some_and(|it| it.security.tls().is_some());
+        let result = timeout(ADMIN_CONNECT_TIMEOUT, Box::pin(log_in(world, &address, explicit))).await;
+        let result = result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
+        let login = result.map_err(|error| connect_error(&address, &error))?;
+        let admin = Self { address, login, is_stale: AtomicBool::new(false) };
+        if requires_tls {
+            admin.reject_downgrade()?;
         }
+        Ok(admin)
+    }
+
+    /// Fails if the connection fell back to plaintext after a TLS handshake failed, which an attacker could provoke.
+    pub(super) fn reject_downgrade(&self) -> Result<(), CliError> {
+        let message = format!("cannot verify the identity of {}{}", self.address, self.login.advice);
+        if self.login.is_downgraded { Err(CliError { exit: Exit::CannotConnect, message }) } else { Ok(()) }
     }
 
     /// Returns the connection from which gRPC service clients are built.
-    pub(super) fn channel(&self) -> Channel {
-        self.channel.clone()
+    pub(super) fn channel(&self) -> AdminChannel {
+        self.login.channel.clone()
     }
 
     /// Awaits a gRPC call with a timeout, and records whether the response was marked as stale.
@@ -164,6 +189,11 @@ impl AdminClient {
                  release"
             ),
             (code, "") => format!("{address} rejected the request: {code}"),
+            (Code::Unauthenticated, detail) => format!("cannot log in to {address}: {detail}{}", self.login.advice),
+            (Code::PermissionDenied, detail) if !detail.contains("\nhint: ") => format!(
+                "{detail}\nhint: ask an administrator to allow this with `dohle acl`, or pass other credentials with \
+                 --command-config FILE"
+            ),
             (Code::Unavailable, detail) => format!("{address} is temporarily unavailable: {detail}"),
             (_, detail) => detail.to_owned(),
         };
@@ -207,6 +237,7 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
 /// How long to retry a request while coordinators or partition leaders are changing.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Connects to the brokers, through the listeners whose security protocol matches the credentials.
 pub(super) async fn connect_kafka(
     admin: &AdminClient,
     world: &World,
@@ -214,11 +245,41 @@ pub(super) async fn connect_kafka(
 ) -> Result<KafkaCluster, CliError> {
     let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
     let brokers = nodes.iter().filter(|node| node.is_broker && node.state() == NodeState::Active);
-    Ok(KafkaCluster::new(world.into(), brokers.filter_map(kafka_address).collect(), client_id))
+    let brokers: Vec<&Node> = brokers.collect();
+    let candidates = admin.login.properties.iter().map(|ClientProperties { security, .. }| security.clone());
+    // A command that has found a local token may have found the `client.properties` of another cluster as well.
+    let mut last_error = None;
+    for security in candidates.chain([ClientSecurity::default()]) {
+        let protocol = security.protocol();
+        let addresses: Vec<_> = brokers.iter().filter_map(|node| kafka_address(node, protocol)).collect();
+        // After a failed login, anonymous access would hide the failure behind an empty result.
+        if (addresses.is_empty() && !brokers.is_empty()) || (protocol == "PLAINTEXT" && last_error.is_some()) {
+            continue;
+        }
+        let cluster = KafkaCluster::new(ClientRuntime { security, ..world.into() }, addresses, client_id);
+        match if protocol == "PLAINTEXT" { Ok(()) } else { cluster.refresh(&[]).await } {
+            Err(error @ ClientError::Authentication { .. }) => last_error = Some(error),
+            _ => return Ok(cluster),
+        }
+    }
+    Err(last_error.map_or_else(|| no_matching_listener(&brokers), CliError::from))
 }
 
-fn kafka_address(node: &Node) -> Option<String> {
-    let listener = node.listeners.first()?;
+fn no_matching_listener(brokers: &[&Node]) -> CliError {
+    let listeners = brokers.iter().flat_map(|node| &node.listeners);
+    let offered = Vec::from_iter(BTreeSet::from_iter(listeners.map(|it| it.security_protocol.as_str()))).join(" or ");
+    let message = format!(
+        "this command uses the Kafka protocol, and has no credentials for any of the brokers' listeners\nhint: pass \
+         --command-config FILE, with security.protocol={offered}"
+    );
+    CliError { exit: Exit::Failed, message }
+}
+
+/// Returns the address of the node's first listener with this security protocol.
+fn kafka_address(node: &Node, protocol: &str) -> Option<String> {
+    // Older releases have only plaintext listeners, and do not report the protocol.
+    let matches = |offered: &str| offered == protocol || (offered.is_empty() && protocol == "PLAINTEXT");
+    let listener = node.listeners.iter().find(|listener| matches(&listener.security_protocol))?;
     Some(Address { host: listener.host.clone(), port: u16::try_from(listener.port).ok()? }.to_string())
 }
 
@@ -230,7 +291,11 @@ impl From<ClientError> for CliError {
             }
             _ => Exit::Failed,
         };
-        Self { exit, message: error.to_string() }
+        let mut message = error.to_string();
+        if matches!(error, ClientError::Authentication { .. }) && !message.contains("\nhint: ") {
+            message += "\nhint: pass valid credentials with --command-config FILE";
+        }
+        Self { exit, message }
     }
 }
 
@@ -269,17 +334,21 @@ mod tests {
 
     #[test]
     fn flag_overrides_environment_which_overrides_default() {
-        let target = |admin: Option<&str>| Target { admin: admin.map(str::to_owned), output: Output::Table };
+        let target = |admin: Option<&str>| Target {
+            admin: admin.map(str::to_owned),
+            credentials: CredentialArgs::default(),
+            output: Output::Table,
+        };
         let with =
             |value: &str| vec![("HOME".to_owned(), "/".to_owned()), (ADMIN_ENV_VAR.to_owned(), value.to_owned())];
-        assert_eq!(target(Some("a:1")).address(with("b:2").into_iter()), "a:1");
-        assert_eq!(target(None).address(with("b:2").into_iter()), "b:2");
-        assert_eq!(target(None).address(with("").into_iter()), DEFAULT_ADDRESS);
-        assert_eq!(target(None).address(std::iter::empty()), DEFAULT_ADDRESS);
+        assert_eq!(target(Some("a:1")).address(with("b:2").into_iter()).address, "a:1");
+        assert_eq!(target(None).address(with("b:2").into_iter()).address, "b:2");
+        assert_eq!(target(None).address(with("").into_iter()).address, DEFAULT_ADDRESS);
+        assert_eq!(target(None).address(std::iter::empty()).address, DEFAULT_ADDRESS);
         let node_env = [("DOHLE_ADMIN_LISTEN", ":9994"), ("KAFKA_LISTENERS", "PLAINTEXT://:9094")];
         let node_env = node_env.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(target(None).address(node_env.clone().into_iter()), "localhost:9994");
-        assert_eq!(target(None).address(node_env.into_iter().skip(1)), "localhost:9095");
+        assert_eq!(target(None).address(node_env.clone().into_iter()).address, "localhost:9994");
+        assert_eq!(target(None).address(node_env.into_iter().skip(1)).address, "localhost:9095");
     }
 
     #[test]

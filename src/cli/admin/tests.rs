@@ -38,7 +38,12 @@ fn node(number: i32) -> proto::Node {
         state: proto::NodeState::Active.into(),
         is_controller: true,
         is_broker: true,
-        listeners: vec![proto::Listener { name: "PLAINTEXT".into(), host: format!("node-{number}"), port: 9092 }],
+        listeners: vec![proto::Listener {
+            name: "PLAINTEXT".into(),
+            host: format!("node-{number}"),
+            port: 9092,
+            security_protocol: "PLAINTEXT".into(),
+        }],
         peer_address: format!("node-{number}:9093"),
         admin_address: format!("node-{number}:9094"),
         replicas: 12,
@@ -96,7 +101,7 @@ fn help_includes_examples_and_shared_flags() {
 fn shared_flags_work_before_and_after_the_subcommand() {
     for line in ["dohle cluster --admin a:1 -o json status", "dohle cluster status --admin a:1 -o json"] {
         let command = parse(line).expect("the command line should parse");
-        assert_eq!(command.target().address(std::iter::empty()), "a:1");
+        assert_eq!(command.target().address(std::iter::empty()).address, "a:1");
         assert_eq!(command.target().output, Output::Json);
     }
 }
@@ -145,6 +150,7 @@ fn formats_cluster_status() {
         strays: Vec::new(),
         partitions_awaiting_recovery: 0,
         awaited_brokers: Vec::new(),
+        security: Some(proto::SecuritySummary { stage: "locked".into(), unconfirmed: vec![2], ..Default::default() }),
         responder_id: Some(1),
         applied_index: 1234,
         feature_level: 1,
@@ -161,6 +167,7 @@ controller           1 (epoch 42)
   failure tolerance  none (one more controller failure would lose the quorum)
   unavailable voter  node 3: unreachable
 metadata             applied index 1234, feature level 1
+security             unconfirmed by nodes 2 (run `dohle cluster secure --status`)
 topics               3
 partitions           12
   under-replicated   4

@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use tonic::Code;
-use tonic::transport::Channel;
 
+use super::login::AdminChannel;
 use super::target::{AdminClient, CliError};
 use super::{id_or_none, join_ids, render};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
@@ -106,7 +106,7 @@ pub(super) async fn run(command: TopicCommand, admin: &AdminClient, output: Outp
 }
 
 /// Returns a client that accepts large responses, because all partitions of a topic arrive in one message.
-fn new_client(admin: &AdminClient) -> TopicsClient<Channel> {
+fn new_client(admin: &AdminClient) -> TopicsClient<AdminChannel> {
     TopicsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 

@@ -4,15 +4,15 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::base::ids::PartitionIndex;
-use crate::base::network::{Connection, Network};
+use crate::base::network::Connection;
+use crate::client::{ClientError, ClientRuntime, SecuredStream};
 use crate::record::RecordError;
 use crate::telemetry::Latencies;
 use crate::wire::frame::{FrameError, next_frame};
@@ -77,6 +77,8 @@ impl PhaseStats {
 pub(super) enum DriverError {
     #[error("connection to {address} failed: {cause}")]
     Connection { address: String, cause: io::Error },
+    #[error("{0}")]
+    Connect(#[from] ClientError),
     #[error("broker {0} closed the connection")]
     Closed(String),
     #[error("received an invalid response frame: {0}")]
@@ -103,25 +105,26 @@ pub(super) enum DriverError {
 
 /// Sends requests on one connection until the phase ends, then waits for the outstanding responses.
 pub(super) async fn drive(
-    network: Arc<dyn Network>,
+    runtime: ClientRuntime,
     address: String,
     mut workload: impl Workload,
     config: PhaseConfig,
 ) -> Result<PhaseStats, DriverError> {
     let failed = |cause| DriverError::Connection { address: address.clone(), cause };
-    let mut pipeline = Pipeline {
-        connection: network.connect(&address).await.map_err(failed)?,
-        received: BytesMut::new(),
-        pending: VecDeque::new(),
-        next_id: 0,
-    };
+    let mut pipeline = Pipeline::open(&runtime, &address).await?;
     let mut stats = PhaseStats::default();
     loop {
-        while pipeline.pending.len() < config.in_flight && Instant::now() < config.end {
+        let end = pipeline.replace_at.map_or(config.end, |replace_at| replace_at.min(config.end));
+        while pipeline.pending.len() < config.in_flight && Instant::now() < end {
             pipeline.send(&mut workload).await.map_err(failed)?;
         }
+        pipeline.connection.flush().await.map_err(failed)?;
         if pipeline.pending.is_empty() {
-            return Ok(stats);
+            if Instant::now() >= config.end {
+                return Ok(stats);
+            }
+            pipeline = Pipeline::open(&runtime, &address).await?;
+            continue;
         }
         if !pipeline.receive(config.spin).await.map_err(failed)? {
             return Err(DriverError::Closed(address));
@@ -139,9 +142,18 @@ struct Pipeline {
     /// The correlation id and send time of each in-flight request.
     pending: VecDeque<(i32, Instant)>,
     next_id: i32,
+    /// When the login is about to expire. The driver then waits for the outstanding responses and reconnects.
+    replace_at: Option<Instant>,
 }
 
 impl Pipeline {
+    async fn open(runtime: &ClientRuntime, address: &str) -> Result<Self, ClientError> {
+        let timed_out = |_| ClientError::TimedOut { address: address.to_owned(), after: SETUP_TIMEOUT };
+        let connect = Box::pin(runtime.security.connect(&*runtime.network, address));
+        let SecuredStream { stream, replace_at } = timeout(SETUP_TIMEOUT, connect).await.map_err(timed_out)??;
+        Ok(Self { connection: stream, received: BytesMut::new(), pending: VecDeque::new(), next_id: 0, replace_at })
+    }
+
     async fn send(&mut self, workload: &mut impl Workload) -> io::Result<()> {
         self.pending.push_back((self.next_id, Instant::now()));
         self.connection.write_all(workload.next_request(self.next_id)).await?;

@@ -36,10 +36,11 @@ use self::driver::{DriverError, PhaseConfig, PhaseStats, SETUP_TIMEOUT, Workload
 use self::produce::ProduceWorkload;
 use self::report::{BenchPlan, BenchReport, PhaseResult, ResourceUsage};
 use super::console::{Console, Exit, Output, UNOPTIMISED_WARNING};
+use super::credentials::CredentialArgs;
 use crate::base::World;
 use crate::base::executor::{LocalTaskFactory, Reactor};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
-use crate::client::{ClientError, KafkaCluster, OffsetSpec, TopicPartition, TopicSpec, TopicView};
+use crate::client::{ClientError, ClientRuntime, KafkaCluster, OffsetSpec, TopicPartition, TopicSpec, TopicView};
 use crate::host;
 use crate::wire::Text;
 use crate::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
@@ -63,6 +64,8 @@ pub(super) struct BenchArguments {
     /// Kafka addresses of the brokers to connect to
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', default_value = "localhost:9092")]
     bootstrap: Vec<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
     /// Report the CPU and memory use of these local broker processes
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     pid: Vec<u32>,
@@ -128,6 +131,8 @@ enum BenchError {
     #[error("a request to the cluster failed: {0}")]
     Client(#[from] ClientError),
     #[error("{0}")]
+    Credentials(String),
+    #[error("{0}")]
     Driver(#[from] DriverError),
 }
 
@@ -139,11 +144,13 @@ pub(super) fn run(arguments: &BenchArguments, world: &World, console: &mut Conso
         };
         console.eprintln(&warning);
     }
-    let bench = Bench { arguments, world };
-    let result = match host::control_runtime() {
-        Ok(runtime) => runtime.block_on(bench.run(console)),
-        Err(cause) => Err(BenchError::Io { action: "start the async runtime", cause }),
+    let run = async {
+        let security = arguments.credentials.for_brokers(world, &arguments.bootstrap).await;
+        let runtime = ClientRuntime { security: security.map_err(BenchError::Credentials)?, ..world.into() };
+        Bench { arguments, world, runtime }.run(console).await
     };
+    let runtime = host::control_runtime().map_err(|cause| BenchError::Io { action: "start the async runtime", cause });
+    let result = runtime.and_then(|runtime| runtime.block_on(run));
     match result {
         Ok(report) => {
             console.print(&match arguments.output {
@@ -156,6 +163,11 @@ pub(super) fn run(arguments: &BenchArguments, world: &World, console: &mut Conso
             let hint = "check that a broker is running, or set another address with --bootstrap";
             console.print_error(&format!("failed to reach the cluster: {error}\nhint: {hint}"), arguments.output);
             Exit::CannotConnect
+        }
+        Err(BenchError::Client(error)) if needs_credentials(&error) => {
+            let hint = "if the cluster uses TLS or SASL, pass matching credentials with --command-config FILE";
+            console.print_error(&format!("{error}\nhint: {hint}"), arguments.output);
+            Exit::Failed
         }
         Err(error) => {
             console.print_error(&error, arguments.output);
@@ -172,9 +184,19 @@ fn is_unreachable(error: &ClientError) -> bool {
     }
 }
 
+/// Returns whether an error is typical for missing or wrong credentials. A secured listener disconnects other clients.
+fn needs_credentials(error: &ClientError) -> bool {
+    match error {
+        ClientError::Authentication { .. } | ClientError::Disconnected { .. } => true,
+        ClientError::Expired { last } => needs_credentials(last),
+        _ => false,
+    }
+}
+
 struct Bench<'a> {
     arguments: &'a BenchArguments,
     world: &'a World,
+    runtime: ClientRuntime,
 }
 
 /// The plan for one connection: which broker it connects to and which partitions it uses.
@@ -186,8 +208,11 @@ struct ConnectionPlan {
 impl Bench<'_> {
     /// Creates a topic and runs the benchmark. Deletes the topic even if the benchmark fails.
     async fn run(&self, console: &mut Console) -> Result<BenchReport, BenchError> {
-        let cluster = KafkaCluster::new(self.world.into(), self.arguments.bootstrap.clone(), "dohle-bench");
+        let cluster = KafkaCluster::new(self.runtime.clone(), self.arguments.bootstrap.clone(), "dohle-bench");
         if let Err(error) = cluster.refresh(&[]).await {
+            if matches!(error, ClientError::Authentication { .. }) {
+                return Err(error.into());
+            }
             console.eprintln(&format!("{error}; trying again for {} s", CONNECT_TIMEOUT.as_secs()));
         }
         cluster.wait_for_brokers(1, CONNECT_TIMEOUT).await?;
@@ -342,10 +367,10 @@ impl Bench<'_> {
         let mut receivers = Vec::new();
         for ((index, assignment), workload) in assignments.iter().enumerate().zip(workloads) {
             let (sender, receiver) = oneshot::channel();
-            let (network, address) = (self.world.network.clone(), assignment.address.clone());
+            let (runtime, address) = (self.runtime.clone(), assignment.address.clone());
             let make: LocalTaskFactory = Box::new(move || {
                 Box::pin(async move {
-                    let result = drive(network, address, workload, config).await;
+                    let result = drive(runtime, address, workload, config).await;
                     let _ = sender.send(result); // the receiver is dropped if the benchmark is aborted
                 })
             });

@@ -94,7 +94,12 @@ impl MockBrokers {
 
     pub(super) fn runtime(&self) -> ClientRuntime {
         let executor = Arc::new(TestExecutor::default());
-        ClientRuntime { network: Arc::new(self.clone()), executor, clock: Arc::new(FixedClock) }
+        ClientRuntime {
+            network: Arc::new(self.clone()),
+            executor,
+            clock: Arc::new(FixedClock),
+            security: Default::default(),
+        }
     }
 
     pub(super) fn script(&self, actions: impl IntoIterator<Item = ProduceAction>) {

@@ -4,9 +4,17 @@ use super::*;
 use crate::base::ids::IncarnationId;
 use crate::config::Roles;
 use crate::config::listener::Protocol;
-use crate::controller::{CreateCluster, Fence};
+use crate::controller::tests::security::{acl, credential};
+use crate::controller::{
+    AlterQuotas, AlterUsers, CreateAcls, CreateCluster, DeleteAcls, Fence, QuotaAlteration, SetSecurityStage,
+    UserAlteration,
+};
+use crate::metadata::acls::{AclFilter, PatternFilter};
 use crate::metadata::nodes::{BootKind, BrokerEndpoint, Registration};
+use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::record::FeatureLevel;
+use crate::metadata::security::SecurityStage;
+use crate::metadata::users::ScramMechanism::{Sha256, Sha512};
 
 const TOPIC: TopicId = TopicId(Uuid([7; 16]));
 
@@ -103,6 +111,23 @@ fn commands() -> Vec<Command> {
     ]
 }
 
+const ACL: &str = "DENY,User:ada,10.0.0.7,WRITE,GROUP,PREFIXED,orders";
+
+fn security_commands() -> Vec<Command> {
+    let matching = AclFilter { pattern: PatternFilter::Match, name: Some(String::new()), ..AclFilter::default() };
+    let credentials = vec![(Sha256, None), (Sha512, Some(credential(Sha512, "salt", 4096)))];
+    let entity = QuotaEntity { user: Some(QuotaName::Default), client_id: Some(QuotaName::Named("app".into())) };
+    let values = vec![(QuotaKind::RequestPercentage, Some(QuotaValue(0.5))), (QuotaKind::ProducerByteRate, None)];
+    let admin_credentials = vec![(Sha256, credential(Sha256, "salt", 8192))];
+    vec![
+        Command::CreateAcls(CreateAcls { acls: vec![acl(ACL)] }),
+        Command::DeleteAcls(DeleteAcls { filters: vec![AclFilter::default(), matching, AclFilter::from(&acl(ACL))] }),
+        Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: "ada".to_owned(), credentials }] }),
+        Command::AlterQuotas(AlterQuotas { entities: vec![QuotaAlteration { entity, values }], validate_only: true }),
+        Command::SetSecurityStage(SetSecurityStage { stage: SecurityStage::Audit, admin_credentials }),
+    ]
+}
+
 fn replies() -> Vec<Result<Reply, Rejection>> {
     let error = Rejection { code: RejectionCode::PolicyViolation, message: "no".to_owned() };
     let outcomes: [Result<(), Rejection>; 2] = [Ok(()), Err(error.clone())];
@@ -143,6 +168,8 @@ fn replies() -> Vec<Result<Reply, Rejection>> {
         Ok(Reply::ExpandedTopics(outcomes.clone().map(grown).into())),
         Ok(Reply::AlteredPartitions(vec![altered(Ok(partition)), altered(Err(error.clone()))])),
         Ok(Reply::PartitionOutcomes(outcomes.clone().map(elected).into())),
+        Ok(Reply::Outcomes(outcomes.to_vec())),
+        Ok(Reply::DeletedAcls(vec![Ok(vec![acl(ACL)]), Ok(Vec::new()), Err(error.clone())])),
         Ok(Reply::AlteredConfigs(outcomes.map(configured).into())),
         Ok(Reply::ProducerIds(ProducerIdBlock { first: ProducerId(1000), len: 1000 })),
         Err(error),
@@ -151,7 +178,7 @@ fn replies() -> Vec<Result<Reply, Rejection>> {
 
 #[test]
 fn broker_commands_round_trip() {
-    for command in commands() {
+    for command in [commands(), security_commands()].concat() {
         let sent = encode_command(&command);
         assert!(sent.is_some(), "failed to encode {command:?}");
         assert_eq!(decode_command(sent), Ok(command));
@@ -159,9 +186,18 @@ fn broker_commands_round_trip() {
 }
 
 #[test]
+fn debug_output_hides_credentials() {
+    for command in security_commands() {
+        let printed = format!("{command:?} {:?}", encode_command(&command));
+        assert!(!printed.contains("salt") && !printed.contains("_key"), "{printed}");
+    }
+}
+
+#[test]
 fn internal_commands_have_no_encoding() {
     let (node, epoch) = (NodeId(1), BrokerEpoch(2));
-    let create = CreateCluster { cluster: Default::default(), initial_voters: Vec::new(), configs: Vec::new() };
+    let create =
+        CreateCluster { cluster: Default::default(), initial_voters: Vec::new(), configs: Vec::new(), security: None };
     for command in [Command::CreateCluster(create), Command::Activate { node }, Command::Fence(Fence { node, epoch })] {
         assert_eq!(encode_command(&command), None, "{command:?}");
     }

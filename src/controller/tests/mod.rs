@@ -6,4 +6,5 @@ mod placement;
 mod plans;
 mod random;
 mod script;
+pub(super) mod security;
 mod world;

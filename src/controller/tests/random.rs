@@ -1,5 +1,7 @@
 //! Runs random sequences of commands and checks that the controller's invariants hold.
 
+use super::script::Args;
+use super::security;
 use super::world::{CLUSTER, World, registration, text_id};
 use crate::base::ids::{
     BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, NodeId, Offset, PartitionEpoch, PartitionIndex,
@@ -39,6 +41,26 @@ fn invariants_hold_for_random_commands() {
     println!("{reassigned} reassignments completed");
     let has_coverage = elections > 2_000 && unclean > 20 && isr_changes > 1_000 && reassigned > 50;
     assert!(has_coverage, "too few elections, ISR changes or reassignments were tested");
+}
+
+/// The test world checks after each command that a snapshot reproduces the image and its hash.
+#[test]
+fn snapshots_match_after_random_security_commands() {
+    let mut rng = Rng::new(1);
+    let mut world = World::at_level(1, FeatureLevel::SECURITY);
+    let mut records = 0;
+    for _ in 0..STEPS {
+        let (name, number) = (name(&mut rng), rng.below(3));
+        let line = match rng.below(7) {
+            0 | 1 => format!("acls ALLOW,User:{number},*,READ,TOPIC,{},{name}", rng.choose(&["LITERAL", "PREFIXED"])),
+            2 => format!("delete-acls TOPIC,{},{name},User:{number}", rng.choose(&["LITERAL", "MATCH", "-"])),
+            3 | 4 => format!("user {name} {}={}", rng.choose(&[256, 512]), rng.choose(&["a/4096", "b/4096", "-"])),
+            _ => format!("quota user={name} producer_byte_rate={}", rng.choose(&["1", "2", "-"])),
+        };
+        let words: Vec<&str> = line.split(' ').collect();
+        records += world.run(&security::command(words[0], &Args::parse(&words[1..])).unwrap()).0.len();
+    }
+    assert!(records > STEPS / 3, "only {records} records were written");
 }
 
 fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {

@@ -3,6 +3,7 @@
 //! An unindented line is a command. The indented lines below it are its metadata records and, after `=`, its reply.
 //! Comments (`#`) and blank lines are ignored. Set `UPDATE=1` to rewrite the expected output, then review the diff.
 
+use super::security;
 use super::world::{CLUSTER, World, registration, text_id};
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId,
@@ -67,13 +68,13 @@ struct ScriptRunner {
 }
 
 /// The arguments of a script command: positional words and `key=value` pairs.
-struct Args<'a> {
-    plain: Vec<&'a str>,
-    named: BTreeMap<&'a str, &'a str>,
+pub(super) struct Args<'a> {
+    pub plain: Vec<&'a str>,
+    pub named: BTreeMap<&'a str, &'a str>,
 }
 
 impl<'a> Args<'a> {
-    fn parse(tokens: &[&'a str]) -> Self {
+    pub(super) fn parse(tokens: &[&'a str]) -> Self {
         let plain = tokens.iter().filter(|word| !word.contains('=')).copied().collect();
         Self { plain, named: tokens.iter().filter_map(|word| word.split_once('=')).collect() }
     }
@@ -191,6 +192,7 @@ impl ScriptRunner {
         let epoch_of = |node| args.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
         Some(match verb {
             "bootstrap" => Command::CreateCluster(CreateCluster {
+                security: None,
                 cluster: ClusterIdentity { id: CLUSTER, ..Default::default() },
                 initial_voters: (1..)
                     .map(NodeId)
@@ -243,7 +245,7 @@ impl ScriptRunner {
             "config" => self.configure(args),
             "features" => Self::update_features(args),
             "producer-ids" => Command::AllocateProducerIds { node: args.node(), epoch: epoch_of(args.node()) },
-            _ => return None,
+            _ => return security::command(verb, args),
         })
     }
 
@@ -508,6 +510,7 @@ impl Printer<'_> {
             MetadataRecord::ProducerIdsAllocated { node, next, .. } => {
                 format!("ProducerIdsAllocated {node} next={next}")
             }
+            other => security::format_record(other),
         }]
     }
 
@@ -545,6 +548,13 @@ impl Printer<'_> {
                 all.iter().map(|it| format_outcome(&format_target(&it.target), &it.outcome)).collect()
             }
             Ok(Reply::ProducerIds(block)) => vec![format!("{} ids from {}", block.len, block.first)],
+            Ok(Reply::Outcomes(all)) => {
+                all.iter().enumerate().map(|(index, it)| format_outcome(&index.to_string(), it)).collect()
+            }
+            Ok(Reply::DeletedAcls(all)) => {
+                let count = |it: &Result<Vec<_>, _>| format!("{} deleted", it.as_ref().map_or(0, Vec::len));
+                all.iter().map(|it| format_outcome(&count(it), it)).collect()
+            }
         }
     }
 }

@@ -58,7 +58,7 @@ impl World {
     pub fn at_level(nodes: i32, level: FeatureLevel) -> Self {
         let mut world = Self { controllers: vec![(NodeId(1), Some(level))], ..Self::new() };
         let cluster = ClusterIdentity { id: CLUSTER, ..Default::default() };
-        let create = CreateCluster { cluster, initial_voters: Vec::new(), configs: Vec::new() };
+        let create = CreateCluster { cluster, initial_voters: Vec::new(), configs: Vec::new(), security: None };
         world.run_ok(Command::CreateCluster(create));
         world.run_ok(Command::Activate { node: NodeId(1) });
         for node in 1..=nodes {

@@ -1,5 +1,7 @@
 //! The inputs, outputs and settings of the group coordinator's state machine.
 
+use std::sync::Arc;
+
 use super::memory::MemberBudget;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
@@ -35,12 +37,17 @@ pub enum GroupResponse {
 }
 
 /// The client that sent a request, as shown by `kafka-consumer-groups --describe --members`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct ClientInfo<'a> {
     pub id: &'a str,
     /// The client's address, with a leading slash as in Java.
     pub host: &'a str,
+    /// The topics that the client's pattern subscription may match. `None` allows all topics.
+    pub topic_filter: Option<&'a TopicFilter>,
 }
+
+/// A function that returns whether the ACLs in an image let a client describe the topic with this name.
+pub type TopicFilter = Arc<dyn Fn(&Image, &str) -> bool + Send + Sync>;
 
 /// The group coordinator's settings. Each field has the meaning of the Kafka configuration key it is named after.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -15,7 +15,9 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
-pub use env::{ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy};
+pub use env::{
+    ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy, TopicFilter,
+};
 pub use memory::MemberBudget;
 pub use shard::GroupCoordinatorShard;
 

@@ -29,7 +29,9 @@ use crate::base::limits::{
     VOTER_CHECK_INTERVAL,
 };
 use crate::config::ResolvedConfig;
-use crate::controller::{Command, CreateCluster, Defaults, Env, Rejection, RejectionCode, Reply, decide};
+use crate::controller::{
+    Command, CreateCluster, Defaults, Env, Rejection, RejectionCode, Reply, check_acl_version, decide,
+};
 use crate::metadata::record::{MetadataHeader, RecordOrigin};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, StateHash, codec};
 use crate::quorum::image::ImageReceiver;
@@ -309,6 +311,9 @@ impl DecisionLoop {
 
 impl PendingEntry {
     fn add(&mut self, pending: PendingCommand, env: &Env<'_>) {
+        if let Err(rejection) = check_acl_version(&self.image, pending.origin.acl_version) {
+            return self.replies.push((pending, Err(rejection)));
+        }
         let decision = decide(&self.image, &pending.command, env);
         let bytes = codec::encode_chunk(&decision.records).len();
         if bytes > MAX_COMMAND_BYTES {

@@ -16,6 +16,9 @@ pub(crate) fn validate(scope: &ConfigScope, name: &str, value: &str) -> Result<(
     if let Some(reason) = rejection_reason(key, &value) {
         return Err(format!("{name} = {value} would have no effect: {reason}"));
     }
+    if key.name == "ssl.client.auth" && value.to_string().eq_ignore_ascii_case("required") {
+        return Err(format!("{name} is read only at startup, so clients would still need no certificate"));
+    }
     if name != key.name && key.name.starts_with("max.connection") && value == Value::Integer(0) {
         return Err(format!("{name} must be at least 1, because 0 would lock every client out of the listener"));
     }
@@ -105,6 +108,7 @@ mod tests {
         assert!(validate(node, "no.such.key", "1").unwrap_err().contains("not a broker configuration"));
         let ignored = validate(node, "sasl.kerberos.min.time.before.relogin", "58000");
         assert_eq!(ignored, Ok(()), "a Kafka key that Dohle ignores should be accepted");
+        assert!(validate(node, "sasl.enabled.mechanisms", "PLAIN").is_err(), "SASL settings are read only at startup");
         assert!(validate(node, "zookeeper.connect", "localhost").unwrap_err().contains("dohle.seeds"));
         assert_eq!(validate(node, "listener.name.outside.max.connections", "1"), Ok(()));
         assert!(validate(node, "listener.name.outside.max.connections", "0").unwrap_err().contains("at least 1"));

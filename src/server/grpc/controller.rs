@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::base::ids::MetadataIndex;
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::controller::codec;
-use crate::metadata::record::RecordOrigin;
+use crate::metadata::codec::decode_origin;
 use crate::quorum::{Bootstrap, CommittedReply, Controller, DecisionError, Member, SetOnce};
 use crate::rpc::controller as proto;
 use proto::controller_server::ControllerServer;
@@ -41,9 +41,7 @@ impl proto::controller_server::Controller for ControllerService {
         let proto::SubmitRequest { cluster_id, origin, command } = request.into_inner();
         let controller = self.controller_for(&cluster_id)?;
         let command = codec::decode_command(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let origin = origin.unwrap_or_default();
-        let origin =
-            RecordOrigin { principal: origin.principal, api: origin.api, client_id: origin.client_id, record_count: 0 };
+        let origin = decode_origin(origin.unwrap_or_default());
         Ok(Response::new(to_submit_reply(controller.submit(command, origin).await)))
     }
 

@@ -42,8 +42,10 @@ use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::metadata::Image;
 use crate::partition::{Partition, TrafficCounts, TrafficKind};
+use crate::server::admin_auth::AdminGate;
 use crate::server::grpc::admin::AdminServices;
 use crate::server::kafka::PortMetrics;
+use crate::server::kafka::metrics::LoginEvent;
 use crate::telemetry::Exposition;
 use crate::wire::internal_topics::consumer_offsets::offset_commit::OffsetCommitKey;
 use crate::wire::messages::list_groups::ListedGroup;
@@ -54,6 +56,7 @@ const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 #[derive(Clone)]
 struct MetricSources {
     admin: AdminServices,
+    gate: Arc<AdminGate>,
     disk: Arc<dyn Disk>,
     worker: Arc<dyn Worker>,
     /// Allows one scrape at a time, because each scrape copies all committed offsets. A waiting scrape is cancelled if
@@ -61,9 +64,10 @@ struct MetricSources {
     scrapes: Arc<Semaphore>,
 }
 
-pub(crate) fn routes(admin: AdminServices, world: &World) -> Router {
+pub(crate) fn routes(admin: AdminServices, gate: Arc<AdminGate>, world: &World) -> Router {
     let worker = world.executor.worker("metrics");
-    let sources = MetricSources { admin, disk: Arc::clone(&world.disk), worker, scrapes: Arc::new(Semaphore::new(1)) };
+    let sources =
+        MetricSources { admin, gate, disk: Arc::clone(&world.disk), worker, scrapes: Arc::new(Semaphore::new(1)) };
     Router::new().route("/metrics", get(scrape)).with_state(sources)
 }
 
@@ -85,15 +89,21 @@ async fn scrape(State(sources): State<MetricSources>) -> Response {
 fn gather(sources: &MetricSources, snapshot: CoordinatorSnapshot) -> String {
     let mut out = Exposition::default();
     write_process(&*sources.disk, &mut out);
+    sources.gate.write_metrics(&mut out);
     if let Some((services, changes)) = sources.admin.metric_sources() {
         let image = Arc::clone(&services.images.borrow());
         cluster::write(services, &image, &changes, &mut out);
+        services.security.write_metrics(&mut out);
+        services.security.authorizer.write_metrics(&mut out);
         if let Some(broker) = &services.broker {
             write_topics(broker, &image, &mut out);
             write_coordinators(snapshot, &mut out);
         }
         if let Some(port) = &services.kafka {
             write_requests(port, &mut out);
+            write_logins(port, &mut out);
+            write_handshakes(port, &mut out);
+            write_quotas(port, &mut out);
         }
     }
     out.into_text()
@@ -156,6 +166,67 @@ pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
     let mut open = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open client connections.");
     for (listener, connections) in port.connection_quotas.open_connections() {
         open.sample(&[("listener", &listener)], connections);
+    }
+}
+
+pub(crate) fn write_quotas(port: &PortMetrics, out: &mut Exposition) {
+    let (quotas, throttling) = (&port.client_quotas, port.client_quotas.throttling());
+    out.gauge("dohle_quotas", "Client quota values in effect on this broker.").value(quotas.configured());
+    out.gauge("dohle_quota_buckets", "Token buckets that track the use of client quotas.").value(quotas.bucket_count());
+    let mut count = out.counter("dohle_quota_throttles_total", "Times that a client quota muted a connection.");
+    throttling.iter().for_each(|it| count.sample(&[("quota", &it.kind)], it.count));
+    let mut total = out.counter("dohle_quota_throttle_seconds_total", "Time for which quotas muted connections.");
+    throttling.iter().for_each(|it| total.sample(&[("quota", &it.kind)], it.total.as_secs_f64()));
+}
+
+fn write_handshakes(port: &PortMetrics, out: &mut Exposition) {
+    let mut finished = out.counter("dohle_handshakes_total", "Finished TLS and SASL handshakes of Kafka clients.");
+    for ((listener, outcome), count) in port.handshakes.by_outcome() {
+        finished.sample(&[("listener", &listener), ("outcome", &outcome)], count);
+    }
+    out.gauge("dohle_handshakes_in_progress", "Kafka clients in a handshake.").value(port.handshake_slots.count());
+    let connections: usize = port.plaintext_clients().iter().map(|client| client.connections).sum();
+    out.gauge("dohle_plaintext_connections", "Connections to PLAINTEXT listeners without TLS.").value(connections);
+    let mut expiry = out.gauge("dohle_tls_certificate_expiry_seconds", "Unix time at which a certificate expires.");
+    for (listener, time) in port.tls.iter().filter_map(|(listener, tls)| Some((listener, tls.expiry()?))) {
+        expiry.sample(&[("listener", listener)], time.0 / 1000);
+    }
+    let mut failures = out.counter("dohle_tls_reload_failures_total", "Failures to load changed certificate files.");
+    for (listener, tls) in port.tls.iter().filter(|(_, tls)| tls.has_key_store()) {
+        failures.sample(&[("listener", listener)], tls.failed_reloads());
+    }
+}
+
+const LOGIN_METRICS: [(LoginEvent, &str, &str); 5] = [
+    (
+        LoginEvent::Succeeded,
+        "kafka_server_socket_server_metrics_successful_authentication_total",
+        "Successful SASL logins.",
+    ),
+    (LoginEvent::Failed, "kafka_server_socket_server_metrics_failed_authentication_total", "Failed SASL logins."),
+    (
+        LoginEvent::Renewed,
+        "kafka_server_socket_server_metrics_successful_reauthentication_total",
+        "Successful SASL re-authentications.",
+    ),
+    (
+        LoginEvent::RenewalFailed,
+        "kafka_server_socket_server_metrics_failed_reauthentication_total",
+        "Failed SASL re-authentications.",
+    ),
+    (
+        LoginEvent::Expired,
+        "kafka_server_socket_server_metrics_expired_connections_killed_count",
+        "Connections closed because their SASL session had expired.",
+    ),
+];
+
+pub(crate) fn write_logins(port: &PortMetrics, out: &mut Exposition) {
+    for (event, name, help) in LOGIN_METRICS {
+        let mut metric = if name.ends_with("_total") { out.counter(name, help) } else { out.gauge(name, help) };
+        for (listener, _) in port.connection_quotas.open_connections() {
+            metric.sample(&[("listener", &listener)], port.logins.get(event, &listener));
+        }
     }
 }
 

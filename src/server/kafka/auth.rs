@@ -8,11 +8,11 @@
 //! The compiler therefore proves that a handler made a check, but not that it made the right one. A `MetadataView` does
 //! not hide nodes or settings. `tests/it/kafka_api/access.rs` tests what each handler checks and hides.
 //!
-//! There is no real authorizer yet: every client may do everything, and a node does not start with a listener or
-//! setting that implies otherwise. Unlike in Kafka, one unauthorized topic fails an entire group request, and an
-//! unauthorized topic that matches a member's pattern is omitted from the response but stays in the group's assignment.
+//! Handlers check permissions in the same order as Kafka, because the order decides which error a client gets.
+//! `docs/security/acls.md` lists the permissions of every API.
 
-use std::net::SocketAddr;
+mod access;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,55 +20,18 @@ use Operation::{
     Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
 };
 
+pub(crate) use self::access::AccessVersion;
+pub use self::access::{ClientAccess, Resource};
 use super::request::api_error::ApiError;
 use crate::base::ids::{MetadataIndex, TopicId, Uuid};
 use crate::metadata::Image;
+pub use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::Configs;
 use crate::metadata::image::Cluster;
 use crate::metadata::nodes::Nodes;
 use crate::metadata::topics::Topic;
 use crate::partition::PartitionError;
 use crate::wire::{ErrorCode, Text};
-
-/// An ACL operation. The discriminants are Kafka's codes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum Operation {
-    Read = 3,
-    Write = 4,
-    Create = 5,
-    Delete = 6,
-    Alter = 7,
-    Describe = 8,
-    ClusterAction = 9,
-    DescribeConfigs = 10,
-    AlterConfigs = 11,
-    IdempotentWrite = 12,
-}
-
-/// The type of resource that an operation applies to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ResourceType {
-    Topic,
-    Group,
-    TransactionalId,
-    Cluster,
-}
-
-/// A policy that decides which operations clients may perform.
-pub trait Authorizer: Send + Sync + 'static {
-    /// Returns whether a client may perform `operation` on `resource`. Clients are identified only by address so far.
-    fn allows(&self, client: SocketAddr, operation: Operation, resource: Resource<'_>) -> bool;
-}
-
-/// An authorizer that allows every operation.
-pub struct AllowAll;
-
-/// The authorizer together with the address of the client whose requests it checks.
-pub struct ClientAccess {
-    authorizer: Arc<dyn Authorizer>,
-    client: SocketAddr,
-}
 
 /// The permission that an API requires: an operation on a type of resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,17 +48,6 @@ pub enum TopicRef<'a> {
     Id(Uuid),
 }
 
-/// A resource that a request names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Resource<'a> {
-    Topic(&'a str),
-    /// A topic identified by its id, which this broker may not know yet.
-    TopicId(TopicId),
-    Group(&'a str),
-    TransactionalId(&'a str),
-    Cluster,
-}
-
 /// Proof that the authorization checks for a request have run. Only this module can create this value.
 pub(crate) struct Authorized(());
 
@@ -104,12 +56,6 @@ pub struct MetadataView {
     image: Arc<Image>,
     pub(crate) access: Rc<ClientAccess>,
     permission: Permission,
-}
-
-impl Authorizer for AllowAll {
-    fn allows(&self, _: SocketAddr, _: Operation, _: Resource<'_>) -> bool {
-        true
-    }
 }
 
 impl Permission {
@@ -124,17 +70,17 @@ impl Permission {
     pub(crate) const fn cluster(operation: Operation) -> Self {
         Self::Required(operation, ResourceType::Cluster)
     }
+
+    /// Returns the operation to check, or `None` for a public API, which must not access any resource.
+    fn operation(self) -> Option<Operation> {
+        match self {
+            Self::Public => None,
+            Self::Required(operation, _) => Some(operation),
+        }
+    }
 }
 
 impl ClientAccess {
-    pub fn new(authorizer: Arc<dyn Authorizer>, client: SocketAddr) -> Self {
-        Self { authorizer, client }
-    }
-
-    pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.authorizer.allows(self.client, operation, resource)
-    }
-
     /// Replaces each item that the client may not access with an authorization error.
     pub(crate) fn authorize<T>(
         &self,
@@ -152,27 +98,33 @@ impl ClientAccess {
 
     /// Authorizes a request for a single resource.
     pub(crate) fn authorize_one(&self, permission: Permission, resource: Resource<'_>) -> Result<Authorized, ApiError> {
-        if self.has_permission(permission, resource) { Ok(Authorized(())) } else { Err(resource.denied_error()) }
+        resource.authorize_if(permission.operation().is_some_and(|operation| self.check(operation, resource)))
     }
 
-    fn has_permission(&self, permission: Permission, resource: Resource<'_>) -> bool {
-        match permission {
-            Permission::Public => false, // a public API must not access any resource
-            Permission::Required(operation, _) => self.allows(operation, resource),
-        }
+    /// Like `authorize_one`, but also rejects the request during an audit.
+    pub(crate) fn authorize_strictly(
+        &self,
+        permission: Permission,
+        resource: Resource<'_>,
+    ) -> Result<Authorized, ApiError> {
+        resource.authorize_if(permission.operation().is_some_and(|operation| self.check_strictly(operation, resource)))
+    }
+
+    /// Authorizes an idempotent producer, which needs IDEMPOTENT_WRITE on the cluster or WRITE on any topic (KIP-679).
+    pub(crate) fn authorize_idempotent_write(&self) -> Result<Authorized, ApiError> {
+        Resource::Cluster.authorize_if(self.can_write_any_topic() || self.check(IdempotentWrite, Resource::Cluster))
     }
 }
 
-impl<'a> Resource<'a> {
-    /// Creates a topic resource from a message that carries either a name or an id, depending on its version.
-    pub fn topic(name: &'a str, id: Uuid) -> Self {
-        if name.is_empty() { Self::TopicId(TopicId(id)) } else { Self::Topic(name) }
+impl Resource<'_> {
+    fn authorize_if(self, is_allowed: bool) -> Result<Authorized, ApiError> {
+        if is_allowed { Ok(Authorized(())) } else { Err(self.denied_error()) }
     }
 
     /// Returns the authorization error for this type of resource.
     fn denied_error(self) -> ApiError {
         let code = match self {
-            Self::Topic(_) | Self::TopicId(_) => ErrorCode::TopicAuthorizationFailed,
+            Self::Topic(_) => ErrorCode::TopicAuthorizationFailed,
             Self::Group(_) => ErrorCode::GroupAuthorizationFailed,
             Self::TransactionalId(_) => ErrorCode::TransactionalIdAuthorizationFailed,
             Self::Cluster => ErrorCode::ClusterAuthorizationFailed,
@@ -186,25 +138,34 @@ impl MetadataView {
         Self { image, access, permission }
     }
 
-    /// Looks up a topic by name or id. A lookup by name never reveals whether an unauthorized topic exists, but a
+    /// Looks up a topic that a request names, and reports it if the client may not access it.
+    ///
+    /// A lookup by name never reveals whether an unauthorized topic exists, but a
     /// lookup by id does, because ids are not secret. Unknown names and unknown ids have different error codes.
     pub fn topic(&self, topic_ref: TopicRef<'_>) -> Result<&Topic, PartitionError> {
         match topic_ref {
-            TopicRef::Name(name) if !self.is_visible(name) => Err(PartitionError::TopicUnauthorized),
+            TopicRef::Name(name) if !self.check(name) => Err(PartitionError::TopicUnauthorized),
             TopicRef::Name(name) => self.image.topics().named(name).ok_or(PartitionError::UnknownTopicOrPartition),
             TopicRef::Id(id) => {
                 let topic = self.image.topics().get(TopicId(id)).ok_or(PartitionError::UnknownTopicId)?;
-                if self.is_visible(&topic.name) { Ok(topic) } else { Err(PartitionError::TopicUnauthorized) }
+                if self.check(&topic.name) { Ok(topic) } else { Err(PartitionError::TopicUnauthorized) }
             }
         }
     }
 
+    /// Returns the topic if it exists and the client may see it. Unlike [`Self::topic`], this reports no denial.
     pub(crate) fn topic_by_name(&self, name: &Text) -> Option<&Topic> {
-        self.topic(TopicRef::Name(name)).ok()
+        self.image.topics().named(name).filter(|topic| self.is_visible(&topic.name))
     }
 
+    /// Like [`Self::topic_by_name`], for a topic id.
     pub(crate) fn topic_by_id(&self, id: TopicId) -> Option<&Topic> {
-        self.topic(TopicRef::Id(id.0)).ok()
+        self.image.topics().get(id).filter(|topic| self.is_visible(&topic.name))
+    }
+
+    /// Returns the topic that prevents creating one called `name`, if the client may see it.
+    pub(crate) fn colliding_topic(&self, name: &str) -> Option<&Topic> {
+        self.image.topics().find_colliding(name).filter(|topic| self.is_visible(&topic.name))
     }
 
     /// Returns the topics that the client may see, sorted by name.
@@ -212,11 +173,18 @@ impl MetadataView {
         self.image.topics().iter_by_name().filter(|topic| self.is_visible(&topic.name))
     }
 
-    /// Returns whether the client may see a topic. For an API that needs a cluster permission, that permission decides.
     fn is_visible(&self, topic: &str) -> bool {
+        self.permission.operation().is_some_and(|operation| self.access.allows(operation, self.resource(topic)))
+    }
+
+    fn check(&self, topic: &str) -> bool {
+        self.permission.operation().is_some_and(|operation| self.access.check(operation, self.resource(topic)))
+    }
+
+    /// Returns the resource that guards a topic. For an API that needs a cluster permission, that permission decides.
+    fn resource<'a>(&self, topic: &'a str) -> Resource<'a> {
         let is_cluster_api = matches!(self.permission, Permission::Required(_, ResourceType::Cluster));
-        self.access
-            .has_permission(self.permission, if is_cluster_api { Resource::Cluster } else { Resource::Topic(topic) })
+        if is_cluster_api { Resource::Cluster } else { Resource::Topic(topic) }
     }
 
     pub(crate) fn nodes(&self) -> &Nodes {
@@ -238,10 +206,11 @@ impl MetadataView {
     /// Returns the bit set of operations that the client may perform on `resource`.
     pub(crate) fn authorized_operations(&self, resource: Resource<'_>) -> i32 {
         let possible = match resource {
-            Resource::Topic(_) | Resource::TopicId(_) => TOPIC,
+            Resource::Topic(_) => TOPIC,
             Resource::Group(_) => GROUP,
             Resource::TransactionalId(_) => TRANSACTIONAL_ID,
-            Resource::Cluster => CLUSTER,
+            Resource::Cluster if self.access.allows(Describe, resource) => CLUSTER,
+            Resource::Cluster => &[],
         };
         let allowed = possible.iter().filter(|operation| self.access.allows(**operation, resource));
         allowed.fold(0, |bits, operation| bits | 1 << *operation as u8)

@@ -11,11 +11,12 @@ use futures_util::future::join_all;
 
 use super::auth::{Operation, Permission, Resource, ResourceType};
 use super::request::context::RequestContext;
+use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::broker::{HostedCoordinator, Shard};
 use crate::coordinator::group::{Env, GroupCoordinatorShard, GroupResponse};
 use crate::coordinator::transaction::{self, TxnCoordinatorShard};
 use crate::coordinator::{Reply, RequestId};
-use crate::wire::ErrorCode;
+use crate::wire::{ErrorCode, Text};
 
 impl RequestContext {
     /// Runs `act` on the group's coordinator. The future resolves once the result is committed.
@@ -40,8 +41,37 @@ impl RequestContext {
     }
 
     pub(crate) fn group_coordinator(&self, group: &str) -> Result<Arc<Shard<GroupCoordinatorShard>>, ErrorCode> {
-        self.authorize_one(Resource::Group(group)).map_err(|error| error.code)?;
+        self.authorize_group(group)?;
         self.listener_context().raw_broker().coordinator(group)
+    }
+
+    /// Checks the API's permission on a group. A handler that also checks topics must call this first.
+    pub(crate) fn authorize_group(&self, group: &str) -> Result<(), ErrorCode> {
+        self.authorize_one(Resource::Group(group)).map(drop).map_err(|error| error.code)
+    }
+
+    /// Returns whether the producer id is known to belong to the transactional id, or need not be checked.
+    pub(crate) fn is_producer_confirmed(&self, transactional_id: &Text, producer: ProducerId) -> bool {
+        let is_same = |(known, id): &(ProducerId, Text)| *known == producer && id == transactional_id;
+        !self.access().is_enforced() || self.client.confirmed_producer.borrow().as_ref().is_some_and(is_same)
+    }
+
+    /// Checks with the coordinator that a producer id belongs to the transactional id that the client may use.
+    ///
+    /// A partition verifies only the first batch of a transaction. Without this check, a client could therefore write
+    /// into the open transaction of another producer, whose id it can read from the log. Producer ids are never reused,
+    /// so a connection needs only one check.
+    pub(crate) async fn confirm_producer(
+        &self,
+        transactional_id: &Text,
+        producer: ProducerId,
+        epoch: ProducerEpoch,
+    ) -> Result<(), ErrorCode> {
+        if !self.is_producer_confirmed(transactional_id, producer) {
+            self.listener_context().raw_broker().verify_producer(transactional_id, producer, epoch).await?;
+            self.client.confirmed_producer.replace(Some((producer, transactional_id.detached())));
+        }
+        Ok(())
     }
 
     /// Returns the client's address in Java's format, with a leading slash, as Kafka's tools display it.
@@ -71,16 +101,16 @@ impl RequestContext {
         self.listener_context().raw_broker().coordinator(transactional_id)
     }
 
-    /// Runs `list` on every local coordinator of type `C`. Returns the authorized items and the first error, if any.
+    /// Runs `list` on every local coordinator of type `C`. Returns the visible items and the first error, if any.
     pub(crate) async fn list_coordinators<C: HostedCoordinator, T, F: Future<Output = Result<Vec<T>, ErrorCode>>>(
         &self,
         list: impl Fn(Arc<Shard<C>>) -> F,
-        resource: impl Fn(&T) -> Resource<'_>,
+        is_visible: impl Fn(&T) -> bool,
     ) -> (Vec<T>, ErrorCode) {
         let shards = self.listener_context().raw_broker().coordinators::<C>();
         let listed = join_all(shards.into_iter().map(list)).await;
         let error = listed.iter().find_map(|it| it.as_ref().err().copied()).unwrap_or(ErrorCode::None);
-        (listed.into_iter().flatten().flatten().filter(|it| self.authorize_one(resource(it)).is_ok()).collect(), error)
+        (listed.into_iter().flatten().flatten().filter(is_visible).collect(), error)
     }
 }
 

@@ -18,7 +18,9 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::api;
 use super::api::produce::ProduceGroup;
 use super::metrics::ReactorTimes;
+use super::plaintext::PlaintextConnection;
 use super::request::context::{Client, RequestContext};
+use super::sasl::session::SaslSession;
 use super::transport::connection::RequestHandler;
 use super::transport::disconnect::DisconnectReason;
 use super::transport::response_queue::{ApiResponse, ResponseQueue};
@@ -27,7 +29,8 @@ use crate::wire::messages::produce::ProduceRequest;
 use crate::wire::{ApiKey, Message, Request, RequestHeader};
 
 /// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
-/// `custom` one chooses between the two. Produce requests that arrive together are `grouped`, see [`Dispatcher`].
+/// `custom` one chooses between the two. A `command` handler is a deferred one that changes metadata, and may be run
+/// more than once. Produce requests that arrive together are `grouped`, see [`Dispatcher`].
 macro_rules! apis {
     (Produce => grouped; $($api:ident => $how:ident $module:ident;)*) => {
         /// The supported APIs, ordered by API key.
@@ -59,9 +62,10 @@ apis! {
     SyncGroup => deferred sync_group;
     DescribeGroups => deferred describe_groups;
     ListGroups => deferred list_groups;
+    SaslHandshake => deferred sasl_handshake;
     ApiVersions => immediate api_versions;
-    CreateTopics => deferred create_topics;
-    DeleteTopics => deferred delete_topics;
+    CreateTopics => command create_topics;
+    DeleteTopics => command delete_topics;
     DeleteRecords => deferred delete_records;
     InitProducerId => deferred init_producer_id;
     OffsetForLeaderEpoch => deferred offset_for_leader_epoch;
@@ -71,31 +75,36 @@ apis! {
     WriteTxnMarkers => deferred write_txn_markers;
     TxnOffsetCommit => deferred txn_offset_commit;
     DescribeAcls => immediate describe_acls;
+    CreateAcls => command create_acls;
+    DeleteAcls => command delete_acls;
     DescribeConfigs => immediate describe_configs;
-    AlterConfigs => deferred alter_configs;
+    AlterConfigs => command alter_configs;
     DescribeLogDirs => deferred describe_log_dirs;
-    CreatePartitions => deferred create_partitions;
+    SaslAuthenticate => deferred sasl_authenticate;
+    CreatePartitions => command create_partitions;
     DeleteGroups => deferred delete_groups;
-    ElectLeaders => deferred elect_leaders;
-    IncrementalAlterConfigs => deferred incremental_alter_configs;
-    AlterPartitionReassignments => deferred alter_partition_reassignments;
+    ElectLeaders => command elect_leaders;
+    IncrementalAlterConfigs => command incremental_alter_configs;
+    AlterPartitionReassignments => command alter_partition_reassignments;
     ListPartitionReassignments => immediate list_partition_reassignments;
     OffsetDelete => deferred offset_delete;
     DescribeClientQuotas => immediate describe_client_quotas;
+    AlterClientQuotas => command alter_client_quotas;
     DescribeUserScramCredentials => immediate describe_user_scram_credentials;
+    AlterUserScramCredentials => command alter_user_scram_credentials;
     DescribeQuorum => deferred describe_quorum;
-    UpdateFeatures => deferred update_features;
+    UpdateFeatures => command update_features;
     DescribeCluster => immediate describe_cluster;
     DescribeProducers => immediate describe_producers;
-    UnregisterBroker => deferred unregister_broker;
+    UnregisterBroker => command unregister_broker;
     DescribeTransactions => deferred describe_transactions;
     ListTransactions => deferred list_transactions;
     ConsumerGroupHeartbeat => deferred consumer_group_heartbeat;
     ConsumerGroupDescribe => deferred consumer_group_describe;
     ListConfigResources => immediate list_config_resources;
     DescribeTopicPartitions => immediate describe_topic_partitions;
-    AddRaftVoter => deferred add_raft_voter;
-    RemoveRaftVoter => deferred remove_raft_voter;
+    AddRaftVoter => command add_raft_voter;
+    RemoveRaftVoter => command remove_raft_voter;
 }
 
 /// The request handler of one client connection.
@@ -110,6 +119,8 @@ pub(crate) struct Dispatcher {
     stalled: StallDetector,
     /// Signals that the Kafka port has started to close.
     closing: watch::Receiver<()>,
+    /// Set if the client uses a `PLAINTEXT` listener without TLS.
+    pub plaintext: Option<PlaintextConnection>,
 }
 
 /// A decoding result: either the header and body of a non-Produce request, or the reason to disconnect.
@@ -117,7 +128,16 @@ type DecodedRequest = Result<(RequestHeader, Bytes), DisconnectReason>;
 
 impl Dispatcher {
     pub fn new(client: Rc<Client>, times: ReactorTimes, closing: watch::Receiver<()>) -> Self {
-        Self { client, produces: Vec::new(), preparing: None, next: None, times, stalled: StallDetector::Idle, closing }
+        Self {
+            client,
+            produces: Vec::new(),
+            preparing: None,
+            next: None,
+            times,
+            stalled: StallDetector::Idle,
+            closing,
+            plaintext: None,
+        }
     }
 
     /// Executes the collected produce requests, or starts preparing them if they need decompression or verification.
@@ -154,10 +174,13 @@ impl Dispatcher {
 
 impl RequestHandler for Dispatcher {
     /// Collects a produce request for batching. Any other request runs after the collected produce requests.
-    ///
-    /// Every request passes through here, so this is where SASL authentication (Kafka's `SaslServerAuthenticator`)
-    /// would go. It is not supported yet; `docs/architecture.md` lists what else it would need.
     fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        if let Some(session) = &self.client.sasl {
+            session.check(&self.client.listener_context, responses)?;
+        }
+        if let Some(plaintext) = &mut self.plaintext {
+            plaintext.on_request(&frame);
+        }
         let decoded = match RequestHeader::decode(frame) {
             Ok((header, body)) if header.api == ApiKey::Produce => match ProduceRequest::decode(header.version, body) {
                 Ok(request) => {
@@ -179,6 +202,9 @@ impl RequestHandler for Dispatcher {
     }
 
     fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        if let Some(session) = &self.client.sasl {
+            session.poll_check(&self.client.listener_context, responses, cx)?;
+        }
         self.flush_produces(responses)?;
         let Some(preparing) = &mut self.preparing else { return Ok(()) };
         let Poll::Ready(group) = preparing.as_mut().poll(cx) else { return Ok(()) };
@@ -191,7 +217,23 @@ impl RequestHandler for Dispatcher {
     }
 
     fn is_busy(&self) -> bool {
-        self.preparing.is_some()
+        self.preparing.is_some() || self.client.sasl.as_ref().is_some_and(SaslSession::has_failed)
+    }
+
+    fn admit(&mut self, frame: &Bytes) -> Result<bool, DisconnectReason> {
+        self.client.throttle.admit(self.client.principal(), frame)
+    }
+
+    fn is_muted(&self) -> bool {
+        self.client.throttle.is_muted()
+    }
+
+    fn on_resume(&self) {
+        self.client.throttle.resume();
+    }
+
+    fn on_suspend(&self, cx: &mut Context<'_>) {
+        self.client.throttle.suspend(cx);
     }
 
     fn is_closing(&self) -> bool {
@@ -227,6 +269,14 @@ fn deferred<R: Request, F: Future<Output = R::Response> + 'static>(
     let context = Rc::new(context);
     let response = handle(context.clone(), request);
     Ok(ApiResponse::Deferred(Box::pin(async move { context.encode(&response.await) })))
+}
+
+fn command<R: Request + Clone + 'static, F: Future<Output = R::Response> + 'static>(
+    context: RequestContext,
+    body: Bytes,
+    handle: impl Fn(Rc<RequestContext>, R) -> F + 'static,
+) -> Result<ApiResponse, DisconnectReason> {
+    deferred(context, body, |context, request: R| async move { context.run_with_current_acls(request, handle).await })
 }
 
 fn custom<R: Request>(

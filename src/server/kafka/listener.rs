@@ -1,43 +1,60 @@
 //! Accepts client connections on every Kafka listener, and distributes them round-robin over the reactors.
+//!
+//! ```text
+//! accept ─┬─ plaintext ─────────────────────────────────────┬─► connection slot ─► data reactor
+//!         └─ handshake slot ─► handshake reactor: TLS, SASL ┘
+//! ```
 
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
-use super::auth::Authorizer;
 use super::configs::lookup::ConfigLookup;
 use super::dispatch::Dispatcher;
+use super::handshake::{Identity, current_stage, negotiate, wait_for_metadata};
+use super::handshake_counts::HandshakeCounts;
 use super::listener_context::ListenerContext;
 use super::metrics::{PortMetrics, ReactorTimes, RequestErrors, RequestTimes};
 use super::peer_requests::PeerRequestHandler;
+use super::plaintext::PlaintextClients;
+use super::quotas::ClientQuotas;
 use super::request::context::Client;
 use super::transport::connection::{ConnectionConfig, serve};
 use super::transport::connection_quotas::{
     ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota, MAX_PER_IP,
 };
 use super::transport::disconnect::DisconnectReason;
+use super::transport::handshake_slots::{HandshakeSlot, HandshakeSlots};
 use crate::base::executor::{LocalFuture, Reactor, Task};
-use crate::base::limits::{ACCEPT_RETRY, MAX_REQUEST_MEMORY_BYTES, MAX_STARTUP_HOLD, SHUTDOWN_DRAIN_TIMEOUT};
+use crate::base::limits::{
+    ACCEPT_RETRY, CLIENT_HANDSHAKE_TIMEOUT, MAX_CLIENT_HANDSHAKES, MAX_REQUEST_MEMORY_BYTES, SHUTDOWN_DRAIN_TIMEOUT,
+};
 use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::broker::Broker;
+use crate::config::listener::Protocol;
 use crate::config::{ResolvedConfig, key};
 use crate::metadata::Image;
+use crate::metadata::security::SecurityStage;
+use crate::net::tls::ServerTls;
+use crate::security::Principal;
+use crate::server::security::NodeSecurity;
 
 /// The broker's open Kafka listeners. Dropping this closes them and their connections.
 pub struct KafkaPort {
     metrics: PortMetrics,
     peer_handler: PeerRequestHandler,
     acceptors: Vec<Task>,
-    _limits_task: Task,
+    _watchers: [Task; 2],
     open: watch::Sender<()>,
 }
 
@@ -46,6 +63,9 @@ pub struct BoundListener {
     pub name: String,
     /// Whether the broker guessed the address that it advertises for this listener.
     pub is_address_guessed: bool,
+    pub protocol: Protocol,
+    /// The TLS configuration. Without one, the listener closes the connections of TLS clients.
+    pub tls: Option<ServerTls>,
     pub listener: Box<dyn Listener>,
 }
 
@@ -55,7 +75,7 @@ impl KafkaPort {
         broker: &Broker,
         reactors: &[Arc<dyn Reactor>],
         listeners: Vec<BoundListener>,
-        authorizer: Arc<dyn Authorizer>,
+        security: NodeSecurity,
     ) -> Self {
         assert!(!reactors.is_empty(), "the Kafka port needs at least one reactor");
         let (world, settings) = (broker.world(), broker.settings());
@@ -64,22 +84,33 @@ impl KafkaPort {
         let metrics = PortMetrics {
             times: RequestTimes::new(reactors.len()),
             errors: RequestErrors::default(),
+            logins: Default::default(),
+            client_quotas: ClientQuotas::new(settings),
             connection_quotas: ConnectionQuotas::new(read_limits(broker, &broker.image(), &names)),
+            handshakes: HandshakeCounts::default(),
+            handshake_slots: HandshakeSlots::default(),
+            tls: listeners.iter().filter_map(|bound| Some((bound.name.clone(), bound.tls.clone()?))).collect(),
+            plaintext: PlaintextClients::default(),
         };
-        let shared = ListenerContext::new(broker.clone(), metrics.clone(), authorizer);
+        let shared = ListenerContext::new(broker.clone(), metrics.clone(), security);
         let config = connection_config(settings);
-        let acceptors = listeners.into_iter().map(|BoundListener { name, is_address_guessed, listener }| {
-            let quota = metrics.connection_quotas.for_listener(&name);
-            let context = Arc::new(shared.for_listener(name, is_address_guessed));
-            let (reactors, closing) = (reactors.to_vec(), closing.clone());
-            let acceptor = Acceptor { reactors, next: 0, quota, context, config, closing };
-            world.executor.spawn_essential("kafka.accept", Box::pin(acceptor.run(listener)))
-        });
+        let handshake_reactor = Arc::new(OnceLock::new());
+        let acceptors =
+            listeners.into_iter().map(|BoundListener { name, is_address_guessed, protocol, tls, listener }| {
+                let quota = metrics.connection_quotas.for_listener(&name);
+                let context = Arc::new(shared.for_listener(name, is_address_guessed));
+                let (reactors, next, closing) = (reactors.to_vec(), AtomicUsize::new(1), closing.clone());
+                let acceptor = Arc::new(Acceptor { protocol, tls, reactors, next, quota, context, config, closing });
+                world
+                    .executor
+                    .spawn_essential("kafka.accept", Box::pin(acceptor.run(listener, handshake_reactor.clone())))
+            });
         let acceptors = acceptors.collect();
         let peer_handler = PeerRequestHandler::new(broker.clone());
-        let limits_task = watch_limits(broker.clone(), metrics.connection_quotas.clone(), names);
+        let limits_task = watch_limits(broker.clone(), metrics.clone(), names);
         let limits_task = world.executor.spawn_essential("kafka.limits", Box::pin(limits_task));
-        Self { metrics, peer_handler, acceptors, _limits_task: limits_task, open }
+        let stage_task = world.executor.spawn("kafka.stage", Box::pin(close_plaintext_when_required(shared)));
+        Self { metrics, peer_handler, acceptors, _watchers: [limits_task, stage_task], open }
     }
 
     /// Stops accepting connections, and waits briefly so that each open connection can close right after a response.
@@ -100,12 +131,21 @@ impl KafkaPort {
     }
 }
 
-/// Updates the connection limits whenever the dynamic configuration changes.
-async fn watch_limits(broker: Broker, connection_quotas: ConnectionQuotas, listeners: Vec<String>) {
+/// Updates the connection limits and the client quotas whenever the metadata changes.
+async fn watch_limits(broker: Broker, metrics: PortMetrics, listeners: Vec<String>) {
     let mut image = broker.image();
     loop {
-        connection_quotas.set_limits(read_limits(&broker, &image, &listeners));
+        metrics.client_quotas.set(image.quotas());
+        metrics.connection_quotas.set_limits(read_limits(&broker, &image, &listeners));
         image = broker.image_after(image.applied()).await;
+    }
+}
+
+/// Closes the open plaintext connections once the cluster requires TLS. Later ones check the stage themselves.
+async fn close_plaintext_when_required(context: ListenerContext) {
+    let mut stage = context.security.stage.clone();
+    if stage.wait_for(|stage| *stage >= SecurityStage::ClientTlsRequired).await.is_ok() {
+        context.metrics.connection_quotas.evict_plaintext();
     }
 }
 
@@ -123,8 +163,10 @@ fn connection_config(settings: &ResolvedConfig) -> ConnectionConfig {
 
 /// The accept loop of one listener.
 struct Acceptor {
+    protocol: Protocol,
+    tls: Option<ServerTls>,
     reactors: Vec<Arc<dyn Reactor>>,
-    next: usize,
+    next: AtomicUsize,
     quota: ListenerQuota,
     context: Arc<ListenerContext>,
     config: ConnectionConfig,
@@ -132,11 +174,22 @@ struct Acceptor {
     closing: watch::Receiver<()>,
 }
 
+/// A client's address, and its connection on the way to another reactor.
+type Accepted = (SocketAddr, Box<dyn DetachedStream>);
+
 impl Acceptor {
-    async fn run(mut self, mut listener: Box<dyn Listener>) {
+    /// Accepts connections. The first one that needs a handshake starts the `handshake_reactor`.
+    async fn run(self: Arc<Self>, mut listener: Box<dyn Listener>, handshake_reactor: Arc<OnceLock<Arc<dyn Reactor>>>) {
         loop {
             match listener.accept().await.and_then(detach) {
-                Ok((from, stream)) => self.assign(from, stream).await,
+                Ok(accepted) if self.needs_handshake() => {
+                    let reactor = handshake_reactor.get_or_init(|| self.context.world().executor.reactor("handshake"));
+                    self.start_handshake(accepted, &**reactor).await;
+                }
+                Ok(accepted) => {
+                    let slot = self.quota.acquire(accepted.0.ip()).await;
+                    self.assign(accepted, Identity::Plaintext, slot.ok()).await;
+                }
                 Err(error) => {
                     warn!(event = "kafka.accept_failed", %error, "failed to accept a connection");
                     sleep(ACCEPT_RETRY).await;
@@ -145,23 +198,62 @@ impl Acceptor {
         }
     }
 
-    /// Passes a connection to the next reactor (event loop thread). Waits while a connection limit is reached.
-    async fn assign(&mut self, from: SocketAddr, stream: Box<dyn DetachedStream>) {
-        let Ok(slot) = self.quota.acquire(from.ip()).await else {
+    fn needs_handshake(&self) -> bool {
+        self.protocol != Protocol::Plaintext || current_stage(&self.context) >= SecurityStage::Audit
+    }
+
+    /// Passes a connection to the handshake reactor, and waits until that has started on it. The wait lets handshakes
+    /// in progress finish first, so that a crowd of reconnecting clients does not evict them.
+    async fn start_handshake(self: &Arc<Self>, accepted: Accepted, reactor: &dyn Reactor) {
+        self.quota.wait_for_rate().await;
+        let (acceptor, from) = (Arc::clone(self), accepted.0);
+        let slot = self.context.metrics.handshake_slots.acquire(from.ip(), MAX_CLIENT_HANDSHAKES);
+        let (on_start, started) = oneshot::channel::<()>();
+        let make_task = move || -> LocalFuture {
+            drop(on_start);
+            Box::pin(catch_panic(from, acceptor.run_handshake(accepted, slot)))
+        };
+        reactor.run(Box::new(make_task)).await;
+        let _ = started.await; // nothing is ever sent
+    }
+
+    /// Authenticates a client, and then passes it to a data reactor.
+    async fn run_handshake(self: Arc<Self>, (from, stream): Accepted, mut slot: HandshakeSlot) {
+        let handshake = async {
+            let (stream, identity) =
+                negotiate(stream.attach()?, from, &self.context, self.protocol, self.tls.as_ref()).await?;
+            Ok((stream.detach()?, identity, self.quota.wait_for_slot(from.ip()).await))
+        };
+        let outcome = tokio::select! {
+            biased;
+            () = slot.evicted() => Err(DisconnectReason::TooManyHandshakes),
+            () = sleep(CLIENT_HANDSHAKE_TIMEOUT) => Err(DisconnectReason::HandshakeTimeout),
+            outcome = handshake => outcome,
+        };
+        self.context.metrics.handshakes.record(&self.context.listener, from, outcome.as_ref().err());
+        if let Ok((stream, identity, connection_slot)) = outcome {
+            self.assign((from, stream), identity, connection_slot.ok()).await;
+        }
+    }
+
+    /// Passes a connection to the next reactor (event loop thread). Closes it if its address was refused a slot.
+    async fn assign(&self, accepted: Accepted, identity: Identity, slot: Option<ConnectionSlot>) {
+        let from = accepted.0;
+        let Some(slot) = slot else {
             return warn!(event = "kafka.too_many_connections", %from, "connection rejected: {MAX_PER_IP} reached");
         };
         let (context, config, closing) = (self.context.clone(), self.config, self.closing.clone());
-        self.next = (self.next + 1) % self.reactors.len();
-        let times = self.context.metrics.times.for_reactor(self.next);
+        let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
+        let times = self.context.metrics.times.for_reactor(next);
         let make_task = move || -> LocalFuture {
-            Box::pin(catch_panic(from, serve_client((from, stream), context, config, closing, slot, times)))
+            Box::pin(catch_panic(from, serve_client(accepted, identity, context, config, closing, slot, times)))
         };
-        self.reactors[self.next].run(Box::new(make_task)).await;
+        self.reactors[next].run(Box::new(make_task)).await;
     }
 }
 
 /// Detaches a connection from the acceptor's runtime, and returns it with the client's address.
-fn detach(stream: Connection) -> io::Result<(SocketAddr, Box<dyn DetachedStream>)> {
+fn detach(stream: Connection) -> io::Result<Accepted> {
     Ok((stream.peer_addr()?, stream.detach()?))
 }
 
@@ -175,7 +267,8 @@ async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
 
 /// Serves one connection, on its reactor, until it ends or the port is closed.
 async fn serve_client(
-    (from, stream): (SocketAddr, Box<dyn DetachedStream>),
+    (from, stream): Accepted,
+    identity: Identity,
     context: Arc<ListenerContext>,
     config: ConnectionConfig,
     mut closing: watch::Receiver<()>,
@@ -187,20 +280,34 @@ async fn serve_client(
         Err(error) => return debug!(event = "kafka.connection_ended", %from, %error, "failed to set up a connection"),
     };
     let (memory, cold_reads) = (context.memory.reservation(), Arc::clone(&context.cold_reads));
-    let broker = context.raw_broker().clone();
-    let client = Rc::new(Client::new(context, from, local_addr));
-    let dispatcher = Dispatcher::new(client, times, closing.clone());
+    let is_plaintext = matches!(identity, Identity::Plaintext);
+    let (principal, session) = match identity {
+        Identity::Plaintext => (Principal::anonymous(), None),
+        Identity::Tls(principal) => (principal, None),
+        Identity::Sasl(session) => (session.principal(), Some(session)),
+    };
+    let mut client = Client::new(Arc::clone(&context), from, local_addr, principal);
+    client.sasl = session;
+    let mut dispatcher = Dispatcher::new(Rc::new(client), times, closing.clone());
+    if is_plaintext {
+        slot.mark_plaintext(); // before the stage is checked, so that no change of the stage is missed
+        dispatcher.plaintext = Some(context.metrics.plaintext.track(from.ip()));
+    }
+    let lacks_tls = || is_plaintext && current_stage(&context) >= SecurityStage::ClientTlsRequired;
     let connection = async {
-        // Wait for current metadata, or the broker would report topics as missing and clients would drop records.
-        match timeout(MAX_STARTUP_HOLD, broker.wait_until_caught_up()).await {
+        match wait_for_metadata(&context).await {
+            Ok(()) if lacks_tls() => DisconnectReason::TlsRequired,
             Ok(()) => serve(stream, dispatcher, memory, config, slot.last_use(), cold_reads).await,
-            Err(_) => DisconnectReason::NoMetadata,
+            Err(reason) => reason,
         }
     };
     tokio::select! {
         biased;
         reason = connection => reason.log(from),
-        () = slot.evicted() => DisconnectReason::Evicted.log(from),
+        () = slot.evicted() => {
+            let reason = if lacks_tls() { DisconnectReason::TlsRequired } else { DisconnectReason::Evicted };
+            reason.log(from);
+        }
         // A shutdown signal only wakes the connection to close itself. Once the sender is dropped, close it at once.
         () = async { while closing.changed().await.is_ok() {} } => {}
     }

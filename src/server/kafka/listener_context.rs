@@ -4,7 +4,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::auth::Authorizer;
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
 use super::transport::memory::MemoryBudget;
@@ -16,6 +15,7 @@ use crate::broker::Broker;
 use crate::config::{ResolvedConfig, key};
 use crate::record::check::DeferredBatch;
 use crate::record::{Batch, RecordError};
+use crate::server::security::NodeSecurity;
 
 /// The broker and settings for the handlers of one listener. Clones share all mutable state.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub struct ListenerContext {
     pub sessions: SessionCache,
     pub memory: MemoryBudget,
     pub metrics: PortMetrics,
-    pub authorizer: Arc<dyn Authorizer>,
+    pub security: NodeSecurity,
     /// The maximum size of the records in a Fetch response (`fetch.max.bytes`).
     pub max_fetch_bytes: usize,
     /// Whether Metadata requests may create missing topics (`auto.create.topics.enable`).
@@ -42,7 +42,7 @@ pub struct ListenerContext {
 
 impl ListenerContext {
     /// Creates the state that all listeners share. [`Self::for_listener`] derives each listener's context from it.
-    pub fn new(broker: Broker, metrics: PortMetrics, authorizer: Arc<dyn Authorizer>) -> Self {
+    pub fn new(broker: Broker, metrics: PortMetrics, security: NodeSecurity) -> Self {
         let (executor, settings) = (&broker.world().executor, broker.settings());
         let size = |key| usize::try_from(settings.number(key)).unwrap_or(0);
         let slots = size(key!("max.incremental.fetch.session.cache.slots"));
@@ -55,7 +55,7 @@ impl ListenerContext {
             sessions: SessionCache::new(slots, MAX_FETCH_SESSION_PARTITIONS),
             memory: MemoryBudget::new(MAX_REQUEST_MEMORY_BYTES),
             metrics,
-            authorizer,
+            security,
             max_fetch_bytes: size(key!("fetch.max.bytes")),
             auto_create_topics: settings.boolean(key!("auto.create.topics.enable")),
             broker,

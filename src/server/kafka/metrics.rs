@@ -6,7 +6,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::handshake_counts::HandshakeCounts;
+use super::plaintext::{PlaintextClient, PlaintextClients};
+use super::quotas::ClientQuotas;
 use super::transport::connection_quotas::ConnectionQuotas;
+use super::transport::handshake_slots::HandshakeSlots;
+use crate::base::limits::MAX_LOGIN_FAILURE_LOGS_PER_SECOND;
+use crate::net::tls::ServerTls;
 use crate::telemetry::Latencies;
 use crate::wire::{ApiKey, ErrorCode};
 
@@ -18,7 +24,21 @@ use crate::wire::{ApiKey, ErrorCode};
 pub struct PortMetrics {
     pub times: RequestTimes,
     pub errors: RequestErrors,
+    pub logins: LoginCounts,
     pub connection_quotas: ConnectionQuotas,
+    pub client_quotas: ClientQuotas,
+    pub(crate) handshakes: HandshakeCounts,
+    pub(crate) handshake_slots: HandshakeSlots,
+    /// The names and TLS configurations of the listeners.
+    pub(crate) tls: Arc<[(String, ServerTls)]>,
+    pub(crate) plaintext: PlaintextClients,
+}
+
+impl PortMetrics {
+    /// Returns the clients that use a `PLAINTEXT` listener without TLS, or did so within the last minute.
+    pub fn plaintext_clients(&self) -> Vec<PlaintextClient> {
+        self.plaintext.list()
+    }
 }
 
 /// The error counts of all listeners, shared between clones. Only responses with errors take the lock.
@@ -39,6 +59,49 @@ impl RequestErrors {
 
     pub(crate) fn counts(&self) -> BTreeMap<(ApiKey, ErrorCode), u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// An outcome of SASL authentication that is counted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LoginEvent {
+    Succeeded,
+    Failed,
+    Renewed,
+    RenewalFailed,
+    /// A connection was closed because its session had expired.
+    Expired,
+}
+
+/// The SASL outcomes of each listener, shared between clones.
+#[derive(Clone, Default)]
+pub struct LoginCounts(Arc<Mutex<LoginState>>);
+
+#[derive(Default)]
+struct LoginState {
+    counts: BTreeMap<(LoginEvent, String), u64>,
+    /// The start of the current second, and the number of failures in it.
+    recent_failures: Option<(Instant, u64)>,
+}
+
+impl LoginCounts {
+    pub(crate) fn record(&self, event: LoginEvent, listener: &str) {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *state.counts.entry((event, listener.to_owned())).or_default() += 1;
+    }
+
+    pub(crate) fn get(&self, event: LoginEvent, listener: &str) -> u64 {
+        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.counts.get(&(event, listener.to_owned())).copied().unwrap_or(0)
+    }
+
+    /// Returns whether another failure may be logged in the current second.
+    pub(crate) fn may_log_failure(&self) -> bool {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.recent_failures.take_if(|(start, _)| start.elapsed() >= Duration::from_secs(1));
+        let (_, count) = state.recent_failures.get_or_insert_with(|| (Instant::now(), 0));
+        *count += 1;
+        *count <= MAX_LOGIN_FAILURE_LOGS_PER_SECOND
     }
 }
 

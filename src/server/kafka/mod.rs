@@ -17,10 +17,15 @@
 mod auth;
 mod configs;
 mod coordinator;
+mod handshake;
+mod handshake_counts;
 pub mod listener;
 pub mod metrics;
+mod plaintext;
 mod produce;
+mod quotas;
 mod request;
+mod sasl;
 mod transport;
 
 mod listener_context;
@@ -31,9 +36,9 @@ mod fetch;
 mod api;
 mod dispatch;
 
-pub use auth::{AllowAll, Authorizer, Operation, Resource};
 pub use metrics::PortMetrics;
 pub use peer_requests::PeerRequestHandler;
+pub use plaintext::PlaintextClient;
 
 #[cfg(test)]
 mod tests {

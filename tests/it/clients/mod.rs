@@ -6,6 +6,7 @@
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
+//! - `security.rs`: every client over TLS and SASL, and Kafka's tools for users, ACLs and quotas.
 //! - `tour.rs`: the commands shown in the README and the getting-started page.
 //! - `load.rs`, `checker.rs`: the load generator, and the check of acked records against consumed records.
 
@@ -24,7 +25,8 @@ mod logs;
 mod migration;
 mod reassignments;
 mod recovery;
-mod tools;
+mod security;
+pub mod tools;
 mod tour;
 mod transactions;
 mod upgrades;

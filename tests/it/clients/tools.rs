@@ -317,7 +317,7 @@ fn grpcurl_discovers_and_calls_the_admin_services() {
 
 /// Returns whether to skip the test because one of `programs` is not installed. Panics instead if `CI=true`. If the
 /// test needs Java, also waits until the limit on concurrent JVM tests allows it to run.
-pub(super) fn is_missing(programs: &[&str]) -> bool {
+pub fn is_missing(programs: &[&str]) -> bool {
     let missing: Vec<_> = programs.iter().filter(|program| !on_path(program)).collect();
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
     assert!(missing.is_empty() || !is_ci, "CI needs {missing:?}; deploy/test.sh installs them");

@@ -96,6 +96,12 @@ fn data_directories_of_all_releases_stay_readable() {
         assert_eq!(json(&cluster, 1, "transaction describe till")["state"], "CompleteCommit");
         let group = json(&cluster, 1, "group describe readers");
         assert_eq!(group["partitions"][0]["committed"], 42, "{group}");
+        if release >= FeatureLevel::SECURITY.0 {
+            for list in ["user list", "acl list", "quota list"] {
+                let listed = json(&cluster, 1, list).to_string();
+                assert!(listed.contains("alice"), "{list}: {listed}");
+            }
+        }
         json(&cluster, 1, "cluster upgrade finalize");
         produce_numbers(&client, "orders", 300..400);
         assert_eq!(numbers("read_committed"), 300);

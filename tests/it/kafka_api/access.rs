@@ -1,27 +1,32 @@
 //! Tests that every API checks authorization, and either rejects an unauthorized client or hides all resources from it.
 //!
-//! One broker listens on two Kafka ports. One port has an authorizer that denies everything, and receives requests
-//! recorded from real clients. A new API must either appear in those recordings or be called explicitly here.
+//! One broker listens on two Kafka ports. Anonymous clients are super users on one. The other enforces the ACLs, and
+//! receives requests recorded from real clients. A new API must either appear in those recordings or be called here.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::sync::Arc;
 
+use dohle::config::listener::Protocol;
 use dohle::config::problem::has_errors;
 use dohle::config::{NodeConfig, RawSetting};
 use dohle::host;
+use dohle::metadata::acls::{Effect, Operation, ResourceType};
 use dohle::node::RunningNode;
 use dohle::server::kafka::listener::{BoundListener, KafkaPort};
-use dohle::server::kafka::{AllowAll, Authorizer, Operation, Resource};
+use dohle::server::security::NodeSecurity;
 use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use dohle::wire::messages::add_raft_voter::AddRaftVoterRequest;
+use dohle::wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntryData};
 use dohle::wire::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResource};
+use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialDeletion};
 use dohle::wire::messages::api_versions::ApiVersionsRequest;
 use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::wire::messages::create_acls::{AclCreation, CreateAclsRequest};
+use dohle::wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use dohle::wire::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestTopic};
 use dohle::wire::messages::offset_fetch::OffsetFetchRequest;
 use dohle::wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use dohle::wire::messages::update_features::UpdateFeaturesRequest;
@@ -38,22 +43,20 @@ use crate::wire_frames::{format_response, recorded_frame, recorded_requests};
 /// The name of the test's topic, group and transactional id. It must not appear in a response to a denied client.
 const SECRET: &str = "secret";
 
-/// The APIs that never return an authorization error. ApiVersions and DescribeCluster return public information, and
-/// ListGroups and ListTransactions omit the resources that the client may not see.
-const NEVER_REJECTED: [ApiKey; 4] =
-    [ApiKey::ListGroups, ApiKey::ApiVersions, ApiKey::DescribeCluster, ApiKey::ListTransactions];
-
-struct DenyAll;
-
-impl Authorizer for DenyAll {
-    fn allows(&self, _: SocketAddr, _: Operation, _: Resource<'_>) -> bool {
-        false
-    }
-}
+/// The APIs that never return an authorization error. ApiVersions and DescribeCluster return public information,
+/// ListGroups and ListTransactions omit the resources that the client may not see, and SASL precedes authorization.
+const NEVER_REJECTED: [ApiKey; 6] = [
+    ApiKey::ListGroups,
+    ApiKey::SaslHandshake,
+    ApiKey::ApiVersions,
+    ApiKey::SaslAuthenticate,
+    ApiKey::DescribeCluster,
+    ApiKey::ListTransactions,
+];
 
 #[test]
 fn unauthorized_client_is_rejected_by_every_api_and_sees_nothing() {
-    let (_running, [_, closed]) = node_with_secrets(DenyAll);
+    let (_running, [_, closed]) = node_with_secrets(&[]);
 
     let mut rejected = BTreeSet::new();
     let mut check = |api, response: &str| {
@@ -78,30 +81,42 @@ fn unauthorized_client_is_rejected_by_every_api_and_sees_nothing() {
     check(ApiKey::UpdateFeatures, &format!("{:?}", wire.call_latest(&UpdateFeaturesRequest::default())));
     check(ApiKey::AddRaftVoter, &format!("{:?}", wire.call_latest(&AddRaftVoterRequest::default())));
     check(ApiKey::RemoveRaftVoter, &format!("{:?}", wire.call_latest(&RemoveRaftVoterRequest::default())));
+    let acls = CreateAclsRequest { creations: vec![allow_all(ResourceType::Topic)], ..Default::default() };
+    check(ApiKey::CreateAcls, &format!("{:?}", wire.call_latest(&acls)));
+    let acls = DeleteAclsRequest { filters: vec![DeleteAclsFilter::default()], ..Default::default() };
+    check(ApiKey::DeleteAcls, &format!("{:?}", wire.call_latest(&acls)));
+    let quotas = AlterClientQuotasRequest { entries: vec![EntryData::default()], ..Default::default() };
+    check(ApiKey::AlterClientQuotas, &format!("{:?}", wire.call_latest(&quotas)));
+    let deletions = vec![ScramCredentialDeletion::default()];
+    let users = AlterUserScramCredentialsRequest { deletions, ..Default::default() };
+    check(ApiKey::AlterUserScramCredentials, &format!("{:?}", wire.call_latest(&users)));
 
     let not_rejected: Vec<_> = supported_apis(&mut wire).into_iter().filter(|api| !rejected.contains(api)).collect();
     assert_eq!(not_rejected, NEVER_REJECTED, "these APIs do not check authorization, or this test does not call them");
 }
 
-struct DenyTopics;
-
-impl Authorizer for DenyTopics {
-    fn allows(&self, _: SocketAddr, _: Operation, resource: Resource<'_>) -> bool {
-        !matches!(resource, Resource::Topic(_) | Resource::TopicId(_))
-    }
-}
+const ALL_BUT_TOPICS: &[ResourceType] = &[ResourceType::Group, ResourceType::TransactionalId, ResourceType::Cluster];
 
 #[test]
 fn group_access_does_not_grant_topic_access() {
-    let (_running, [open, closed]) = node_with_secrets(DenyTopics);
+    let (_running, [open, closed]) = node_with_secrets(ALL_BUT_TOPICS);
     let all = OffsetFetchRequest { group_id: SECRET.into(), topics: None, ..Default::default() };
     assert_eq!([&open, &closed].map(|port| WireClient::connect(port).call(7, &all).topics.len()), [1, 0]);
     let mut wire = WireClient::connect(&closed);
     let join =
         ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(vec![SECRET.into()]), ..Default::default() };
     assert_eq!(wire.call(1, &join).error_code, ErrorCode::TopicAuthorizationFailed);
-    // These recordings are OffsetCommit (by topic name and by topic id), TxnOffsetCommit and OffsetDelete.
-    for name in ["08-v8-1", "08-v10-1", "28-v5-1", "47-v0-1"] {
+    let (topic_id, partitions) = (WireClient::connect(&open).topic_id(SECRET), vec![Default::default()]);
+    let topics = vec![OffsetCommitRequestTopic { topic_id, partitions, ..Default::default() }];
+    let by_id = wire.call(10, &OffsetCommitRequest { group_id: SECRET.into(), topics, ..Default::default() });
+    assert_eq!(by_id.topics[0].partitions[0].error_code, ErrorCode::TopicAuthorizationFailed);
+    let topic =
+        OffsetDeleteRequestTopic { name: SECRET.into(), partitions: vec![Default::default()], ..Default::default() };
+    let deleted =
+        wire.call(0, &OffsetDeleteRequest { group_id: SECRET.into(), topics: vec![topic], ..Default::default() });
+    assert_eq!(deleted.topics[0].partitions[0].error_code, ErrorCode::TopicAuthorizationFailed);
+    // These recordings are OffsetCommit and TxnOffsetCommit.
+    for name in ["08-v8-1", "28-v5-1"] {
         let request = recorded_frame(name, "request");
         wire.send_frame(&request).unwrap();
         let response = format_response(&RequestHeader::decode(request).unwrap().0, wire.receive().unwrap());
@@ -111,7 +126,7 @@ fn group_access_does_not_grant_topic_access() {
 
 #[test]
 fn regex_subscription_does_not_grant_topic_access() {
-    let (_running, [open, closed]) = node_with_secrets(DenyTopics);
+    let (_running, [open, closed]) = node_with_secrets(ALL_BUT_TOPICS);
     let join = ConsumerGroupHeartbeatRequest {
         group_id: SECRET.into(),
         member_id: "a member".into(),
@@ -126,15 +141,31 @@ fn regex_subscription_does_not_grant_topic_access() {
 }
 
 /// Starts a node that has a topic, a group and a transactional id named `SECRET`. Returns a guard that keeps the node
-/// running, and two Kafka addresses. The first allows every request, and the second uses `authorizer`.
-fn node_with_secrets(authorizer: impl Authorizer) -> (impl Sized, [String; 2]) {
+/// running, and two Kafka addresses. The first allows every request, and the second only the `allowed` types.
+fn node_with_secrets(allowed: &[ResourceType]) -> (impl Sized, [String; 2]) {
     let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
     let data = TempDir::new().unwrap();
     let node = runtime.block_on(start(&data));
-    let (open_port, open) = runtime.block_on(add_port(&node, Arc::new(AllowAll)));
-    let (closed_port, closed) = runtime.block_on(add_port(&node, Arc::new(authorizer)));
+    let (open_port, open) = runtime.block_on(add_port(&node, "User:ANONYMOUS"));
+    let (closed_port, closed) = runtime.block_on(add_port(&node, ""));
     create_secrets(&open);
+    let acls = CreateAclsRequest { creations: allowed.iter().copied().map(allow_all).collect(), ..Default::default() };
+    let created = WireClient::connect(&open).call_latest(&acls);
+    assert!(created.results.iter().all(|it| it.error_code == ErrorCode::None), "{created:?}");
     ((closed_port, open_port, node, data, runtime), [open, closed])
+}
+
+/// Builds an ACL that allows everyone every operation on all resources of a type.
+fn allow_all(resource_type: ResourceType) -> AclCreation {
+    AclCreation {
+        resource_type: resource_type.code(),
+        resource_name: if resource_type == ResourceType::Cluster { "kafka-cluster" } else { "*" }.into(),
+        principal: "User:*".into(),
+        host: "*".into(),
+        operation: Operation::All.code(),
+        permission_type: Effect::Allow.code(),
+        ..Default::default()
+    }
 }
 
 async fn start(data: &TempDir) -> RunningNode {
@@ -147,14 +178,23 @@ async fn start(data: &TempDir) -> RunningNode {
     node
 }
 
-/// Opens an additional Kafka port on the node. Returns the port and its address.
-async fn add_port(node: &RunningNode, authorizer: Arc<dyn Authorizer>) -> (KafkaPort, String) {
+/// Opens an additional Kafka port with its own authorizer. Returns the port and its address.
+async fn add_port(node: &RunningNode, super_users: &str) -> (KafkaPort, String) {
+    let class = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let flags = [class, &format!("super.users={super_users}")].map(|it| RawSetting::from_set_arg(it).unwrap());
+    let (config, _) = NodeConfig::load(None, [], &flags);
     let broker = node.broker().expect("the node is a broker");
     let listener = broker.world().network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let bound = BoundListener { name: "PLAINTEXT".to_owned(), is_address_guessed: false, listener };
+    let bound = BoundListener {
+        name: "PLAINTEXT".to_owned(),
+        is_address_guessed: false,
+        protocol: Protocol::Plaintext,
+        tls: None,
+        listener,
+    };
     let reactors = [broker.world().executor.reactor("test")];
-    (KafkaPort::open(broker, &reactors, vec![bound], authorizer), address)
+    (KafkaPort::open(broker, &reactors, vec![bound], NodeSecurity::open(broker.world(), &config.settings)), address)
 }
 
 /// Creates a topic, a group and a transactional id named `SECRET`.

@@ -23,7 +23,7 @@ mod pipelining;
 mod sessions;
 mod stale_metadata;
 mod startup;
-mod wire;
+pub mod wire;
 
 pub use admin::{create, topic, topic_on};
 pub use wire::WireClient;

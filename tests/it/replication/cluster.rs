@@ -370,7 +370,7 @@ impl BrokerParts {
         let control = Server::builder().add_service(grpc::peer::raft_service(no_quorum, |_, _| {}));
         let services =
             PeerServices { control, leader: SetOnce::from(Arc::clone(&leading)), broker: SetOnce::default(), reactors };
-        let port = PeerPort::open(&world, listener, services);
+        let port = PeerPort::open(&world, listener, services, Default::default());
         std::mem::forget(port); // keep the port open until the runtime shuts down
         let (reopened, truncated, is_disk_blocked, queued_flushes) = Default::default();
         let parts = Self { context, view, leading, following, reopened, truncated, is_disk_blocked, queued_flushes };

@@ -1,5 +1,7 @@
 //! The [`ConsumerGroup`] type: its log records, its settings, and its checks of offset commits and fetches.
 
+use std::sync::Weak;
+
 use super::change::Change;
 use super::member::{ConsumerMember, MemberState};
 use super::sessions::MemberSessions;
@@ -10,7 +12,8 @@ use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::TopicIdPartition;
-use crate::coordinator::group::{Env, records};
+use crate::coordinator::group::{Env, TopicFilter, records};
+use crate::metadata::acls::Acls;
 use crate::metadata::configs::ConfigScope;
 use crate::wire::internal_topics::consumer_offsets::OffsetsRecord;
 use crate::wire::{ErrorCode, Text};
@@ -28,6 +31,8 @@ pub struct ConsumerGroup {
     pub(super) topics_changed: bool,
     /// Whether a member has subscribed to a regex that has not been matched against the existing topics yet.
     pub(super) has_new_pattern: bool,
+    /// The permissions with which patterns are matched, and the ACLs that were current when they were set.
+    pub(super) topic_filter: Option<(TopicFilter, Weak<Acls>)>,
     /// When this broker last matched the group's subscriptions against the existing topics, if ever.
     pub(super) resolved_at: Option<Millis>,
     /// The error and time of the last attempt to write a new target assignment, if that attempt failed.
@@ -44,6 +49,7 @@ impl ConsumerGroup {
             written_at: None,
             topics_changed: false,
             has_new_pattern: false,
+            topic_filter: None,
             resolved_at: None,
             update_error: None,
         }

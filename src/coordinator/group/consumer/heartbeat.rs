@@ -57,7 +57,11 @@ impl ConsumerGroup {
         let old_subscription = Arc::clone(&known.subscription);
         let info = merge_heartbeat(known, client, request);
         self.check_pattern_limits(&old_subscription, &info.subscription)?;
+        let has_pattern = info.subscription.pattern.is_some();
         let resubscribed = self.upsert_member(env, &id, info)?;
+        if has_pattern {
+            self.set_topic_filter(env, client.topic_filter);
+        }
         match self.update_assignment(env) {
             Err(error) if is_join || error == AppendError::NotCoordinator => return Err(error.into()),
             _ => {} // after any other error, the member continues with the existing target assignment

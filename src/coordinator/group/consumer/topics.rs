@@ -1,6 +1,8 @@
 //! Resolves a consumer group's subscriptions to topics, and bumps the group epoch when those topics change.
 //!
-//! Patterns are matched against all topics. The API layer hides those that a member is not authorized to see.
+//! A pattern matches only topics that its subscriber may describe. As in Kafka, all patterns of a group are matched
+//! with the permissions of one member, here the last one with a pattern to send a heartbeat. The API layer hides the
+//! topics that another member may not see.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use super::validation::GroupError;
 use crate::base::ids::TopicId;
 use crate::base::limits::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
 use crate::coordinator::AppendError;
-use crate::coordinator::group::Env;
+use crate::coordinator::group::{Env, TopicFilter};
 use crate::coordinator::pattern::compile;
 use crate::metadata::Image;
 use crate::wire::{ErrorCode, Text};
@@ -55,6 +57,14 @@ impl ConsumerGroup {
         remaining.map(|(subscription, _)| subscription).chain(added).collect()
     }
 
+    /// Sets the permissions with which patterns are matched. If the ACLs have changed, the patterns are matched again.
+    pub(super) fn set_topic_filter(&mut self, env: &Env<'_>, filter: Option<&TopicFilter>) {
+        let filter = filter.map(|filter| (Arc::clone(filter), Arc::downgrade(env.image.acls())));
+        let [old, new] = [&self.topic_filter, &filter].map(|filter| filter.as_ref().map(|(_, acls)| acls.as_ptr()));
+        self.topics_changed |= old != new;
+        self.topic_filter = filter;
+    }
+
     /// Bumps the group epoch if the subscribed topics have changed.
     pub(super) fn refresh_topics(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         if !self.is_refresh_due(env) {
@@ -95,7 +105,7 @@ impl ConsumerGroup {
                 names.extend(known.topics.iter().cloned());
                 continue;
             }
-            let resolved = resolve_pattern(pattern, env);
+            let resolved = resolve_pattern(pattern, self.topic_filter.as_ref().map(|(filter, _)| filter), env);
             names.extend(resolved.topics.iter().cloned());
             if self.state.patterns.get(pattern).is_none_or(|known| known.topics != resolved.topics) {
                 changes.push(Change::Regex(pattern.clone(), Some(resolved)));
@@ -156,10 +166,11 @@ impl ConsumerGroup {
 
 /// Finds the topics that match `pattern`. An invalid pattern matches nothing. Such a pattern can only come from a log
 /// written by another Kafka implementation, because this broker rejects invalid patterns in requests.
-fn resolve_pattern(pattern: &Text, env: &Env<'_>) -> ResolvedRegex {
+fn resolve_pattern(pattern: &Text, filter: Option<&TopicFilter>, env: &Env<'_>) -> ResolvedRegex {
     let regex = compile(pattern);
     let is_match = |name: &str| regex.as_ref().is_ok_and(|regex| regex.is_match(name.as_bytes()));
     let topics = env.image.topics().iter_by_name().filter(|topic| is_match(&topic.name));
+    let topics = topics.filter(|topic| filter.is_none_or(|allows| allows(env.image, &topic.name)));
     let topics = topics.map(|topic| Text::from(&*topic.name)).collect();
     ResolvedRegex { topics, version: env.image.applied().0 as i64, timestamp: env.wall }
 }

@@ -2,7 +2,7 @@
 //!
 //! Partitions that are created or deleted with their topic get no events of their own.
 
-use super::convert::node_state;
+use super::convert::{self, node_state};
 use crate::base::ids::{NodeId, TopicId};
 use crate::metadata::delta::TopicDelta;
 use crate::metadata::nodes::{Node, NodeState};
@@ -16,7 +16,27 @@ use proto::event::Kind;
 pub(super) fn between<'a>(old: &'a Image, new: &'a Image, delta: &'a Delta) -> impl Iterator<Item = Kind> + Send + 'a {
     let nodes = delta.nodes.iter().filter_map(move |id| node_event(old, new, *id));
     let topics = delta.topics.iter().flat_map(move |(id, delta)| topic_events(old, new, *id, delta));
-    controller_event(old, new).into_iter().chain(nodes).chain(topics)
+    controller_event(old, new).into_iter().chain(nodes).chain(topics).chain(security_events(old, new))
+}
+
+fn security_events<'a>(old: &'a Image, new: &'a Image) -> impl Iterator<Item = Kind> + Send + 'a {
+    let acls = new
+        .acls()
+        .changes_since(old.acls())
+        .map(|(acl, is_new)| Kind::AclChanged(proto::AclChanged { acl: Some(convert::acl(acl)), is_deleted: !is_new }));
+    let users = new.users().changes_since(old.users()).map(|name| {
+        let mechanisms = new.users().credentials(name).map(|(mechanism, _)| mechanism.to_string()).collect();
+        Kind::UserChanged(proto::UserChanged { name: name.to_owned(), mechanisms, is_new: !old.users().contains(name) })
+    });
+    let quotas = new.quotas().changes_since(old.quotas()).map(|(entity, kind)| {
+        let is_removed = new.quotas().get(entity, *kind).is_none();
+        Kind::QuotaChanged(proto::QuotaChanged { entity: entity.to_string(), key: kind.to_string(), is_removed })
+    });
+    let (before, after) = (old.security_stage(), new.security_stage());
+    let stage = (before != after).then(|| {
+        Kind::SecurityStageChanged(proto::SecurityStageChanged { before: before.to_string(), after: after.to_string() })
+    });
+    acls.chain(users).chain(quotas).chain(stage)
 }
 
 fn controller_event(old: &Image, new: &Image) -> Option<Kind> {

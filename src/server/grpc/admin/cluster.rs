@@ -8,15 +8,17 @@ use crate::base::ids::NodeId;
 use crate::broker::Broker;
 use crate::controller::{Command, FeatureUpdate, UpdateFeatures};
 use crate::metadata::Image;
+use crate::metadata::acls::Operation;
 use crate::metadata::features::DOHLE_VERSION;
 use crate::metadata::nodes::Node as MetadataNode;
 use crate::rpc::admin::cluster_server::Cluster;
 use crate::rpc::admin::nodes_server::Nodes;
 use crate::rpc::admin::{
-    CanStopReply, CanStopRequest, ClusterStatus, ClusterStatusRequest, DescribeNodeRequest, DescribeUpgradeRequest,
-    DrainNodeRequest, FinalizeUpgradeRequest, ListNodesReply, ListNodesRequest, Node, RemoveNodeRequest, RemovedNode,
-    UpgradeStatus,
+    CanStopReply, CanStopRequest, ClusterStatus, ClusterStatusRequest, DescribeNodeRequest, DescribeSecurityRequest,
+    DescribeUpgradeRequest, DrainNodeRequest, FinalizeUpgradeRequest, ListNodesReply, ListNodesRequest, Node,
+    NodeState, RemoveNodeRequest, RemovedNode, SecureRequest, SecurityStatus, UpgradeStatus,
 };
+use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Cluster for AdminServices {
@@ -26,7 +28,17 @@ impl Cluster for AdminServices {
             (broker.map(Broker::node), broker.map(Broker::offline_replicas).unwrap_or_default());
         let quorum = self.quorum_status().await?;
         let image = self.image()?;
-        Ok(Response::new(convert::cluster(&image, quorum, responder_id, offline)))
+        let security = Some(self.security_summary().await?);
+        Ok(Response::new(ClusterStatus { security, ..convert::cluster(&image, quorum, responder_id, offline) }))
+    }
+
+    async fn describe_security(&self, _: Request<DescribeSecurityRequest>) -> Result<Response<SecurityStatus>, Status> {
+        self.security_status().await.map(Response::new)
+    }
+
+    async fn secure(&self, request: Request<SecureRequest>) -> Result<Response<SecurityStatus>, Status> {
+        let origin = origin(&request, "Cluster/Secure");
+        self.advance_security(request.into_inner(), &origin).await.map(Response::new)
     }
 
     async fn describe_upgrade(&self, _: Request<DescribeUpgradeRequest>) -> Result<Response<UpgradeStatus>, Status> {
@@ -64,9 +76,14 @@ impl AdminServices {
 
 #[tonic::async_trait]
 impl Nodes for AdminServices {
-    async fn list(&self, _: Request<ListNodesRequest>) -> Result<Response<ListNodesReply>, Status> {
+    async fn list(&self, request: Request<ListNodesRequest>) -> Result<Response<ListNodesReply>, Status> {
         let image = self.image()?;
-        Ok(Response::new(ListNodesReply { nodes: convert::nodes(&image) }))
+        let mut nodes = convert::nodes(&image);
+        if !Caller::of(&request)?.may_on_cluster(&image, Operation::Describe) {
+            let is_public = |node: &Node| node.is_broker && node.state() != NodeState::Fenced;
+            nodes = nodes.into_iter().filter(is_public).map(convert::public_node).collect();
+        }
+        Ok(Response::new(ListNodesReply { nodes }))
     }
 
     async fn describe(&self, request: Request<DescribeNodeRequest>) -> Result<Response<Node>, Status> {

@@ -1,18 +1,36 @@
 //! Converts metadata images and quorum state into admin API messages.
 
+use std::fmt::Display;
+
 use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
 use crate::base::limits::MAX_VOTER_SILENCE;
 use crate::broker::OfflineReplica;
+use crate::config::listener::Protocol;
 use crate::controller::{awaited_brokers, supported_levels};
 use crate::metadata::Image;
+use crate::metadata::acls::Acl;
 use crate::metadata::configs::{ConfigScope, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, QUORUM_MEMBER};
-use crate::metadata::nodes::{Node, NodeState};
+use crate::metadata::nodes::{BrokerEndpoint, Node, NodeState};
 use crate::metadata::partitions::Partition;
 use crate::metadata::record::FeatureLevel;
+use crate::metadata::security::SecurityStage;
 use crate::metadata::topics::Topic;
 use crate::quorum::Member;
 use crate::rpc::admin as proto;
 use crate::rpc::controller::{MemberState, QuorumState};
+
+fn listener(image: &Image, endpoint: &BrokerEndpoint) -> proto::Listener {
+    let is_converted = endpoint.protocol == Protocol::Plaintext && image.security_stage() >= SecurityStage::Audit;
+    let protocol = if is_converted { Protocol::SaslSsl } else { endpoint.protocol };
+    let BrokerEndpoint { name, host, port, .. } = endpoint.clone();
+    proto::Listener { name, host, port: port.into(), security_protocol: protocol.name().to_owned() }
+}
+
+/// Removes everything from a node that Kafka's Metadata API does not tell every client.
+pub(super) fn public_node(node: proto::Node) -> proto::Node {
+    let proto::Node { node_id, state, is_broker, listeners, rack, .. } = node;
+    proto::Node { node_id, state, is_broker, listeners, rack, ..Default::default() }
+}
 
 pub(super) fn cluster(
     image: &Image,
@@ -44,6 +62,7 @@ pub(super) fn cluster(
         offline_replicas: offline.into_iter().map(offline_replica).collect(),
         quorum: Some(quorum),
         strays: image.nodes().iter().flat_map(strays).collect(),
+        security: None,
     }
 }
 
@@ -92,9 +111,7 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
         draining: node.draining,
         is_controller: registration.roles.controller,
         is_broker: registration.roles.broker,
-        listeners: listeners
-            .map(|it| proto::Listener { name: it.name.clone(), host: it.host.clone(), port: it.port.into() })
-            .collect(),
+        listeners: listeners.map(|endpoint| listener(image, endpoint)).collect(),
         peer_address: registration.peer_address.clone(),
         admin_address: registration.admin_address.clone(),
         rack: registration.rack.clone(),
@@ -291,5 +308,22 @@ fn add_counts(image: &Image, topic: &Topic, counts: &mut proto::PartitionCounts)
         counts.under_replicated += count_if(proto::Condition::UnderReplicated);
         counts.under_min_isr += count_if(proto::Condition::UnderMinIsr);
         counts.offline += count_if(proto::Condition::Offline);
+    }
+}
+
+/// Spells one of Kafka's names, such as `TRANSACTIONAL_ID`, as the admin API does: `transactional-id`.
+pub(super) fn spell(value: impl Display) -> String {
+    value.to_string().to_ascii_lowercase().replace('_', "-")
+}
+
+pub(super) fn acl(acl: &Acl) -> proto::Acl {
+    proto::Acl {
+        resource_type: spell(acl.resource_type),
+        pattern_type: spell(acl.pattern_type),
+        name: acl.name.to_string(),
+        principal: acl.principal.to_string(),
+        host: acl.host.to_string(),
+        operation: spell(acl.operation),
+        effect: spell(acl.effect),
     }
 }

@@ -10,21 +10,26 @@
 //! without the broker role serves all reads, but rejects commands with UNIMPLEMENTED and a list of brokers. The quorum
 //! state is fetched from the active controller, since no other node has it.
 //!
-//! There is no authorization. The port is meant for operators and must not be exposed to clients.
+//! `admin_auth` authenticates each request and checks cluster permissions. The handlers check those for topics.
 
 mod changes;
 mod convert;
 
+mod acls;
 mod cluster;
 mod events;
 mod partitions;
 mod quorum;
+mod quotas;
+mod secure;
 mod topics;
+mod users;
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use axum::Router;
@@ -48,17 +53,21 @@ use crate::quorum::{Controller, Member, SetOnce};
 use crate::rpc::controller::QuorumState;
 use crate::rpc::{ADMIN_DESCRIPTORS, STALE_HEADER, admin as proto};
 use crate::server::kafka::PortMetrics;
+use crate::server::security::NodeSecurity;
 use crate::telemetry::{Condition, Health};
 pub use events::ChangeCounts;
 use events::EventHistory;
+use proto::acls_server::AclsServer;
 use proto::cluster_server::ClusterServer;
 use proto::events_server::EventsServer;
 use proto::metadata_server::MetadataServer;
 use proto::nodes_server::NodesServer;
 use proto::partitions_server::PartitionsServer;
 use proto::quorum_server::QuorumServer;
+use proto::quotas_server::QuotasServer;
 use proto::strays_server::StraysServer;
 use proto::topics_server::TopicsServer;
+use proto::users_server::UsersServer;
 
 /// The node components that the admin services use. Available once the node has joined its cluster.
 pub struct NodeServices {
@@ -73,6 +82,7 @@ pub struct NodeServices {
     /// The Kafka port's metrics, if the node has that port.
     pub kafka: Option<PortMetrics>,
     pub quorum: QuorumQuery,
+    pub security: NodeSecurity,
 }
 
 impl NodeServices {
@@ -102,6 +112,9 @@ struct AdminState {
     worker: Arc<dyn Worker>,
     history: Arc<EventHistory>,
     changes: Arc<Mutex<ChangeCounts>>,
+    world: World,
+    /// Set once the accesses of plaintext clients have been removed from the list of missing ACLs.
+    has_forgotten_anonymous: AtomicBool,
 }
 
 impl AdminServices {
@@ -121,7 +134,9 @@ impl AdminServices {
         let recording = recorder.run(services.images.clone());
         let (network, clock) = (Arc::clone(&world.network), Arc::clone(&world.clock));
         let worker = world.executor.worker("admin");
-        let is_first = self.0.set(AdminState { services, network, clock, worker, history, changes }).is_ok();
+        let (world, has_forgotten_anonymous) = (world.clone(), AtomicBool::new(false));
+        let state = AdminState { services, network, clock, worker, history, changes, world, has_forgotten_anonymous };
+        let is_first = self.0.set(state).is_ok();
         assert!(is_first, "the admin services must be attached only once");
         recording
     }
@@ -139,6 +154,10 @@ impl AdminServices {
 
     fn image(&self) -> Result<Arc<Image>, Status> {
         Ok(Arc::clone(&self.state()?.services.images.borrow()))
+    }
+
+    fn security(&self) -> Result<&NodeSecurity, Status> {
+        Ok(&self.state()?.services.security)
     }
 
     fn broker(&self) -> Result<&Broker, Status> {
@@ -188,6 +207,9 @@ pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
         .add_service(StraysServer::new(admin.clone()))
         .add_service(MetadataServer::new(admin.clone()))
         .add_service(EventsServer::new(admin.clone()))
+        .add_service(UsersServer::new(admin.clone()))
+        .add_service(AclsServer::new(admin.clone()))
+        .add_service(QuotasServer::new(admin.clone()))
         .add_service(health::service(health.clone(), &SERVICES));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -209,7 +231,7 @@ pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 8] = [
+const SERVICES: [&str; 11] = [
     proto::cluster_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
     proto::quorum_server::SERVICE_NAME,
@@ -218,4 +240,7 @@ const SERVICES: [&str; 8] = [
     proto::strays_server::SERVICE_NAME,
     proto::metadata_server::SERVICE_NAME,
     proto::events_server::SERVICE_NAME,
+    proto::users_server::SERVICE_NAME,
+    proto::acls_server::SERVICE_NAME,
+    proto::quotas_server::SERVICE_NAME,
 ];

@@ -19,18 +19,19 @@ use crate::rpc::admin::{
     AdoptStraysRequest, ListPartitionsRequest, Partition, PlanRequest, PurgeStraysReply, PurgeStraysRequest,
     ReassignReply, ReassignRequest, Reassignment, RejectedReassignment, Topic,
 };
+use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Partitions for AdminServices {
     type ListStream = BoxStream<'static, Result<Partition, Status>>;
 
     async fn list(&self, request: Request<ListPartitionsRequest>) -> Result<Response<Self::ListStream>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = (Caller::of(&request)?, request.into_inner());
         let condition = request.condition();
         let image = self.image()?;
         let topic_ids: Vec<TopicId> = match &request.topic {
-            Some(name) => vec![topics::find_topic(&image, name)?.id],
-            None => image.topics().iter_by_name().map(|topic| topic.id).collect(),
+            Some(name) => vec![topics::find_topic(&image, &caller, name)?.id],
+            None => topics::visible_topics(&image, &caller).map(|topic| topic.id).collect(),
         };
         // Topics are converted to messages one at a time, as the client reads them.
         let partitions = topic_ids.into_iter().flat_map(move |id| {

@@ -16,6 +16,7 @@ use crate::quorum::{Backup, StoredMetadata};
 use crate::rpc::admin::metadata_server::Metadata;
 use crate::rpc::admin::quorum_server::Quorum;
 use crate::rpc::admin::{BackupChunk, BackupRequest, ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
+use crate::server::admin_auth::has_loaded_metadata;
 
 #[tonic::async_trait]
 impl Quorum for AdminServices {
@@ -86,9 +87,7 @@ impl Metadata for AdminServices {
 
     async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         let (state, image) = (self.state()?, self.image()?);
-        // A starting broker's image may be far behind until it has replayed the log up to its own registration.
-        let epoch = state.services.broker.as_ref().map(|broker| broker.epoch().map_or(i64::MAX, |epoch| epoch.0));
-        if image.cluster().id.is_none() || epoch.is_some_and(|epoch| image.applied().0.cast_signed() < epoch) {
+        if !has_loaded_metadata(&image, state.services.broker.as_ref()) {
             return Err(Status::unavailable("this node has not loaded the metadata yet"));
         }
         let as_of = Some(state.clock.now());

@@ -16,6 +16,7 @@ use crate::metadata::record::{Activation, FeatureLevel, PartitionChange};
 use crate::metadata::{Delta, Image, MetadataRecord};
 use crate::rpc::admin as proto;
 use crate::rpc::controller::{Member, MemberState, QuorumState};
+use crate::server::admin_auth::Caller;
 use proto::event::Kind;
 use tonic::Code;
 
@@ -130,7 +131,12 @@ fn node_includes_its_registration() {
         draining: false,
         is_controller: false,
         is_broker: true,
-        listeners: vec![proto::Listener { name: "PLAINTEXT".into(), host: "node-2".into(), port: 9092 }],
+        listeners: vec![proto::Listener {
+            name: "PLAINTEXT".into(),
+            host: "node-2".into(),
+            port: 9092,
+            security_protocol: "PLAINTEXT".into(),
+        }],
         peer_address: "node-2:9093".into(),
         admin_address: "node-2:9094".into(),
         rack: Some("cellar".into()),
@@ -146,7 +152,7 @@ fn node_includes_its_registration() {
 #[test]
 fn topic_includes_its_partitions_and_config_overrides() {
     let image = degraded_image();
-    let topic = convert::topic(&image, topics::find_topic(&image, "orders").expect("the topic should exist"));
+    let topic = convert::topic(&image, image.topics().named("orders").expect("the topic should exist"));
     assert_eq!(topic.configs.into_iter().collect::<Vec<_>>(), [("retention.ms".to_owned(), "1000".to_owned())]);
     let summary = topic.summary.expect("the topic should have a summary");
     assert_eq!((summary.replication_factor, summary.is_internal), (3, false));
@@ -165,13 +171,14 @@ fn topic_includes_its_partitions_and_config_overrides() {
     };
     assert_eq!(topic.partitions[1], expected);
     assert_eq!(topic.partitions[2].leader, None);
-    assert_eq!(topics::find_topic(&image, "orderz").expect_err("the topic should not exist").code(), Code::NotFound);
+    let missing = topics::find_topic(&image, &Caller::local_operator(), "orderz");
+    assert_eq!(missing.expect_err("the topic should not exist").code(), Code::NotFound);
 }
 
 #[test]
 fn partitions_are_filtered_by_condition() {
     let image = degraded_image();
-    let topic = topics::find_topic(&image, "orders").expect("the topic should exist");
+    let topic = image.topics().named("orders").expect("the topic should exist");
     let indexes = |condition| -> Vec<i32> {
         convert::matching_partitions(&image, topic, condition).iter().map(|partition| partition.partition).collect()
     };

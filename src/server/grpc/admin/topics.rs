@@ -13,6 +13,7 @@ use crate::controller::{
     Command, CreateTopics, DeleteTopics, NewTopic, Rejection, RejectionCode, Reply, TopicNameOrId,
 };
 use crate::metadata::Image;
+use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::Topic as MetadataTopic;
 use crate::rpc::admin::topics_server::Topics;
@@ -20,15 +21,17 @@ use crate::rpc::admin::{
     CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DescribeTopicRequest, ListTopicsRequest, Topic,
     TopicSummary,
 };
+use crate::security::Principal;
+use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Topics for AdminServices {
     type ListStream = BoxStream<'static, Result<TopicSummary, Status>>;
 
     async fn list(&self, request: Request<ListTopicsRequest>) -> Result<Response<Self::ListStream>, Status> {
-        let with_internal = request.into_inner().include_internal;
+        let (caller, with_internal) = (Caller::of(&request)?, request.into_inner().include_internal);
         let image = self.image()?;
-        let selected = image.topics().iter_by_name().filter(|topic| with_internal || !topic.is_internal());
+        let selected = visible_topics(&image, &caller).filter(|topic| with_internal || !topic.is_internal());
         let selected: Vec<TopicId> = selected.map(|topic| topic.id).collect();
         let summaries =
             selected.into_iter().filter_map(move |id| Some(convert::summary(&image, image.topics().get(id)?)));
@@ -36,18 +39,30 @@ impl Topics for AdminServices {
     }
 
     async fn describe(&self, request: Request<DescribeTopicRequest>) -> Result<Response<Topic>, Status> {
-        let image = self.image()?;
-        let topic = find_topic(&image, &request.into_inner().name)?;
-        Ok(Response::new(convert::topic(&image, topic)))
+        let (caller, image, name) = (Caller::of(&request)?, self.image()?, request.into_inner().name);
+        let mut topic = convert::topic(&image, find_topic(&image, &caller, &name)?);
+        if !caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, &name) {
+            topic.configs.clear();
+        }
+        Ok(Response::new(topic))
     }
 
     async fn create(&self, request: Request<CreateTopicRequest>) -> Result<Response<CreatedTopic>, Status> {
+        let (caller, image) = (Caller::of(&request)?, self.image()?);
+        if !caller.may_on_cluster(&image, Operation::Create) {
+            caller.require(&image, Operation::Create, ResourceType::Topic, &request.get_ref().name)?;
+        }
         let origin = origin(&request, "Topics/Create");
         let reply = self.submit(&create_command(request.into_inner())?, &origin).await?;
         to_created_topic(reply).map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteTopicRequest>) -> Result<Response<DeletedTopic>, Status> {
+        let (caller, image) = (Caller::of(&request)?, self.image()?);
+        // As in Kafka, `Delete` on the cluster applies to all topics.
+        if !caller.may_on_cluster(&image, Operation::Delete) {
+            caller.require(&image, Operation::Delete, ResourceType::Topic, &request.get_ref().name)?;
+        }
         let origin = origin(&request, "Topics/Delete");
         let delete =
             DeleteTopics { topics: vec![TopicNameOrId::Name(request.into_inner().name)], validate_only: false };
@@ -67,16 +82,27 @@ impl AdminServices {
     }
 }
 
-/// Returns the topic with this name, or NOT_FOUND.
-pub(super) fn find_topic<'a>(image: &'a Image, name: &str) -> Result<&'a MetadataTopic, Status> {
+/// Returns the topics that the caller may describe, sorted by name.
+pub(super) fn visible_topics<'a>(image: &'a Image, caller: &'a Caller) -> impl Iterator<Item = &'a MetadataTopic> {
+    image
+        .topics()
+        .iter_by_name()
+        .filter(|topic| caller.may(image, Operation::Describe, ResourceType::Topic, &topic.name))
+}
+
+/// Returns the topic with this name. A caller who may not describe it does not learn whether it exists.
+pub(super) fn find_topic<'a>(image: &'a Image, caller: &Caller, name: &str) -> Result<&'a MetadataTopic, Status> {
+    caller.require(image, Operation::Describe, ResourceType::Topic, name)?;
     image.topics().named(name).ok_or_else(|| Status::not_found(format!("topic {name} does not exist")))
 }
 
 /// Returns the caller's identity, which the controller records with the change.
 pub(super) fn origin<T>(request: &Request<T>, api: &str) -> RecordOrigin {
     let agent = request.metadata().get("user-agent").and_then(|agent| agent.to_str().ok());
+    let caller = request.extensions().get::<Caller>();
     RecordOrigin {
-        principal: "User:ANONYMOUS".to_owned(),
+        principal: caller.map_or_else(Principal::anonymous, |caller| caller.principal.clone()).as_str().to_owned(),
+        acl_version: caller.and_then(|caller| caller.acl_version),
         api: format!("admin.{api}"),
         client_id: agent.unwrap_or_default().to_owned(),
         record_count: 0, // filled in by the controller
@@ -117,13 +143,20 @@ pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {
     Ok(DeletedTopic { name: topic.name.unwrap_or_default(), topic_id: topic.id.unwrap_or_default().to_string() })
 }
 
+/// Fails with the first rejection in the reply to a change of ACLs, users or quotas.
+pub(super) fn check_outcomes(reply: Reply) -> Result<(), Status> {
+    let Reply::Outcomes(outcomes) = reply else { return Err(unexpected_reply()) };
+    outcomes.into_iter().try_for_each(|outcome| outcome.map_err(|rejection| to_status(&rejection)))
+}
+
 /// Converts a controller rejection into a gRPC status.
-fn to_status(rejection: &Rejection) -> Status {
+pub(super) fn to_status(rejection: &Rejection) -> Status {
     let message = rejection.to_string();
     match rejection.code {
         RejectionCode::UnknownTopicOrPartition
         | RejectionCode::UnknownTopicId
         | RejectionCode::BrokerIdNotRegistered => Status::not_found(message),
+        RejectionCode::StaleAcls => Status::unavailable(message),
         RejectionCode::TopicAlreadyExists => Status::already_exists(message),
         RejectionCode::InvalidTopic
         | RejectionCode::InvalidPartitions

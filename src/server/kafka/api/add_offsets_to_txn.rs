@@ -8,6 +8,7 @@ use std::rc::Rc;
 use crate::broker::CONSUMER_OFFSETS;
 use crate::coordinator::transaction::TxnResponse;
 use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
@@ -23,6 +24,9 @@ async fn add(
     context: &Rc<RequestContext>,
     request: AddOffsetsToTxnRequest,
 ) -> Result<AddOffsetsToTxnResponse, ErrorCode> {
+    context
+        .authorize_one_with(TXN_WRITE, Resource::TransactionalId(&request.transactional_id))
+        .map_err(|it| it.code)?;
     let authorized = context.authorize_one(Resource::Group(&request.group_id)).map_err(|error| error.code)?;
     // Create the offsets topic in case no FindCoordinator request has yet. If this fails, the client retries.
     drop(context.broker(&authorized).ensure_internal_topic(&CONSUMER_OFFSETS).await);

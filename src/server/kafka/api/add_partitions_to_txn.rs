@@ -6,15 +6,19 @@
 //!
 //! Errors (per partition, except the last):
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE; see `coordinator/transaction/add.rs`.
-//! - TOPIC_AUTHORIZATION_FAILED, in which case the other partitions get OPERATION_NOT_ATTEMPTED.
+//! - TOPIC_AUTHORIZATION_FAILED, in which case the other partitions get OPERATION_NOT_ATTEMPTED. As in Kafka, a
+//!   producer gets this error for internal topics even without an authorizer.
 //! - CLUSTER_AUTHORIZATION_FAILED for the entire request.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::rc::Rc;
 
 use futures_util::future::{Either, join_all, ready};
 
+use crate::base::ids::PartitionIndex;
 use crate::coordinator::transaction::build_result;
+use crate::metadata::topics::INTERNAL_TOPICS;
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
@@ -89,7 +93,20 @@ fn check_access(context: &RequestContext, txn: &AddPartitionsToTxnTransaction) -
     if let Err(error) = context.authorize_one_with(TXN_WRITE, id) {
         return Some(build_result(txn, |_, _| error.code));
     }
-    let topic_error = |name: &Text| context.authorize_one(Resource::Topic(name)).err().map(|error| error.code);
-    let is_denied = txn.topics.iter().any(|topic| topic_error(&topic.name).is_some());
-    is_denied.then(|| build_result(txn, |topic, _| topic_error(topic).unwrap_or(ErrorCode::OperationNotAttempted)))
+    let is_producer = context.version() < MIN_BATCHED_VERSION;
+    let is_denied = |name: &&Text| {
+        (is_producer && INTERNAL_TOPICS.contains(&name.as_str()))
+            || context.authorize_one(Resource::Topic(name)).is_err()
+    };
+    let denied: BTreeSet<&Text> = txn.topics.iter().map(|topic| &topic.name).filter(is_denied).collect();
+    let view = (!denied.is_empty()).then(|| context.view())?;
+    Some(build_result(txn, |topic, index| {
+        if denied.contains(topic) {
+            ErrorCode::TopicAuthorizationFailed
+        } else if view.topic_by_name(topic).and_then(|topic| topic.partition(PartitionIndex(index))).is_none() {
+            ErrorCode::UnknownTopicOrPartition
+        } else {
+            ErrorCode::OperationNotAttempted
+        }
+    }))
 }

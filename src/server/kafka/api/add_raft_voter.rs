@@ -25,7 +25,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: AddRaftVoterReq
 }
 
 async fn add(context: &RequestContext, request: &AddRaftVoterRequest) -> Result<(), ApiError> {
-    let authorized = context.authorize_one(Resource::Cluster)?;
+    let authorized = context.authorize_strictly(Resource::Cluster)?;
     let voter = RaftVoter { node: NodeId(request.voter_id), directory: DirectoryId(request.voter_directory_id) };
     if voter.is_voter(context).await? {
         return Err(ApiError::new(ErrorCode::DuplicateVoter, ErrorCode::DuplicateVoter.message()));

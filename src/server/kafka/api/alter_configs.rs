@@ -124,7 +124,7 @@ async fn apply_changes(
         false => Ok(()),
     };
     let stored = changes.iter().filter(|change| change.resource_type != BROKER_LOGGER);
-    let parsed = stored.map(|change| check_unique(change).and_then(|()| parse(change))).collect();
+    let parsed = stored.map(|change| check_unique(change).and_then(|()| parse(context, change))).collect();
     let mut submitted = submit(context, parsed, validate_only).await.into_iter();
     let outcome = |change: &Alteration| match change.resource_type {
         BROKER_LOGGER => check_unique(change).and_then(|()| loggers::alter(context, change, validate_only)),
@@ -163,7 +163,10 @@ fn resource(alteration: &ConfigAlteration) -> Resource<'_> {
     }
 }
 
-fn parse(change: &Alteration) -> Result<ConfigAlteration, ApiError> {
+fn parse(context: &RequestContext, change: &Alteration) -> Result<ConfigAlteration, ApiError> {
+    if change.resource_type == CLIENT_METRICS {
+        context.authorize_one(Resource::Cluster)?; // Kafka's error, although Dohle rejects this type for every client
+    }
     let target = parse_target(change.resource_type, &change.resource_name)?;
     Ok(ConfigAlteration { target, operations: change.operations.clone()?, replace_all: change.replaces })
 }

@@ -39,6 +39,7 @@ async fn alter(
     context: &RequestContext,
     request: &AlterPartitionReassignmentsRequest,
 ) -> Result<Vec<PartitionOutcome>, ApiError> {
+    let authorized = context.authorize_one(Resource::Cluster)?;
     check_topic_lengths(request.topics.iter().map(|topic| &topic.name))?;
     let partitions = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| Reassignment {
@@ -49,7 +50,6 @@ async fn alter(
     });
     let keeps_replication_factor = !request.allow_replication_factor_change;
     let changes = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor };
-    let authorized = context.authorize_one(Resource::Cluster)?;
     match context.submit(&Command::AlterReassignments(changes), authorized, request.timeout_ms).await? {
         Reply::PartitionOutcomes(altered) => Ok(altered),
         other => unreachable!("unexpected response to AlterReassignments: {other:?}"),

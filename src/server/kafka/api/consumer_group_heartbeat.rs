@@ -5,6 +5,7 @@
 //! - UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR.
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
 //! - UNSUPPORTED_VERSION if the operator has disabled the consumer group protocol.
+//! - GROUP_AUTHORIZATION_FAILED; TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it names.
 
 use std::future::Future;
 use std::rc::Rc;
@@ -17,7 +18,7 @@ use crate::config::key;
 use crate::coordinator::Reply;
 use crate::coordinator::group::{ClientInfo, Env, GroupCoordinatorShard};
 use crate::metadata::features::Feature;
-use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use crate::wire::{ErrorCode, Text};
@@ -32,9 +33,11 @@ pub(crate) fn handle(
     let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
     let has_pattern = request.subscribed_topic_regex.as_ref().is_some_and(|pattern| !pattern.is_empty());
     let compiles_pattern = has_pattern && request.member_epoch >= 0;
+    let topic_filter = context.access().topic_filter();
     let pending = validate(&context, &request).map(|()| {
         let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
-            groups.consumer_heartbeat(env, ClientInfo { id: &id, host: &host }, version, &request)
+            let client = ClientInfo { id: &id, host: &host, topic_filter: topic_filter.as_ref() };
+            groups.consumer_heartbeat(env, client, version, &request)
         };
         if compiles_pattern {
             Either::Left(run_on_worker(Rc::clone(&context), group, act))
@@ -60,15 +63,15 @@ where
     response.await
 }
 
-/// Hides assigned topics that the client may not describe, because a regex subscription can match any topic.
+/// Hides assigned topics that the client may not describe. A pattern may have been matched with the permissions of
+/// another member, or before a permission was revoked.
 fn hide_denied_topics(
     context: &RequestContext,
     mut response: ConsumerGroupHeartbeatResponse,
 ) -> ConsumerGroupHeartbeatResponse {
-    let is_visible =
-        |id| context.authorize_one_with(Permission::topic(Operation::Describe), Resource::TopicId(id)).is_ok();
-    if let Some(assignment) = &mut response.assignment {
-        assignment.topic_partitions.retain(|topic| is_visible(TopicId(topic.topic_id)));
+    if let Some(assignment) = response.assignment.as_mut().filter(|_| context.access().is_enforced()) {
+        let view = context.view_with(Permission::topic(Operation::Describe));
+        assignment.topic_partitions.retain(|topic| view.topic_by_id(TopicId(topic.topic_id)).is_some());
     }
     response
 }
@@ -79,8 +82,8 @@ fn validate(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -
     if !is_enabled(context) {
         return Err(ErrorCode::UnsupportedVersion);
     }
-    let topics = request.subscribed_topic_names.iter().flatten().map(|name| Resource::Topic(name));
-    context.authorize_topics(Operation::Describe, topics)?;
+    context.authorize_group(&request.group_id)?;
+    context.authorize_describe(request.subscribed_topic_names.iter().flatten())?;
     if request.member_epoch > 0 { context.group_coordinator(&request.group_id)?.check_active() } else { Ok(()) }
 }
 

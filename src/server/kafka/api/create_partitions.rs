@@ -2,6 +2,7 @@
 //!
 //! Errors (per topic; see `controller/partitions.rs` for the controller's errors, which include a message):
 //! - INVALID_REQUEST if a topic is listed twice. That topic is not changed.
+//! - THROTTLING_QUOTA_EXCEEDED (v3+) if the client has used up its `controller_mutation_rate`.
 //! - REQUEST_TIMED_OUT if no controller is active within `timeout_ms`.
 
 use std::rc::Rc;
@@ -44,7 +45,11 @@ async fn create(
         return Vec::new();
     }
     let items = topics.iter().map(|topic| Ok(to_increase(topic))).collect();
-    let (items, authorized) = context.authorize(items, |topic: &NewPartitions| Resource::Topic(&topic.name));
+    let (mut items, authorized) = context.authorize(items, |topic: &NewPartitions| Resource::Topic(&topic.name));
+    let mutations = context.admit_mutations(&mut items, |topics, new| {
+        let topic = topics.named(&new.name).filter(|_| !validate_only);
+        topic.map_or(0, |topic| usize::try_from(new.count).unwrap_or(0).saturating_sub(topic.partition_count()))
+    });
     let topics = items.iter().flatten().cloned().collect();
     let command = Command::CreatePartitions(CreatePartitions { topics, validate_only });
     let decided = match context.submit(&command, authorized, timeout_ms).await {
@@ -52,6 +57,7 @@ async fn create(
         Ok(other) => unreachable!("unexpected response to CreatePartitions: {other:?}"),
         Err(error) => Err(error),
     };
+    context.client.throttle.settle_mutations(mutations, decided.as_ref(), |topic| topic.outcome.is_err());
     let grown = merge_results(items, decided);
     grown.map(|grown| grown.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
 }

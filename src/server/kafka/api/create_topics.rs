@@ -5,6 +5,9 @@
 //!
 //! Errors (per topic; see `controller/topics.rs` for the controller's errors, which include a message):
 //! - INVALID_CONFIG for a key without a value; INVALID_REQUEST for the name of Kafka's metadata log.
+//! - TOPIC_AUTHORIZATION_FAILED without CREATE on the topic or the cluster. Without DESCRIBE_CONFIGS on the topic, it
+//!   is created, but its settings are replaced by this error.
+//! - THROTTLING_QUOTA_EXCEEDED (v6+) if the client has used up its `controller_mutation_rate`.
 //! - REQUEST_TIMED_OUT if no controller is active within `timeout_ms`.
 
 use std::collections::BTreeSet;
@@ -12,12 +15,14 @@ use std::rc::Rc;
 
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::config::key::Key;
-use crate::config::table;
+use crate::config::{key, table};
 use crate::controller::{Command, CreateTopics, NewTopic, Reply, TopicSummary};
+use crate::metadata::topics::{Topics, check_name};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::lookup::ConfigSource;
 use crate::server::kafka::request::api_error::{ApiError, merge_results};
 use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::fields::find_duplicates;
 use crate::wire::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
@@ -32,8 +37,13 @@ const DOHLE_ONLY_KEYS: [&str; 2] = ["compression.validation.enable", "durability
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Create);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let items = request.topics.iter().map(new_topic).collect();
-    let (items, authorized) = context.authorize(items, |topic: &NewTopic| Resource::Topic(&topic.name));
+    let duplicates = find_duplicates(request.topics.iter().map(|topic| &topic.name));
+    let items = request.topics.iter().map(|topic| check_name_is_usable(topic, &duplicates).map(|()| topic)).collect();
+    let (items, authorized) = context.authorize_creation(items, |topic| topic.name.as_str());
+    let mut items: Vec<_> = items.into_iter().map(|topic| topic.and_then(new_topic)).collect();
+    let mutations = context.admit_mutations(&mut items, |topics, topic| {
+        if request.validate_only { 0 } else { partitions_to_create(&context, topics, topic) }
+    });
     let topics = items.iter().flatten().cloned().collect();
     let command = Command::CreateTopics(CreateTopics { topics, validate_only: request.validate_only });
     let decided = match context.submit(&command, authorized, request.timeout_ms).await {
@@ -41,10 +51,11 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsReq
         Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
         Err(error) => Err(error),
     };
-    let view = context.view();
+    context.client.throttle.settle_mutations(mutations, decided.as_ref(), |topic| topic.outcome.is_err());
+    let view = context.view_with(Permission::topic(Operation::Describe));
     let topics = request.topics.iter().zip(merge_results(items, decided)).map(|(topic, created)| {
         let outcome = created.and_then(|created| created.outcome.map_err(|rejection| ApiError::from(&rejection)));
-        to_result(&context, &view, topic, outcome)
+        to_result(&context, &view, topic, outcome.map_err(|error| hide_collision(&view, &topic.name, error)))
     });
     let mut topics: Vec<_> = topics.collect();
     let mut names = BTreeSet::new();
@@ -52,12 +63,41 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsReq
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
-/// Converts a topic in the request to its entry in the controller command.
-fn new_topic(topic: &CreatableTopic) -> Result<NewTopic, ApiError> {
+/// Returns the number of partitions that creating `topic` is expected to add.
+pub(super) fn partitions_to_create(context: &RequestContext, topics: &Topics, topic: &NewTopic) -> usize {
+    let count = match topic.partitions {
+        _ if topics.named(&topic.name).is_some() => return 0,
+        _ if !topic.assignments.is_empty() => return topic.assignments.len(),
+        -1 => context.listener_context().settings().number(key!("num.partitions")),
+        count => count.into(),
+    };
+    usize::try_from(count).unwrap_or(0)
+}
+
+/// Rejects a name that is repeated or reserved. Kafka does this before it checks permissions.
+fn check_name_is_usable(topic: &CreatableTopic, duplicates: &BTreeSet<&Text>) -> Result<(), ApiError> {
+    if duplicates.contains(&topic.name) {
+        return Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name."));
+    }
     if *topic.name == *METADATA_TOPIC {
         let reason = format!("topic name {METADATA_TOPIC} is reserved for Kafka's metadata log");
         return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     }
+    Ok(())
+}
+
+/// Removes the other topic's name from a collision error, unless the client may describe that topic.
+fn hide_collision(view: &MetadataView, name: &str, error: ApiError) -> ApiError {
+    let is_collision = error.code == ErrorCode::InvalidTopicException && check_name(name).is_ok();
+    if is_collision && view.access.is_enforced() && view.colliding_topic(name).is_none() {
+        ApiError::new(error.code, format!("Topic '{name}' collides with an existing topic."))
+    } else {
+        error
+    }
+}
+
+/// Converts a topic in the request to its entry in the controller command.
+fn new_topic(topic: &CreatableTopic) -> Result<NewTopic, ApiError> {
     let config = |(name, value): (&str, Option<&str>)| match value {
         Some(value) => Ok((name.to_owned(), value.to_owned())),
         None => {
@@ -86,6 +126,14 @@ fn to_result(
 ) -> CreatableTopicResult {
     let name = topic.name.clone();
     match outcome {
+        Ok(shape) if !context.access().allows(Operation::DescribeConfigs, Resource::Topic(&name)) => {
+            CreatableTopicResult {
+                name,
+                topic_id: shape.id.0,
+                topic_config_error_code: ErrorCode::TopicAuthorizationFailed,
+                ..Default::default()
+            }
+        }
         Ok(shape) => CreatableTopicResult {
             name,
             topic_id: shape.id.0,

@@ -1,8 +1,12 @@
 //! DeleteTopics (20), versions 1-6. Deletes topics by name or id (v6+). Any broker forwards it to the controller.
 //!
+//! Results are in request order. Kafka shuffles them, because its order would reveal which hidden topics exist.
+//!
 //! Errors (per topic):
+//! - TOPIC_AUTHORIZATION_FAILED without DELETE on the topic or the cluster.
 //! - UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; TOPIC_DELETION_DISABLED if `delete.topic.enable=false`.
 //! - INVALID_REQUEST if a topic is listed twice, or has both a name and an id, or has neither.
+//! - THROTTLING_QUOTA_EXCEEDED (v5+) if the client has used up its `controller_mutation_rate`.
 //! - REQUEST_TIMED_OUT if no controller is active within `timeout_ms`.
 
 use std::rc::Rc;
@@ -10,7 +14,8 @@ use std::rc::Rc;
 use crate::base::ids::TopicId;
 use crate::config::key;
 use crate::controller::{Command, DeleteTopics, DeletedTopic, Reply, TopicNameOrId};
-use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource};
+use crate::partition::PartitionError;
+use crate::server::kafka::auth::{Authorized, MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
@@ -20,6 +25,8 @@ use crate::wire::messages::delete_topics::{
 };
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Delete);
+/// The permission to learn a topic's name, or that it does not exist.
+const DESCRIBE: Permission = Permission::topic(Operation::Describe);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, mut request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let by_name = |name| DeleteTopicState { name: Some(name), ..Default::default() };
@@ -30,11 +37,17 @@ pub(crate) async fn handle(context: Rc<RequestContext>, mut request: DeleteTopic
         true => Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.")),
         false => parse_topic(topic),
     };
-    let (items, authorized) = context.authorize(request.topics.iter().map(validate).collect(), to_resource);
+    let (mut items, authorized) = authorize(&context, request.topics.iter().map(validate).collect()).await;
+    let mutations = context.admit_mutations(&mut items, |topics, topic| match topic {
+        TopicNameOrId::Name(name) => topics.named(name).map_or(0, |topic| topic.partition_count()),
+        TopicNameOrId::Id(id) => topics.get(*id).map_or(0, |topic| topic.partition_count()),
+    });
     let topics = items.iter().flatten().cloned().collect();
     let decided = delete(&context, topics, authorized, request.timeout_ms).await;
+    context.client.throttle.settle_mutations(mutations, decided.as_ref(), |topic| topic.outcome.is_err());
+    let view = context.view_with(DESCRIBE);
     let outcomes = request.topics.iter().zip(merge_results(items, decided));
-    let responses = outcomes.map(|(topic, decided)| to_result(topic, decided));
+    let responses = outcomes.map(|(topic, decided)| to_result(&view, topic, decided));
     DeleteTopicsResponse { responses: responses.collect(), ..Default::default() }
 }
 
@@ -47,10 +60,49 @@ fn parse_topic(topic: &DeleteTopicState) -> Result<TopicNameOrId, ApiError> {
     }
 }
 
-fn to_resource(topic: &TopicNameOrId) -> Resource<'_> {
+type Items = Vec<Result<TopicNameOrId, ApiError>>;
+
+/// Replaces the topics that the client may not delete with errors.
+async fn authorize(context: &RequestContext, items: Items) -> (Items, Authorized) {
+    if context.access().is_granted(Operation::Delete, Resource::Cluster) {
+        return context.authorize(items, |_| Resource::Cluster);
+    }
+    // The controller may know ids that this broker does not, and they must not reach it unchecked.
+    let has_ids = items.iter().any(|item| matches!(item, Ok(TopicNameOrId::Id(_))));
+    let is_current = !has_ids || context.sync_metadata().await;
+    let view = context.view();
+    let named = items.into_iter().map(|item| {
+        let topic = item?;
+        Ok((name_to_check(context, &view, &topic, is_current)?, topic))
+    });
+    let (named, authorized) = context.authorize(named.collect(), |(name, _)| Resource::Topic(name));
+    (named.into_iter().map(|item| item.map(|(_, topic)| topic)).collect(), authorized)
+}
+
+/// Returns the name on which the client needs DELETE, after the checks that Kafka makes before that one.
+fn name_to_check(
+    context: &RequestContext,
+    view: &MetadataView,
+    topic: &TopicNameOrId,
+    is_current: bool,
+) -> Result<String, ApiError> {
+    let error = |code: ErrorCode| ApiError::new(code, code.message());
     match topic {
-        TopicNameOrId::Name(name) => Resource::Topic(name),
-        TopicNameOrId::Id(id) => Resource::TopicId(*id),
+        TopicNameOrId::Name(name) => match context.view_with(DESCRIBE).topic(TopicRef::Name(&name.as_str().into())) {
+            Ok(_) => Ok(name.clone()),
+            // The topic may be too new for this broker, so the controller decides if the client may delete it.
+            Err(PartitionError::UnknownTopicOrPartition)
+                if context.access().allows(Operation::Delete, Resource::Topic(name)) =>
+            {
+                Ok(name.clone())
+            }
+            Err(reason) => Err(error(reason.code())),
+        },
+        TopicNameOrId::Id(id) => match view.topic(TopicRef::Id(id.0)) {
+            Ok(topic) => Ok(topic.name.to_string()),
+            Err(PartitionError::UnknownTopicId) if !is_current => Err(error(ErrorCode::RequestTimedOut)),
+            Err(reason) => Err(error(reason.code())),
+        },
     }
 }
 
@@ -70,9 +122,16 @@ async fn delete(
     }
 }
 
-fn to_result(topic: &DeleteTopicState, decided: Result<DeletedTopic, ApiError>) -> DeletableTopicResult {
+fn to_result(
+    view: &MetadataView,
+    topic: &DeleteTopicState,
+    decided: Result<DeletedTopic, ApiError>,
+) -> DeletableTopicResult {
     let (name, id, outcome) = match decided {
         Ok(DeletedTopic { name, id, outcome }) => (name, id, outcome.map_err(|rejection| ApiError::from(&rejection))),
+        Err(error) if error.code == ErrorCode::TopicAuthorizationFailed => {
+            (view.topic_by_id(TopicId(topic.topic_id)).map(|topic| topic.name.to_string()), None, Err(error))
+        }
         Err(error) => (None, None, Err(error)),
     };
     let (error_code, error_message) = error_fields(outcome);

@@ -7,6 +7,7 @@
 //! - GROUP_ID_NOT_FOUND if the group does not exist, or ConsumerGroupDescribe names a classic group. Before version 6,
 //!   DescribeGroups reports an unknown group as being in the `Dead` state instead.
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+//! - GROUP_AUTHORIZATION_FAILED; TOPIC_AUTHORIZATION_FAILED if a KIP-848 group is assigned a topic that is hidden.
 
 use std::rc::Rc;
 
@@ -80,8 +81,8 @@ fn describe_consumer(context: &Rc<RequestContext>, group_id: Text) -> impl Futur
     let context = Rc::clone(context);
     let authorize = move |group: ConsumerGroup| {
         let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
-        let topics = assignments.flat_map(|it| &it.topic_partitions).map(|it| Resource::Topic(&it.topic_name));
-        context.authorize_topics(Operation::Describe, topics).map(|()| group)
+        let topics = assignments.flat_map(|it| &it.topic_partitions).map(|it| &it.topic_name);
+        context.authorize_describe(topics).map(|()| group)
     };
     async move { described.await.and_then(authorize).unwrap_or_else(on_error) }
 }

@@ -12,7 +12,7 @@ use crate::config::key;
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::partition::PartitionError;
-use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::auth::{MetadataView, NOT_REQUESTED, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::partitions;
 use crate::wire::messages::describe_topic_partitions::{
@@ -80,7 +80,10 @@ fn cursor(name: &Text, partition_index: i32) -> Cursor {
 fn topic_error(view: &MetadataView, name: Text, error: &PartitionError) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic {
         error_code: partitions::topic_error_code(&name, error),
-        topic_authorized_operations: view.authorized_operations(Resource::Topic(&name)),
+        topic_authorized_operations: match error {
+            PartitionError::TopicUnauthorized => NOT_REQUESTED,
+            _ => view.authorized_operations(Resource::Topic(&name)),
+        },
         name: Some(name),
         ..Default::default()
     }

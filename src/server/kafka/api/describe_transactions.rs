@@ -1,5 +1,7 @@
 //! DescribeTransactions (65), version 0. Describes transactions that this broker coordinates, with their partitions.
 //!
+//! Topics that the client may not describe are omitted.
+//!
 //! Errors (per transactional id): TRANSACTIONAL_ID_NOT_FOUND, NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS,
 //! COORDINATOR_NOT_AVAILABLE.
 
@@ -8,7 +10,7 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 
-use crate::server::kafka::auth::{Operation, Permission, ResourceType};
+use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
 use crate::wire::Text;
@@ -30,5 +32,10 @@ fn describe(context: &Rc<RequestContext>, transactional_id: Text) -> impl Future
     let (id, coordinator) = (transactional_id.clone(), context.txn_coordinator(&transactional_id, NEEDS));
     let described = coordinator.map(|shard| shard.submit(move |transactions, _| transactions.describe(&id)));
     let on_error = |error_code| TransactionState { error_code, transactional_id, ..Default::default() };
-    async move { async { described?.await }.await.unwrap_or_else(on_error) }
+    let context = Rc::clone(context);
+    async move {
+        let mut state = async { described?.await }.await.unwrap_or_else(on_error);
+        state.topics.retain(|it| context.access().allows(Operation::Describe, Resource::Topic(&it.topic)));
+        state
+    }
 }

@@ -1,14 +1,18 @@
-//! DescribeUserScramCredentials (50), version 0. Dohle has no SCRAM credentials, so the list of all users is empty.
+//! DescribeUserScramCredentials (50), version 0. Lists the mechanisms and iteration counts of users, but no secrets. A
+//! request that names no user lists all of them.
 //!
-//! Errors (per user): RESOURCE_NOT_FOUND for any requested user, or DUPLICATE_RESOURCE if the user is listed twice.
+//! Errors (per user): RESOURCE_NOT_FOUND, or DUPLICATE_RESOURCE if the user is listed twice.
 
 use std::collections::BTreeMap;
 
-use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::metadata::acls::Operation;
+use crate::metadata::users::Users;
+use crate::server::kafka::auth::{Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_user_scram_credentials::{
-    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, DescribeUserScramCredentialsResult,
+    CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
 };
 use crate::wire::{ErrorCode, Text};
 
@@ -18,23 +22,38 @@ pub(crate) fn handle(
     context: &RequestContext,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    if let Err(ApiError { code: error_code, message }) = context.authorize_one(Resource::Cluster) {
-        return DescribeUserScramCredentialsResponse { error_code, error_message: Some(message), ..Default::default() };
-    }
+    let users = match context.authorize_one(Resource::Cluster) {
+        Ok(authorized) => context.users(&authorized),
+        Err(ApiError { code: error_code, message }) => {
+            let error_message = Some(message);
+            return DescribeUserScramCredentialsResponse { error_code, error_message, ..Default::default() };
+        }
+    };
     let mut counts: BTreeMap<Text, usize> = BTreeMap::new();
     for user in request.users.into_iter().flatten() {
         *counts.entry(user.name).or_default() += 1;
     }
-    let results = counts.into_iter().map(|(user, count)| {
-        let (error_code, reason) = match count {
-            1 => (ErrorCode::ResourceNotFound, "Attempt to describe a user credential that does not exist"),
-            _ => (
-                ErrorCode::DuplicateResource,
-                "Cannot describe SCRAM credentials for the same user twice in a single request",
-            ),
-        };
-        let error_message = Some(format!("{reason}: {user}").into());
-        DescribeUserScramCredentialsResult { user, error_code, error_message, ..Default::default() }
-    });
+    if counts.is_empty() {
+        counts.extend(users.names().map(|name| (name.into(), 1)));
+    }
+    let results = counts.into_iter().map(|(user, count)| describe(&users, user, count));
     DescribeUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
+}
+
+/// Describes a user that the request names `count` times.
+fn describe(users: &Users, user: Text, count: usize) -> DescribeUserScramCredentialsResult {
+    let (error_code, reason) = if count > 1 {
+        (ErrorCode::DuplicateResource, "Cannot describe SCRAM credentials for the same user twice in a single request")
+    } else if !users.contains(&user) {
+        (ErrorCode::ResourceNotFound, "Attempt to describe a user credential that does not exist")
+    } else {
+        let infos = users.credentials(&user).map(|(mechanism, credential)| CredentialInfo {
+            mechanism: mechanism.code(),
+            iterations: credential.iterations.cast_signed(),
+            ..Default::default()
+        });
+        return DescribeUserScramCredentialsResult { credential_infos: infos.collect(), user, ..Default::default() };
+    };
+    let error_message = Some(format!("{reason}: {user}").into());
+    DescribeUserScramCredentialsResult { user, error_code, error_message, ..Default::default() }
 }

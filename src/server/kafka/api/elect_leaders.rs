@@ -24,11 +24,24 @@ pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 pub(crate) async fn handle(context: Rc<RequestContext>, request: ElectLeadersRequest) -> ElectLeadersResponse {
     match elect(&context, &request).await {
         Ok(elected) => ElectLeadersResponse { replica_election_results: to_results(elected), ..Default::default() },
-        Err(ApiError { code, .. }) => ElectLeadersResponse { error_code: code, ..Default::default() },
+        Err(error) => error_response(request, &error),
     }
 }
 
+/// Fails the request. As in Kafka, a denial is repeated for each partition, because v0 has no top-level error.
+fn error_response(request: ElectLeadersRequest, &ApiError { code: error_code, .. }: &ApiError) -> ElectLeadersResponse {
+    let topics = request.topic_partitions.filter(|_| error_code == ErrorCode::ClusterAuthorizationFailed);
+    let partition = |partition_id| PartitionResult { partition_id, error_code, ..Default::default() };
+    let results = topics.into_iter().flatten().map(|topic| ReplicaElectionResult {
+        topic: topic.topic,
+        partition_result: topic.partitions.into_iter().map(partition).collect(),
+        ..Default::default()
+    });
+    ElectLeadersResponse { error_code, replica_election_results: results.collect(), ..Default::default() }
+}
+
 async fn elect(context: &RequestContext, request: &ElectLeadersRequest) -> Result<Vec<PartitionOutcome>, ApiError> {
+    let authorized = context.authorize_one(Resource::Cluster)?;
     let kind = match request.election_type {
         0 => ElectionKind::Preferred,
         1 => ElectionKind::Unclean,
@@ -39,7 +52,6 @@ async fn elect(context: &RequestContext, request: &ElectLeadersRequest) -> Resul
         let pairs = topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (&topic.topic, *index)));
         pairs.map(|(topic, index)| (topic.to_string(), PartitionIndex(index))).collect()
     });
-    let authorized = context.authorize_one(Resource::Cluster)?;
     let command = Command::ElectLeaders(ElectLeaders { kind, partitions });
     match context.submit(&command, authorized, request.timeout_ms).await? {
         Reply::PartitionOutcomes(elected) => Ok(elected),

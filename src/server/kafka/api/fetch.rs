@@ -9,7 +9,8 @@
 //! the next epoch, and they and their responses list only the partitions that changed.
 //!
 //! Errors:
-//! - FETCH_SESSION_ID_NOT_FOUND; INVALID_FETCH_SESSION_EPOCH, also for two concurrent requests in one session.
+//! - FETCH_SESSION_ID_NOT_FOUND, also for the session of another principal.
+//! - INVALID_FETCH_SESSION_EPOCH, also for two concurrent requests in one session.
 //! - FETCH_SESSION_TOPIC_ID_ERROR if a session switches between topic names and topic ids.
 //! - OFFSET_OUT_OF_RANGE, but only after the controller has confirmed the leadership
 //!   (`broker/controller_client/metadata_feed.rs`). Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
@@ -39,7 +40,7 @@ use crate::wire::messages::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
     NodeEndpoint, PartitionData,
 };
-use crate::wire::{ErrorCode, Records};
+use crate::wire::{ErrorCode, Frame, Records};
 
 /// The first version that identifies topics by id.
 const MIN_TOPIC_ID_VERSION: i16 = 13;
@@ -59,7 +60,7 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
     };
     let pass = fetch.read(&context);
     if fetch.has_enough(&pass) && !pass.is_incomplete && !pass.has_out_of_range {
-        return Ok(ApiResponse::Ready(context.encode(&fetch.into_response(&context, pass))?));
+        return Ok(ApiResponse::Ready(fetch.respond(&context, pass)?));
     }
     Ok(ApiResponse::Deferred(Box::pin(async move {
         let mut pass = fetch.wait(&context, pass).await;
@@ -68,7 +69,7 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
             pass = fetch.confirm_out_of_range(&context).await;
         }
         complete_reads(&mut pass, &context).await;
-        context.encode(&fetch.into_response(&context, pass))
+        fetch.respond(&context, pass)
     })))
 }
 
@@ -109,6 +110,7 @@ impl PendingFetch {
                 isolation: fields::parse_isolation(request.isolation_level),
                 max_bytes: bytes(request.max_bytes)
                     .min(listener_context.max_fetch_bytes)
+                    .min(context.client.throttle.max_fetch_bytes())
                     .min(listener_context.memory.response_bytes_left()),
                 hold_errors_until: now + max_wait.min(MAX_PARKED),
             },
@@ -168,6 +170,19 @@ impl PendingFetch {
         pass
     }
 
+    /// Encodes the response and charges it to the client's quota. If the quota is exceeded, omits all partitions.
+    fn respond(mut self, context: &RequestContext, pass: FetchPass) -> Result<Frame, DisconnectReason> {
+        if context.client.throttle.throttle_fetch() {
+            if matches!(self.mode, SessionMode::New) {
+                self.mode = SessionMode::Transient; // a session must start with a response that lists every partition
+            }
+            return context.encode(&self.into_response(context, FetchPass::default()));
+        }
+        let frame = context.encode(&self.into_response(context, pass))?;
+        context.client.throttle.charge_fetch(frame.size());
+        Ok(frame)
+    }
+
     fn into_response(self, context: &RequestContext, pass: FetchPass) -> FetchResponse {
         let Self { mut session, mode, params, .. } = self;
         let view = context.view();
@@ -194,7 +209,8 @@ impl PendingFetch {
         let session_id = match mode {
             SessionMode::Transient => 0,
             SessionMode::New => {
-                context.listener_context().sessions.insert(session, Instant::now(), || random_session_id(context))
+                let sessions = &context.listener_context().sessions;
+                sessions.insert(context.client.principal(), session, Instant::now(), || random_session_id(context))
             }
             SessionMode::Cached(lease) => {
                 session.rotate();
@@ -216,19 +232,20 @@ async fn wait_for_lookup(context: &RequestContext, count: u64) {
 
 /// Returns the session that the request continues, or creates a new one.
 fn open_session(context: &RequestContext, request: &FetchRequest) -> Result<(FetchSession, SessionMode), ErrorCode> {
-    let sessions = &context.listener_context().sessions;
+    let (sessions, owner) = (&context.listener_context().sessions, context.client.principal());
     let uses_ids = context.version() >= MIN_TOPIC_ID_VERSION;
     match request.session_epoch {
         FINAL_EPOCH | INITIAL_EPOCH => {
             if request.session_id != 0 {
-                sessions.close(request.session_id);
+                sessions.close(owner, request.session_id);
             }
             let session = FetchSession::new(&request.topics, uses_ids);
             let is_new = request.session_epoch == INITIAL_EPOCH && !session.is_empty();
             Ok((session, if is_new { SessionMode::New } else { SessionMode::Transient }))
         }
         epoch => {
-            let (mut session, lease) = sessions.check_out(request.session_id, epoch, uses_ids, Instant::now())?;
+            let (mut session, lease) =
+                sessions.check_out(owner, request.session_id, epoch, uses_ids, Instant::now())?;
             session.update(&request.topics, &request.forgotten_topics_data);
             // If the session has no partitions left, dropping its lease closes it.
             Ok(if session.is_empty() {

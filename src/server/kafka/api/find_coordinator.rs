@@ -48,7 +48,10 @@ async fn find(context: &RequestContext, key_type: i8, key: Text) -> Coordinator 
         TRANSACTION => {
             find_endpoint::<TxnCoordinatorShard>(context, TXN_DESCRIBE, Resource::TransactionalId(&key), &key).await
         }
-        SHARE => Err(ErrorCode::CoordinatorNotAvailable),
+        SHARE => {
+            let denied = context.authorize_one_with(Permission::cluster(Operation::ClusterAction), Resource::Cluster);
+            Err(denied.err().map_or(ErrorCode::CoordinatorNotAvailable, |error| error.code))
+        }
         _ => Err(ErrorCode::InvalidRequest),
     };
     let error_message = Some(Text::default()); // empty, as in Kafka: the error code is enough

@@ -8,11 +8,13 @@
 //! - INVALID_REQUEST for an empty transactional id, or if only one of the producer id and epoch is set.
 //! - COORDINATOR_LOAD_IN_PROGRESS (retriable) while this broker has no producer ids from the controller.
 //! - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE.
+//! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED. Without a transactional id, CLUSTER_AUTHORIZATION_FAILED unless the client
+//!   has IDEMPOTENT_WRITE on the cluster or WRITE on any topic (KIP-679).
 
 use std::rc::Rc;
 
 use crate::coordinator::transaction::TxnResponse;
-use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -23,15 +25,7 @@ const NONE: i64 = -1;
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::IdempotentWrite);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: InitProducerIdRequest) -> InitProducerIdResponse {
-    let has_id = request.producer_id != NONE;
-    let has_epoch = i64::from(request.producer_epoch) != NONE;
-    let result = match request.transactional_id.clone() {
-        _ if has_id != has_epoch => Err(ErrorCode::InvalidRequest),
-        Some(id) if id.is_empty() => Err(ErrorCode::InvalidRequest),
-        Some(id) => init_transactional(&context, &id, request).await,
-        None => init_idempotent(&context).await,
-    };
-    result.unwrap_or_else(|error_code| InitProducerIdResponse {
+    init(&context, request).await.unwrap_or_else(|error_code| InitProducerIdResponse {
         error_code,
         producer_id: NONE,
         producer_epoch: NONE as i16,
@@ -39,9 +33,29 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: InitProducerIdR
     })
 }
 
-async fn init_idempotent(context: &RequestContext) -> Result<InitProducerIdResponse, ErrorCode> {
-    // Kafka also accepts write permission on any topic (KIP-679). A future authorizer must implement that rule.
-    let authorized = context.authorize_one(Resource::Cluster).map_err(|error| error.code)?;
+async fn init(
+    context: &Rc<RequestContext>,
+    request: InitProducerIdRequest,
+) -> Result<InitProducerIdResponse, ErrorCode> {
+    let authorized = match &request.transactional_id {
+        Some(id) => context.authorize_one_with(TXN_WRITE, Resource::TransactionalId(id)),
+        None => context.access().authorize_idempotent_write(),
+    };
+    let authorized = authorized.map_err(|error| error.code)?;
+    let has_id = request.producer_id != NONE;
+    let has_epoch = i64::from(request.producer_epoch) != NONE;
+    match request.transactional_id.clone() {
+        _ if has_id != has_epoch => Err(ErrorCode::InvalidRequest),
+        Some(id) if id.is_empty() => Err(ErrorCode::InvalidRequest),
+        Some(id) => init_transactional(context, authorized, &id, request).await,
+        None => init_idempotent(context, authorized).await,
+    }
+}
+
+async fn init_idempotent(
+    context: &RequestContext,
+    authorized: Authorized,
+) -> Result<InitProducerIdResponse, ErrorCode> {
     let id = context.broker(&authorized).producer_id().await;
     let id = id.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
     Ok(InitProducerIdResponse { producer_id: id.0, ..Default::default() })
@@ -49,10 +63,10 @@ async fn init_idempotent(context: &RequestContext) -> Result<InitProducerIdRespo
 
 async fn init_transactional(
     context: &Rc<RequestContext>,
+    authorized: Authorized,
     id: &Text,
     request: InitProducerIdRequest,
 ) -> Result<InitProducerIdResponse, ErrorCode> {
-    let authorized = context.authorize_one_with(TXN_WRITE, Resource::TransactionalId(id)).map_err(|it| it.code)?;
     // A failure to get producer ids can be ignored: the coordinator reports an error only if it needs a new one.
     drop(context.broker(&authorized).ensure_producer_ids().await);
     let version = context.version();

@@ -21,7 +21,7 @@ pub(crate) fn handle(
     let (group, member_id, version) = (request.group_id.clone(), request.member_id.clone(), context.version());
     let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
     let joined = context.call_group_deferred(&group, move |groups, env, reply_to| {
-        groups.join(env, reply_to, ClientInfo { id: &id, host: &host }, version, &request);
+        groups.join(env, reply_to, ClientInfo { id: &id, host: &host, topic_filter: None }, version, &request);
     });
     async move {
         match joined.await {

@@ -1,5 +1,7 @@
 //! ListGroups (16), versions 0-5. Lists the groups that this broker coordinates, filtered by state (v4+) or type (v5+).
 //!
+//! A client sees the groups that it may describe, or all groups if it may describe the cluster.
+//!
 //! Errors: COORDINATOR_LOAD_IN_PROGRESS while some of the groups are still loading.
 
 use std::rc::Rc;
@@ -20,6 +22,9 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ListGroupsReque
         let request = Arc::clone(&request);
         shard.submit(move |groups, _| Reply::now(groups.list(&request)))
     };
-    let (groups, error_code) = context.list_coordinators(list, |it| Resource::Group(&it.group_id)).await;
+    let may_describe = |resource: Resource<'_>| context.access().allows(Operation::Describe, resource);
+    let sees_all = may_describe(Resource::Cluster);
+    let (groups, error_code) =
+        context.list_coordinators(list, |it| sees_all || may_describe(Resource::Group(&it.group_id))).await;
     ListGroupsResponse { groups, error_code, ..Default::default() }
 }

@@ -60,12 +60,17 @@ async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffs
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let mut responses = Vec::with_capacity(partitions.len());
         for query in partitions {
-            if duplicates.contains(&(name.clone(), query.partition_index)) {
-                let (partition_index, error_code) = (query.partition_index, ErrorCode::InvalidRequest);
+            let partition = partitions::find(context, TopicRef::Name(&name), query.partition_index);
+            let rejection = if matches!(partition, Err(PartitionError::TopicUnauthorized)) {
+                Some(ErrorCode::TopicAuthorizationFailed)
+            } else {
+                duplicates.contains(&(name.clone(), query.partition_index)).then_some(ErrorCode::InvalidRequest)
+            };
+            if let Some(error_code) = rejection {
+                let partition_index = query.partition_index;
                 responses.push(ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() });
                 continue;
             }
-            let partition = partitions::find(context, TopicRef::Name(&name), query.partition_index);
             responses.push(list_partition(context, &name, partition, &query, isolation).await);
         }
         topics.push(ListOffsetsTopicResponse { name, partitions: responses, ..Default::default() });

@@ -25,7 +25,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ListTransaction
         let filter = Arc::clone(&filter);
         shard.submit(move |transactions, env| Reply::now(transactions.list(env.wall, &filter)))
     };
-    let (transaction_states, error_code) =
-        context.list_coordinators(list, |it| Resource::TransactionalId(&it.transactional_id)).await;
+    let is_visible = |id: &str| context.access().allows(Operation::Describe, Resource::TransactionalId(id));
+    let (transaction_states, error_code) = context.list_coordinators(list, |it| is_visible(&it.transactional_id)).await;
     ListTransactionsResponse { transaction_states, error_code, unknown_state_filters, ..Default::default() }
 }

@@ -10,18 +10,20 @@
 //!
 //! Errors:
 //! - Per topic: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_TOPIC_EXCEPTION, or an error from auto-creation.
+//! - Per topic: TOPIC_AUTHORIZATION_FAILED if the client may not describe it, or may not create it when it is missing.
 //! - Per partition: LEADER_NOT_AVAILABLE, with leader -1.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use super::create_topics::partitions_to_create;
 use crate::base::ids::PartitionIndex;
 use crate::base::limits::KAFKA_AUTO_CREATE_TIMEOUT_MS;
-use crate::broker::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
+use crate::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
-use crate::server::kafka::auth::{MetadataView, NOT_REQUESTED, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::auth::{Authorized, MetadataView, NOT_REQUESTED, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::fields::dedup;
 use crate::server::kafka::request::partitions;
@@ -42,10 +44,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: MetadataRequest
         Some(requested) => find_all(&view, version, requested),
     };
     if request.allow_auto_topic_creation {
-        create_internal(&context, &topics).await;
-        if context.listener_context().auto_create_topics {
-            create_unknown(&context, &mut topics).await;
-        }
+        create_missing(&context, &mut topics).await;
     }
     if request.include_topic_authorized_operations {
         let found = topics.iter_mut().filter(|topic| !topic.error_code.is_error());
@@ -125,39 +124,59 @@ fn to_broker(endpoint: Endpoint) -> MetadataResponseBroker {
     MetadataResponseBroker { node_id: node.0, host, port, rack, ..Default::default() }
 }
 
-/// Creates requested internal topics that are missing. Uses special settings, as the defaults could lose their data.
-async fn create_internal(context: &RequestContext, topics: &[MetadataResponseTopic]) {
-    let missing = topics.iter().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition);
-    for topic in missing {
-        let is_requested = |internal: &&InternalTopic| topic.name.as_deref() == Some(internal.name);
-        if let Some(internal) = [&CONSUMER_OFFSETS, &TRANSACTION_STATE].into_iter().find(is_requested)
-            && let Ok(authorized) = context.authorize_one(Resource::Topic(internal.name))
-        {
-            // The result is ignored because the client retries either way.
-            drop(context.broker(&authorized).ensure_internal_topic(internal).await);
+/// Creates the topics that were requested by name and do not exist, if the client may create them.
+async fn create_missing(context: &RequestContext, topics: &mut [MetadataResponseTopic]) {
+    let internal = |name: &str| [&CONSUMER_OFFSETS, &TRANSACTION_STATE].into_iter().find(|topic| topic.name == name);
+    let is_creatable = |name: &str| context.listener_context().auto_create_topics || internal(name).is_some();
+    let mut missing: Vec<&mut MetadataResponseTopic> = topics.iter_mut().collect();
+    missing.retain(|topic| {
+        matches!(topic.error_code, ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopicException)
+            && topic.name.as_deref().is_some_and(is_creatable)
+    });
+    if missing.is_empty() {
+        return;
+    }
+    let names = missing.iter().map(|topic| Ok(topic.name.clone().unwrap_or_default())).collect();
+    context.record_acl_version();
+    let (names, authorized) = context.authorize_creation(names, Text::as_str);
+    let mut allowed = Vec::new();
+    for (topic, name) in missing.into_iter().zip(names) {
+        match name {
+            Err(error) => topic.error_code = error.code,
+            Ok(name) if topic.error_code == ErrorCode::UnknownTopicOrPartition => allowed.push(name),
+            Ok(_) => {}
         }
+    }
+    // Internal topics have special settings, as the defaults could lose their data.
+    for topic in allowed.iter().filter_map(|name| internal(name)) {
+        drop(context.broker(&authorized).ensure_internal_topic(topic).await); // the client retries either way
+    }
+    allowed.retain(|name| !INTERNAL_TOPICS.contains(&name.as_str()));
+    if !allowed.is_empty() {
+        create_with_defaults(context, &allowed, authorized, topics).await;
     }
 }
 
-/// Creates the topics that were requested by name and do not exist, using the cluster defaults.
-async fn create_unknown(context: &RequestContext, topics: &mut [MetadataResponseTopic]) {
-    let missing = topics.iter().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition);
+/// Creates topics with the cluster defaults, and writes the controller's errors to their entries in `topics`.
+async fn create_with_defaults(
+    context: &RequestContext,
+    names: &[Text],
+    authorized: Authorized,
+    topics: &mut [MetadataResponseTopic],
+) {
     let new_topic =
-        |name: &str| NewTopic { name: name.to_owned(), partitions: -1, replication_factor: -1, ..Default::default() };
-    let names = missing.filter_map(|topic| topic.name.as_deref()).filter(|name| !INTERNAL_TOPICS.contains(name));
-    let new: Vec<_> = names.map(|name| Ok(new_topic(name))).collect();
-    if new.is_empty() {
-        return;
-    }
-    let create = Permission::topic(Operation::Create);
-    let (new, authorized) = context.authorize_with(create, new, |topic: &NewTopic| Resource::Topic(&topic.name));
+        |name: &Text| NewTopic { name: name.to_string(), partitions: -1, replication_factor: -1, ..Default::default() };
+    let mut new: Vec<_> = names.iter().map(|name| Ok(new_topic(name))).collect();
+    let mutations = context.admit_mutations(&mut new, |topics, topic| partitions_to_create(context, topics, topic));
     let allowed = new.into_iter().flatten().collect();
     let command = Command::CreateTopics(CreateTopics { topics: allowed, validate_only: false });
     let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT_MS).await {
         Ok(Reply::CreatedTopics(created)) => created,
         Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
-        Err(_) => return, // the client will retry its Metadata request
+        // The client will retry its Metadata request.
+        Err(error) => return context.client.throttle.settle_mutations(mutations, Err(&error), |()| true),
     };
+    context.client.throttle.settle_mutations(mutations, Ok(&created), |topic| topic.outcome.is_err());
     let created: BTreeMap<&str, &CreatedTopic> = created.iter().map(|topic| (&*topic.name, topic)).collect();
     for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition) {
         let Some(created) = topic.name.as_deref().and_then(|name| created.get(name)) else { continue };

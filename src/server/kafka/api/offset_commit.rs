@@ -1,14 +1,15 @@
 //! OffsetCommit (8), versions 2-10. Commits a group's offsets. Topics are identified by name, or by id in v10+.
 //!
 //! Errors (per partition): see `coordinator/group/offsets/commit.rs`. NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS and
-//! COORDINATOR_NOT_AVAILABLE apply to all partitions.
+//! COORDINATOR_NOT_AVAILABLE apply to all partitions, and so does GROUP_AUTHORIZATION_FAILED. After
+//! TOPIC_AUTHORIZATION_FAILED, the offsets of the other topics are still committed.
 
 use std::future::{Future, ready};
 use std::rc::Rc;
 
-use futures_util::TryFutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 
-use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::offset_commit::{
@@ -16,19 +17,30 @@ use crate::wire::messages::offset_commit::{
     OffsetCommitResponseTopic,
 };
 
+/// The first version that identifies topics by id.
+const MIN_TOPIC_ID_VERSION: i16 = 10;
+
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
 pub(crate) fn handle(
     context: Rc<RequestContext>,
-    request: OffsetCommitRequest,
+    mut request: OffsetCommitRequest,
 ) -> impl Future<Output = OffsetCommitResponse> {
     let (group, version) = (request.group_id.clone(), context.version());
+    let authorized = context.authorize_group(&group);
+    let denied = match authorized {
+        Ok(()) => context.remove_denied_topics(Operation::Read, &mut request.topics, |topic| {
+            if version >= MIN_TOPIC_ID_VERSION { TopicRef::Id(topic.topic_id) } else { TopicRef::Name(&topic.name) }
+        }),
+        Err(_) => Vec::new(),
+    };
     let on_error = error_builder(&request.topics);
-    let topics = request.topics.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
-    let committed = context
-        .authorize_topics(Operation::Read, topics)
+    let committed = authorized
         .map(|()| context.call_group(&group, move |groups, env| groups.commit_offsets(env, version, &request)));
-    ready(committed).try_flatten().unwrap_or_else(on_error)
+    ready(committed).try_flatten().unwrap_or_else(on_error).map(|mut response: OffsetCommitResponse| {
+        response.topics.splice(..0, denied.into_iter().flat_map(|(topic, code)| error_builder(&[topic])(code).topics));
+        response
+    })
 }
 
 /// Returns a closure that builds a response in which every requested partition has the given error code.

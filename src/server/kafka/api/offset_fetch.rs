@@ -3,13 +3,15 @@
 //!
 //! Errors: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS and COORDINATOR_NOT_AVAILABLE per group (in v1, per
 //! partition), and the group and partition errors in `coordinator/group/offsets/fetch.rs`.
+//! GROUP_AUTHORIZATION_FAILED per group; TOPIC_AUTHORIZATION_FAILED per partition of a topic that the request names.
 
 use std::future::Future;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
 
-use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::base::ids::TopicId;
+use crate::server::kafka::auth::{Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
 use crate::wire::ErrorCode;
@@ -22,6 +24,8 @@ use crate::wire::messages::offset_fetch::{
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 
 const NO_OFFSET: i64 = -1;
+/// The first version that identifies topics by id.
+const MIN_TOPIC_ID_VERSION: i16 = 10;
 
 pub(crate) fn handle(
     context: Rc<RequestContext>,
@@ -45,39 +49,57 @@ fn fetch(
     context: &Rc<RequestContext>,
     version: i16,
     require_stable: bool,
-    request: OffsetFetchRequestGroup,
+    mut request: OffsetFetchRequestGroup,
 ) -> impl Future<Output = OffsetFetchResponseGroup> + use<> {
     let (group_id, topics) = (request.group_id.clone(), request.topics.clone());
-    let fetched =
-        context.call_group(&group_id, move |groups, env| groups.fetch_offsets(env, version, require_stable, &request));
+    let submitted = context.authorize_group(&group_id).map(|()| {
+        let denied = request.topics.as_mut().map(|topics| {
+            context.remove_denied_topics(Operation::Describe, topics, |topic| {
+                if version >= MIN_TOPIC_ID_VERSION { TopicRef::Id(topic.topic_id) } else { TopicRef::Name(&topic.name) }
+            })
+        });
+        let fetched = context
+            .call_group(&group_id, move |groups, env| groups.fetch_offsets(env, version, require_stable, &request));
+        (denied, fetched)
+    });
     let context = Rc::clone(context);
+    let fetched = async move {
+        let (denied, pending) = submitted?;
+        let mut group = pending.await?;
+        match denied {
+            None => hide_denied_topics(&context, &mut group.topics),
+            Some(_) if group.error_code.is_error() => {}
+            Some(denied) => group.topics.extend(denied.into_iter().map(|(topic, code)| empty_topic(topic, code))),
+        }
+        Ok(group)
+    };
     async move {
-        let result = fetched.await.and_then(|group| filter_topics(&context, group, topics.is_some()));
-        result.unwrap_or_else(|error_code| OffsetFetchResponseGroup {
-            group_id,
-            error_code,
-            topics: topics.into_iter().flatten().map(empty_topic).collect(),
-            ..Default::default()
+        fetched.await.unwrap_or_else(|error_code| {
+            // Only v1 lacks a group-level error, and needs the partitions to report that the group is not authorized.
+            let topics = topics.filter(|_| version < 2 || error_code != ErrorCode::GroupAuthorizationFailed);
+            let topics = topics.into_iter().flatten().map(|topic| empty_topic(topic, ErrorCode::None)).collect();
+            OffsetFetchResponseGroup { group_id, error_code, topics, ..Default::default() }
         })
     }
 }
 
-/// Filters out the topics that the client may not describe. Fails instead if the request names such a topic.
-fn filter_topics(
-    context: &RequestContext,
-    mut group: OffsetFetchResponseGroup,
-    is_explicit: bool,
-) -> Result<OffsetFetchResponseGroup, ErrorCode> {
-    let (count, permission) = (group.topics.len(), Permission::topic(Operation::Describe));
-    group.topics.retain(|it| context.authorize_one_with(permission, Resource::topic(&it.name, it.topic_id)).is_ok());
-    if is_explicit && group.topics.len() < count { Err(ErrorCode::TopicAuthorizationFailed) } else { Ok(group) }
+/// Removes the topics that the client may not describe from the list of all committed offsets.
+fn hide_denied_topics(context: &RequestContext, topics: &mut Vec<OffsetFetchResponseTopics>) {
+    if context.access().is_enabled() {
+        let view = context.view_with(Permission::topic(Operation::Describe));
+        topics.retain(|topic| match context.version() {
+            MIN_TOPIC_ID_VERSION.. => view.topic_by_id(TopicId(topic.topic_id)).is_some(),
+            _ => context.access().allows(Operation::Describe, Resource::Topic(&topic.name)),
+        });
+    }
 }
 
-/// Builds a topic entry that repeats the group's error for each partition, because v1 has no group-level error.
-fn empty_topic(topic: OffsetFetchRequestTopics) -> OffsetFetchResponseTopics {
+/// Builds a topic entry without offsets, in which every requested partition has the given error code.
+fn empty_topic(topic: OffsetFetchRequestTopics, error_code: ErrorCode) -> OffsetFetchResponseTopics {
     let partition = |partition_index| OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: NO_OFFSET,
+        error_code,
         ..Default::default()
     };
     let partitions = topic.partition_indexes.into_iter().map(partition).collect();

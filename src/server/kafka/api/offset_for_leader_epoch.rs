@@ -12,7 +12,7 @@ use std::rc::Rc;
 use crate::base::ids::LeaderEpoch;
 use crate::log::LogEpochEnd;
 use crate::partition::PartitionError;
-use crate::server::kafka::auth::{Operation, Permission, TopicRef};
+use crate::server::kafka::auth::{Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::{fields, partitions};
 use crate::wire::Text;
@@ -62,7 +62,9 @@ fn find_epoch_end(
     topic: &Text,
     query: &OffsetForLeaderPartition,
 ) -> Result<Option<LogEpochEnd>, PartitionError> {
-    let partition = partitions::find(context, TopicRef::Name(topic), query.partition)?;
+    let is_broker = context.access().is_granted(Operation::ClusterAction, Resource::Cluster);
+    let view = context.view_with(if is_broker { Permission::cluster(Operation::ClusterAction) } else { NEEDS });
+    let partition = partitions::partition(context, view.topic(TopicRef::Name(topic))?, query.partition)?;
     partition.epoch_end(fields::parse_epoch(query.current_leader_epoch), LeaderEpoch(query.leader_epoch))
 }
 

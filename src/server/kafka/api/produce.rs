@@ -15,7 +15,9 @@
 //!   that leader may have just died (`partition/write/produce.rs`).
 //! - Validation errors (`record/check.rs`), with the invalid records (v8+); sequence errors; NOT_ENOUGH_REPLICAS.
 //! - The transaction coordinator's errors, mapped to codes that the request version supports.
-//! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch in a request without a transactional id.
+//! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch whose transactional id is missing or not
+//!   authorized. With an authorizer, this fails all partitions of the request.
+//! - TOPIC_AUTHORIZATION_FAILED.
 
 use std::sync::Arc;
 
@@ -79,7 +81,7 @@ impl ProduceGroup {
     pub async fn prepare(mut self) -> Self {
         let Some(request) = self.requests.first() else { return self };
         let listener = request.context.listener_context();
-        let verify = std::mem::take(&mut self.unverified).verify(listener);
+        let verify = std::mem::take(&mut self.unverified).verify(&request.context);
         let ((), rejected) = tokio::join!(self.appends.decompress(&listener.decompression), verify);
         rejected.into_iter().for_each(|(slot, code)| self.appends.reject(slot, code));
         self
@@ -127,6 +129,7 @@ impl PendingProduce {
         (appends, unverified): (&mut Appends, &mut UnverifiedAppends),
     ) -> Self {
         let (acks, id) = (parse_acks(&request), request.transactional_id.as_ref());
+        let is_denied = context.access().is_enforced() && is_request_denied(&context, &request);
         let (mut slots, mut rejected) = (Vec::new(), Vec::new());
         let mut responses = Vec::with_capacity(request.topic_data.len());
         for (topic_pos, data) in request.topic_data.into_iter().enumerate() {
@@ -138,14 +141,18 @@ impl PendingProduce {
             for (partition_pos, data) in partition_data.into_iter().enumerate() {
                 let slot = ResponseSlot { topic_pos, partition_pos, topic };
                 partition_responses.push(PartitionProduceResponse { index: data.index, ..Default::default() });
+                if is_denied {
+                    rejected.push((slot, ProduceError::Code(ErrorCode::TransactionalIdAuthorizationFailed)));
+                    continue;
+                }
                 let found = found.as_ref().map_err(|error| ProduceError::Partition(error.clone()));
                 match found.and_then(|topic| validate_batch(&context, topic, &data, acks, now)) {
-                    Ok((_, batch, _)) if is_txn_denied(&context, &batch, id) => {
+                    Ok((_, batch, _)) if is_txn_denied(&context, batch.header(), id) => {
                         rejected.push((slot, ProduceError::Code(ErrorCode::TransactionalIdAuthorizationFailed)));
                     }
                     Ok((partition, batch, acks)) => {
                         if let Some(id) = id.filter(|_| batch.header().attributes.is_transactional()) {
-                            unverified.add(appends.next_index(), &partition, batch.header(), (id, context.version()));
+                            unverified.add(&context, appends.next_index(), &partition, batch.header(), id);
                         }
                         appends.push(partition, batch, acks);
                         slots.push(slot);
@@ -228,10 +235,18 @@ fn record_gap(context: &RequestContext, topic: TopicRef<'_>, data: &PartitionPro
     }
 }
 
+/// Returns whether the request has a transactional batch that the client may not send.
+fn is_request_denied(context: &RequestContext, request: &ProduceRequest) -> bool {
+    let batches = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    let mut headers = batches.filter_map(|data| BatchHeader::parse(data.records.as_ref()?.bytes()).ok());
+    let transactional = headers.find(|header| header.attributes.is_transactional());
+    transactional.is_some_and(|header| is_txn_denied(context, &header, request.transactional_id.as_ref()))
+}
+
 /// Returns whether the batch is transactional but the request's transactional id is missing or not authorized.
-fn is_txn_denied(context: &RequestContext, batch: &Validation, transactional_id: Option<&Text>) -> bool {
+fn is_txn_denied(context: &RequestContext, batch: &BatchHeader, transactional_id: Option<&Text>) -> bool {
     let is_allowed = |id: &Text| context.authorize_one_with(TXN_WRITE, Resource::TransactionalId(id)).is_ok();
-    batch.header().attributes.is_transactional() && !transactional_id.is_some_and(is_allowed)
+    batch.attributes.is_transactional() && !transactional_id.is_some_and(is_allowed)
 }
 
 /// Parses the request's `acks`. An invalid value fails all of the request's partitions.

@@ -27,7 +27,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: RemoveRaftVoter
 }
 
 async fn remove(context: &RequestContext, request: &RemoveRaftVoterRequest) -> Result<(), ApiError> {
-    let authorized = context.authorize_one(Resource::Cluster)?;
+    let authorized = context.authorize_strictly(Resource::Cluster)?;
     let voter = RaftVoter { node: NodeId(request.voter_id), directory: DirectoryId(request.voter_directory_id) };
     if !voter.is_voter(context).await? {
         return Err(ApiError::new(ErrorCode::VoterNotFound, ErrorCode::VoterNotFound.message()));

@@ -6,10 +6,14 @@
 //! Errors (per partition; a fenced producer gets INVALID_PRODUCER_EPOCH in every version):
 //! - Errors from the group coordinator (`coordinator/group/offsets/transaction.rs`) or the transaction coordinator.
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS or COORDINATOR_NOT_AVAILABLE, for all partitions.
+//! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED or else GROUP_AUTHORIZATION_FAILED, for all partitions.
+//! - TOPIC_AUTHORIZATION_FAILED, in which case the offsets of the other topics are still committed.
 
 use std::rc::Rc;
 
-use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::base::ids::{ProducerEpoch, ProducerId};
+use crate::broker::offset_commit_error;
+use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
@@ -20,20 +24,41 @@ use crate::wire::messages::txn_offset_commit::{
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub(crate) async fn handle(context: Rc<RequestContext>, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {
+pub(crate) async fn handle(
+    context: Rc<RequestContext>,
+    mut request: TxnOffsetCommitRequest,
+) -> TxnOffsetCommitResponse {
+    let authorized = match authorize(&context, &request) {
+        Ok(authorized) => authorized,
+        Err(code) => return error_response(request.topics, code),
+    };
+    let denied = context.remove_denied_topics(Operation::Read, &mut request.topics, |it| TopicRef::Name(&it.name));
     let topics = request.topics.clone();
-    commit(&context, request).await.unwrap_or_else(|code| error_response(topics, code))
+    let mut response = if topics.is_empty() && !denied.is_empty() {
+        TxnOffsetCommitResponse::default()
+    } else {
+        commit(&context, &authorized, request).await.unwrap_or_else(|code| error_response(topics, code))
+    };
+    response.topics.splice(..0, denied.into_iter().map(|(topic, code)| topic_error(topic, code)));
+    response
+}
+
+fn authorize(context: &RequestContext, request: &TxnOffsetCommitRequest) -> Result<Authorized, ErrorCode> {
+    let id = Resource::TransactionalId(&request.transactional_id);
+    let authorized = context.authorize_one_with(TXN_WRITE, id).map_err(|error| error.code)?;
+    context.authorize_group(&request.group_id).map(|()| authorized)
 }
 
 async fn commit(
     context: &Rc<RequestContext>,
+    authorized: &Authorized,
     request: TxnOffsetCommitRequest,
 ) -> Result<TxnOffsetCommitResponse, ErrorCode> {
-    let id = Resource::TransactionalId(&request.transactional_id);
-    let authorized = context.authorize_one_with(TXN_WRITE, id).map_err(|error| error.code)?;
-    context.authorize_topics(Operation::Read, request.topics.iter().map(|topic| Resource::Topic(&topic.name)))?;
     let version = context.version();
-    context.broker(&authorized).verify_txn_offsets(version, &request).await?;
+    let (producer, epoch) = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
+    let confirmed = context.confirm_producer(&request.transactional_id, producer, epoch).await;
+    confirmed.map_err(|code| offset_commit_error(version, code))?;
+    context.broker(authorized).verify_txn_offsets(version, &request).await?;
     let group = request.group_id.clone();
     context.call_group(&group, move |groups, env| groups.commit_txn_offsets(env, version, &request)).await
 }
@@ -41,13 +66,15 @@ async fn commit(
 /// Builds a response that fails every partition, for a request that the group coordinator did not process.
 fn error_response(topics: Vec<TxnOffsetCommitRequestTopic>, code: ErrorCode) -> TxnOffsetCommitResponse {
     let error_code = if code == ErrorCode::ProducerFenced { ErrorCode::InvalidProducerEpoch } else { code };
-    let topics = topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.into_iter().map(|it| TxnOffsetCommitResponsePartition {
-            partition_index: it.partition_index,
-            error_code,
-            ..Default::default()
-        });
-        TxnOffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect(), ..Default::default() }
-    });
+    let topics = topics.into_iter().map(|topic| topic_error(topic, error_code));
     TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() }
+}
+
+fn topic_error(topic: TxnOffsetCommitRequestTopic, error_code: ErrorCode) -> TxnOffsetCommitResponseTopic {
+    let partitions = topic.partitions.into_iter().map(|it| TxnOffsetCommitResponsePartition {
+        partition_index: it.partition_index,
+        error_code,
+        ..Default::default()
+    });
+    TxnOffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect(), ..Default::default() }
 }

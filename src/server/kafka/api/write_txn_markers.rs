@@ -3,7 +3,8 @@
 //! inter-broker port instead (`broker/transactions/markers.rs`).
 //!
 //! Errors (per partition): UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, INVALID_PRODUCER_EPOCH,
-//! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT.
+//! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT; CLUSTER_AUTHORIZATION_FAILED unless the client has ALTER or
+//! CLUSTER_ACTION on the cluster.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -23,7 +24,9 @@ pub(crate) async fn handle(
     mut request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {
     request.markers.iter_mut().for_each(dedup_partitions);
-    match context.authorize_one(Resource::Cluster) {
+    let is_operator = context.access().is_granted(Operation::Alter, Resource::Cluster);
+    let permission = if is_operator { Permission::cluster(Operation::Alter) } else { NEEDS };
+    match context.authorize_one_with(permission, Resource::Cluster) {
         Ok(authorized) => context.broker(&authorized).write_markers(request, context.client_id()).await,
         Err(error) => {
             let markers = request.markers.into_iter().map(|marker| error_result(marker, error.code)).collect();

@@ -3,6 +3,8 @@
 //! A request checks its session out and returns it afterwards, so the lock is held only for map operations. No other
 //! request can use a checked-out session. If the request ends without a response, the session is closed.
 //!
+//! A session belongs to the principal that created it. For any other principal, it does not exist.
+//!
 //! As in Kafka, `max.incremental.fetch.session.cache.slots` limits the number of sessions. When the cache is full, a
 //! new session evicts one that has been unused for two minutes. Failing that, it evicts the smallest session older than
 //! two minutes if that is smaller than itself, because large sessions save the most. A client that gets no slot is
@@ -18,6 +20,7 @@ use tokio::time::Instant;
 
 use super::session::FetchSession;
 use crate::base::limits::FETCH_SESSION_EVICTION;
+use crate::security::Principal;
 use crate::wire::ErrorCode;
 
 /// The broker's cache of fetch sessions. Clones share the same cache.
@@ -35,6 +38,7 @@ struct CacheState {
 }
 
 struct CachedSession {
+    owner: Principal,
     /// The fetch session, or `None` while a request is using it.
     session: Option<FetchSession>,
     /// The session epoch expected in the next request.
@@ -62,13 +66,15 @@ impl SessionCache {
     /// Takes a fetch session for one request's exclusive use. Validates its session epoch and use of topic ids first.
     pub(crate) fn check_out(
         &self,
+        owner: &Principal,
         id: i32,
         epoch: i32,
         uses_ids: bool,
         now: Instant,
     ) -> Result<(FetchSession, SessionLease), ErrorCode> {
         let mut cache = self.lock();
-        let entry = cache.entries.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
+        let entry = cache.entries.get_mut(&id).filter(|entry| entry.owner == *owner);
+        let entry = entry.ok_or(ErrorCode::FetchSessionIdNotFound)?;
         if entry.epoch != epoch || entry.session.is_none() {
             return Err(ErrorCode::InvalidFetchSessionEpoch);
         }
@@ -82,7 +88,13 @@ impl SessionCache {
     }
 
     /// Stores a new session, calling `random_id` to pick an unused id. Returns the id, or 0 if the cache is full.
-    pub fn insert(&self, mut session: FetchSession, now: Instant, mut random_id: impl FnMut() -> i32) -> i32 {
+    pub fn insert(
+        &self,
+        owner: &Principal,
+        mut session: FetchSession,
+        now: Instant,
+        mut random_id: impl FnMut() -> i32,
+    ) -> i32 {
         let mut cache = self.lock();
         if !cache.free_slot(session.len(), now) {
             return 0;
@@ -96,14 +108,25 @@ impl SessionCache {
         session.build_index();
         let (uses_ids, size) = (session.uses_ids(), session.len());
         cache.partitions += size;
-        let cached = CachedSession { session: Some(session), epoch: 1, uses_ids, size, created_at: now, used_at: now };
+        let cached = CachedSession {
+            owner: owner.clone(),
+            session: Some(session),
+            epoch: 1,
+            uses_ids,
+            size,
+            created_at: now,
+            used_at: now,
+        };
         cache.entries.insert(id, cached);
         id
     }
 
     /// Closes a fetch session, even if a request is using it.
-    pub fn close(&self, id: i32) {
-        self.lock().remove(id);
+    pub fn close(&self, owner: &Principal, id: i32) {
+        let mut cache = self.lock();
+        if cache.entries.get(&id).is_some_and(|entry| entry.owner == *owner) {
+            cache.remove(id);
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheState> {
@@ -135,7 +158,7 @@ impl SessionLease {
 impl Drop for SessionLease {
     fn drop(&mut self) {
         if self.is_checked_out {
-            self.sessions.close(self.id);
+            self.sessions.lock().remove(self.id);
         }
     }
 }
@@ -192,6 +215,10 @@ mod tests {
         FetchSession::new(&[FetchTopic { topic: "t".into(), partitions, ..Default::default() }], false)
     }
 
+    fn owner() -> Principal {
+        Principal::user("alice")
+    }
+
     fn ids() -> impl FnMut() -> i32 {
         let mut last = 0;
         move || {
@@ -201,20 +228,34 @@ mod tests {
     }
 
     #[test]
+    fn other_principals_cannot_use_or_close_a_session() {
+        let (sessions, now, other) = (SessionCache::new(10, 100), Instant::now(), Principal::user("mallory"));
+        let id = sessions.insert(&owner(), session(1), now, ids());
+        for epoch in [1, 2] {
+            assert_eq!(
+                sessions.check_out(&other, id, epoch, false, now).err(),
+                Some(ErrorCode::FetchSessionIdNotFound)
+            );
+        }
+        sessions.close(&other, id);
+        assert_eq!(sessions.check_out(&owner(), id, 1, false, now).err(), None);
+    }
+
+    #[test]
     fn session_requests_must_be_sequential() {
         let (sessions, now) = (SessionCache::new(10, 100), Instant::now());
-        let id = sessions.insert(session(1), now, ids());
-        let error = |id, epoch, uses_ids| sessions.check_out(id, epoch, uses_ids, now).err();
+        let id = sessions.insert(&owner(), session(1), now, ids());
+        let error = |id, epoch, uses_ids| sessions.check_out(&owner(), id, epoch, uses_ids, now).err();
         let (not_found, invalid_epoch) = (ErrorCode::FetchSessionIdNotFound, ErrorCode::InvalidFetchSessionEpoch);
         assert_eq!(error(id + 1, 1, false), Some(not_found));
         assert_eq!(error(id, 2, false), Some(invalid_epoch));
         assert_eq!(error(id, 1, true), Some(ErrorCode::FetchSessionTopicIdError));
 
-        let (first, lease) = sessions.check_out(id, 1, false, now).unwrap();
+        let (first, lease) = sessions.check_out(&owner(), id, 1, false, now).unwrap();
         assert_eq!(error(id, 2, false), Some(invalid_epoch), "a session in use should reject other requests");
         lease.check_in(first, now);
         assert_eq!(error(id, 1, false), Some(invalid_epoch), "a session epoch should not be reusable");
-        let (_, lease) = sessions.check_out(id, 2, false, now).unwrap();
+        let (_, lease) = sessions.check_out(&owner(), id, 2, false, now).unwrap();
         drop(lease);
         assert_eq!(error(id, 3, false), Some(not_found), "dropping the lease should close the session");
     }
@@ -222,11 +263,11 @@ mod tests {
     #[test]
     fn session_closed_while_checked_out_stays_closed() {
         let (sessions, now) = (SessionCache::new(10, 100), Instant::now());
-        let id = sessions.insert(session(1), now, ids());
-        let (out, lease) = sessions.check_out(id, 1, false, now).unwrap();
-        sessions.close(id);
+        let id = sessions.insert(&owner(), session(1), now, ids());
+        let (out, lease) = sessions.check_out(&owner(), id, 1, false, now).unwrap();
+        sessions.close(&owner(), id);
         lease.check_in(out, now);
-        assert_eq!(sessions.check_out(id, 2, false, now).err(), Some(ErrorCode::FetchSessionIdNotFound));
+        assert_eq!(sessions.check_out(&owner(), id, 2, false, now).err(), Some(ErrorCode::FetchSessionIdNotFound));
     }
 
     #[test]
@@ -234,36 +275,46 @@ mod tests {
         let (sessions, mut random_id) = (SessionCache::new(2, 100), ids());
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let small = sessions.insert(session(1), at(0), &mut random_id);
-        let middle = sessions.insert(session(5), at(0), &mut random_id);
-        let large = sessions.insert(session(9), at(60), &mut random_id);
+        let small = sessions.insert(&owner(), session(1), at(0), &mut random_id);
+        let middle = sessions.insert(&owner(), session(5), at(0), &mut random_id);
+        let large = sessions.insert(&owner(), session(9), at(60), &mut random_id);
         assert_eq!(large, 0, "sessions younger than two minutes should not be evicted");
 
         for (id, epoch) in [(small, 1), (middle, 1)] {
-            let (session, lease) = sessions.check_out(id, epoch, false, at(100)).unwrap();
+            let (session, lease) = sessions.check_out(&owner(), id, epoch, false, at(100)).unwrap();
             lease.check_in(session, at(100));
         }
-        let equal = sessions.insert(session(1), at(130), &mut random_id);
+        let equal = sessions.insert(&owner(), session(1), at(130), &mut random_id);
         assert_eq!(equal, 0, "a new session should not evict one of equal size");
-        assert_ne!(sessions.insert(session(9), at(130), &mut random_id), 0);
-        assert_eq!(sessions.check_out(small, 2, false, at(130)).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_ne!(sessions.insert(session(1), at(230), &mut random_id), 0, "a stale session should be evicted");
-        assert_eq!(sessions.check_out(middle, 2, false, at(230)).err(), Some(ErrorCode::FetchSessionIdNotFound));
+        assert_ne!(sessions.insert(&owner(), session(9), at(130), &mut random_id), 0);
+        assert_eq!(
+            sessions.check_out(&owner(), small, 2, false, at(130)).err(),
+            Some(ErrorCode::FetchSessionIdNotFound)
+        );
+        assert_ne!(
+            sessions.insert(&owner(), session(1), at(230), &mut random_id),
+            0,
+            "a stale session should be evicted"
+        );
+        assert_eq!(
+            sessions.check_out(&owner(), middle, 2, false, at(230)).err(),
+            Some(ErrorCode::FetchSessionIdNotFound)
+        );
     }
 
     #[test]
     fn limits_the_total_number_of_partitions() {
         let (sessions, mut random_id) = (SessionCache::new(10, 10), ids());
         let start = Instant::now();
-        let idle = sessions.insert(session(3), start, &mut random_id);
+        let idle = sessions.insert(&owner(), session(3), start, &mut random_id);
         let later = start + Duration::from_secs(100);
-        let growing = sessions.insert(session(5), later, &mut random_id);
-        let excess = sessions.insert(session(3), later, &mut random_id);
+        let growing = sessions.insert(&owner(), session(5), later, &mut random_id);
+        let excess = sessions.insert(&owner(), session(3), later, &mut random_id);
         assert_eq!(excess, 0, "a session that exceeds the partition limit should not be cached");
-        assert_ne!(sessions.insert(session(2), later, &mut random_id), 0);
+        assert_ne!(sessions.insert(&owner(), session(2), later, &mut random_id), 0);
 
         let grow = |epoch, partitions, now| {
-            let (mut out, lease) = sessions.check_out(growing, epoch, false, now).unwrap();
+            let (mut out, lease) = sessions.check_out(&owner(), growing, epoch, false, now).unwrap();
             let partition = |partition| FetchPartition { partition, ..Default::default() };
             let partitions = (0..partitions).map(partition).collect();
             out.update(&[FetchTopic { topic: "t".into(), partitions, ..Default::default() }], &[]);
@@ -271,14 +322,21 @@ mod tests {
         };
         let last = start + Duration::from_secs(130);
         assert_eq!(grow(1, 8, last), growing, "a growing session should evict a stale one");
-        assert_eq!(sessions.check_out(idle, 1, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
+        assert_eq!(sessions.check_out(&owner(), idle, 1, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
         assert_eq!(
             grow(2, 9, last),
             0,
             "a session should close if it outgrows the limit and no other session can be evicted"
         );
-        assert_eq!(sessions.check_out(growing, 3, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_ne!(sessions.insert(session(8), last, &mut random_id), 0, "closing a session should free capacity");
+        assert_eq!(
+            sessions.check_out(&owner(), growing, 3, false, last).err(),
+            Some(ErrorCode::FetchSessionIdNotFound)
+        );
+        assert_ne!(
+            sessions.insert(&owner(), session(8), last, &mut random_id),
+            0,
+            "closing a session should free capacity"
+        );
     }
 
     #[test]

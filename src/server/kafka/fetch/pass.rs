@@ -44,6 +44,12 @@ impl FetchSession {
             self.mark_due(tag); // if another partition has reused the tag, this only costs an extra read
         }
         let view = context.view();
+        let access = context.access().version();
+        if access != self.access {
+            // A watched partition is not read until it changes, so it would never report a revoked permission.
+            (0..self.entries.len()).for_each(|tag| self.mark_due(tag as u32));
+            self.access = access;
+        }
         let mut pass = FetchPass::default();
         let mut due = std::mem::take(&mut self.due);
         due.retain(|tag| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
 use crate::partition::{Watch, WatchQueue};
-use crate::server::kafka::auth::TopicRef;
+use crate::server::kafka::auth::{AccessVersion, TopicRef};
 use crate::server::kafka::request::fields;
 use crate::wire::Text;
 use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
@@ -38,6 +38,8 @@ pub struct FetchSession {
     pub(super) changes: Arc<WatchQueue>,
     /// Whether topics are identified by id instead of by name.
     pub(super) uses_ids: bool,
+    /// The permissions with which the watched partitions were last read.
+    pub(super) access: Option<AccessVersion>,
 }
 
 /// The state of one partition in a fetch session.

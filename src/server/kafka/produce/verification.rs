@@ -2,17 +2,18 @@
 //! `broker/transactions/verification.rs` for why this is needed.
 //!
 //! Verification blocks all later requests on the connection, so a producer's batches stay in order. Partitions remember
-//! verified transactions, so only the first batch pays this cost.
+//! verified transactions, so only the first batch pays this cost. With an authorizer, a connection's first
+//! transactional batch is verified too, even if its transaction is already open (`RequestContext::confirm_producer`).
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use crate::broker::{Broker, TransactionClaim};
+use crate::broker::TransactionClaim;
 use crate::partition::Partition;
 use crate::record::BatchHeader;
 use crate::replica::producers::Sequence;
-use crate::server::kafka::listener_context::ListenerContext;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::{ErrorCode, Text};
 
 /// The first Produce version whose clients understand TRANSACTION_ABORTABLE.
@@ -39,10 +40,18 @@ impl UnverifiedAppends {
         self.0.is_empty()
     }
 
-    /// Adds a transactional batch, unless the partition has already verified its transaction.
-    pub fn add(&mut self, index: usize, partition: &Arc<Partition>, batch: &BatchHeader, (id, version): (&Text, i16)) {
-        let (producer, epoch) = (batch.producer_id, batch.producer_epoch);
-        if partition.begin_verification(producer, epoch, Some(Sequence(batch.base_sequence))).is_some() {
+    /// Adds a transactional batch, unless both its transaction and its producer have been verified before.
+    pub fn add(
+        &mut self,
+        context: &RequestContext,
+        index: usize,
+        partition: &Arc<Partition>,
+        batch: &BatchHeader,
+        id: &Text,
+    ) {
+        let (producer, epoch, version) = (batch.producer_id, batch.producer_epoch, context.version());
+        let is_new = partition.begin_verification(producer, epoch, Some(Sequence(batch.base_sequence))).is_some();
+        if is_new || !context.is_producer_confirmed(id, producer) {
             let add_partitions = version >= MIN_AUTO_ADD_VERSION;
             let claim = TransactionClaim { transactional_id: id.clone(), producer, epoch, add_partitions };
             self.0.push(UnverifiedAppend { index, partition: Arc::clone(partition), claim, version });
@@ -50,17 +59,20 @@ impl UnverifiedAppends {
     }
 
     /// Verifies the transactions with their coordinators. Returns the index and error code of each rejected append.
-    pub async fn verify(self, listener: &ListenerContext) -> Vec<(usize, ErrorCode)> {
+    pub async fn verify(self, context: &RequestContext) -> Vec<(usize, ErrorCode)> {
         let groups = self.0.chunk_by(|one, next| one.claim == next.claim);
-        join_all(groups.map(|appends| verify(listener.raw_broker(), appends))).await.concat()
+        join_all(groups.map(|appends| verify(context, appends))).await.concat()
     }
 }
 
 /// Verifies the appends of one transaction, and returns those that were rejected.
-async fn verify(broker: &Broker, appends: &[UnverifiedAppend]) -> Vec<(usize, ErrorCode)> {
+async fn verify(context: &RequestContext, appends: &[UnverifiedAppend]) -> Vec<(usize, ErrorCode)> {
     let Some(UnverifiedAppend { claim, .. }) = appends.first() else { return Vec::new() };
     let partitions: Vec<_> = appends.iter().map(|append| Arc::clone(&append.partition)).collect();
-    let codes = broker.verify_transaction(claim, &partitions).await;
+    let codes = match context.confirm_producer(&claim.transactional_id, claim.producer, claim.epoch).await {
+        Ok(()) => context.listener_context().raw_broker().verify_transaction(claim, &partitions).await,
+        Err(code) => vec![code; partitions.len()],
+    };
     let rejected = appends.iter().zip(codes).filter(|(_, code)| code.is_error());
     rejected.map(|(append, code)| (append.index, client_error(append.version, code))).collect()
 }

@@ -4,32 +4,39 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::api_error::ApiError;
-use crate::base::ids::NodeId;
-use crate::base::limits::MAX_COMMAND_TIMEOUT;
+use crate::base::ids::{NodeId, ProducerId};
 use crate::broker::Broker;
-use crate::controller::{Command, Reply};
 use crate::metadata::nodes::{Node, Nodes};
-use crate::metadata::record::RecordOrigin;
-use crate::server::kafka::auth::{Authorized, ClientAccess, MetadataView, Operation, Permission, Resource};
+use crate::metadata::security::AclVersion;
+use crate::metadata::topics::Topics;
+use crate::partition::PartitionError;
+use crate::security::Principal;
+use crate::server::kafka::auth::{Authorized, ClientAccess, MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::configs::lookup::ConfigLookup;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
+use crate::server::kafka::quotas::{Mutations, Throttle};
+use crate::server::kafka::sasl::session::SaslSession;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::wire::{ErrorCode, Frame, Message, RequestHeader, Text, Writer};
 
-/// The state of one client connection. It has no `KafkaPrincipal` because authentication is not supported yet.
+/// The state of one client connection.
 pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
     pub sequence_gaps: RefCell<SequenceGaps>,
     /// The number of FindCoordinator requests received. Each one ends any waiting Fetch that would delay its response.
     pub coordinator_lookups: Cell<u64>,
+    pub(crate) throttle: Throttle,
+    /// The client's SASL session, if it has logged in with SASL.
+    pub(crate) sasl: Option<SaslSession>,
     /// The local address that the client has connected to.
     local_addr: SocketAddr,
     access: Rc<ClientAccess>,
+    /// The last producer id that a coordinator has confirmed for this client, with its transactional id.
+    pub(crate) confirmed_producer: RefCell<Option<(ProducerId, Text)>>,
     writer: RefCell<Writer>,
 }
 
@@ -41,6 +48,18 @@ pub struct RequestContext {
     permission: Permission,
     /// The number of partition errors logged for this request.
     pub logged_errors: Cell<u8>,
+    pub(super) acl_check: Cell<AclCheck>,
+}
+
+/// The state of the ACL version check for one request.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum AclCheck {
+    #[default]
+    NotStarted,
+    /// The handler started with these ACLs.
+    Started(AclVersion),
+    /// The controller rejected the handler's command, because the ACLs had changed.
+    Stale,
 }
 
 /// A broker's address and rack, as returned to clients.
@@ -53,16 +72,41 @@ pub(crate) struct Endpoint {
 }
 
 impl Client {
-    pub fn new(listener_context: Arc<ListenerContext>, address: SocketAddr, local_addr: SocketAddr) -> Self {
-        let access = Rc::new(ClientAccess::new(Arc::clone(&listener_context.authorizer), address));
+    pub fn new(
+        listener_context: Arc<ListenerContext>,
+        address: SocketAddr,
+        local_addr: SocketAddr,
+        principal: Principal,
+    ) -> Self {
+        let (authorizer, images) =
+            (listener_context.security.authorizer.clone(), listener_context.raw_broker().images());
+        let access = Rc::new(ClientAccess::new(authorizer, images, principal, address.ip()));
+        let confirmed_producer = RefCell::default();
         let (sequence_gaps, coordinator_lookups, writer) = Default::default();
-        Self { listener_context, address, sequence_gaps, coordinator_lookups, local_addr, access, writer }
+        let throttle = Throttle::new(listener_context.metrics.client_quotas.clone());
+        Self {
+            listener_context,
+            address,
+            sequence_gaps,
+            coordinator_lookups,
+            throttle,
+            sasl: None,
+            local_addr,
+            access,
+            confirmed_producer,
+            writer,
+        }
+    }
+
+    pub fn principal(&self) -> &Principal {
+        self.access.principal()
     }
 }
 
 impl RequestContext {
     pub fn new(client: Rc<Client>, header: RequestHeader, permission: Permission) -> Self {
-        Self { client, header, permission, logged_errors: Cell::default() }
+        client.access.refresh();
+        Self { client, header, permission, logged_errors: Cell::default(), acl_check: Cell::default() }
     }
 
     pub(crate) fn listener_context(&self) -> &ListenerContext {
@@ -80,7 +124,18 @@ impl RequestContext {
 
     /// Returns this node's current metadata, restricted to what the client may see.
     pub(crate) fn view(&self) -> MetadataView {
-        MetadataView::new(self.listener_context().raw_broker().image(), Rc::clone(&self.client.access), self.permission)
+        self.view_with(self.permission)
+    }
+
+    /// Like `view`, but shows the topics on which the client has the given permission instead of the API's own.
+    pub(crate) fn view_with(&self, permission: Permission) -> MetadataView {
+        self.client.access.refresh(); // a waiting fetch can outlast the stage in which it arrived
+        MetadataView::new(self.listener_context().raw_broker().image(), Rc::clone(&self.client.access), permission)
+    }
+
+    /// Returns the client's permissions, for checks that do not fail the request.
+    pub(crate) fn access(&self) -> &ClientAccess {
+        &self.client.access
     }
 
     /// Returns the metadata that the client may see. If a broker may have failed, first waits briefly to find out.
@@ -132,14 +187,50 @@ impl RequestContext {
         self.client.access.authorize_one(permission, resource)
     }
 
-    /// Checks that the client may perform `operation` on every topic in a group request.
-    pub(crate) fn authorize_topics<'a>(
+    /// Like `authorize_one`, but also rejects the request during an audit. Changes to users, ACLs, quotas and broker
+    /// settings need this check, or any client could give itself access that outlasts the audit.
+    pub(crate) fn authorize_strictly(&self, resource: Resource<'_>) -> Result<Authorized, ApiError> {
+        self.client.access.authorize_strictly(self.permission, resource)
+    }
+
+    /// Authorizes the creation of topics, which needs CREATE on the cluster or on each topic.
+    pub(crate) fn authorize_creation<T>(
+        &self,
+        items: Vec<Result<T, ApiError>>,
+        name: impl Fn(&T) -> &str,
+    ) -> (Vec<Result<T, ApiError>>, Authorized) {
+        let on_cluster = self.access().is_granted(Operation::Create, Resource::Cluster);
+        self.authorize_with(Permission::topic(Operation::Create), items, |item| {
+            if on_cluster { Resource::Cluster } else { Resource::Topic(name(item)) }
+        })
+    }
+
+    /// Checks that the client may describe every one of `topics`.
+    pub(crate) fn authorize_describe<'a>(&self, mut topics: impl Iterator<Item = &'a Text>) -> Result<(), ErrorCode> {
+        let check =
+            |name: &Text| self.authorize_one_with(Permission::topic(Operation::Describe), Resource::Topic(name));
+        topics.try_for_each(|name| check(name).map(drop).map_err(|error| error.code))
+    }
+
+    /// Removes the topics of a group request on which the client may not perform `operation`, and returns them with
+    /// their errors. This includes ids that the broker does not know, because their names cannot be checked.
+    pub(crate) fn remove_denied_topics<T>(
         &self,
         operation: Operation,
-        mut topics: impl Iterator<Item = Resource<'a>>,
-    ) -> Result<(), ErrorCode> {
-        let is_allowed = topics.all(|topic| self.client.access.allows(operation, topic));
-        if is_allowed { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) }
+        topics: &mut Vec<T>,
+        topic_ref: impl Fn(&T) -> TopicRef<'_>,
+    ) -> Vec<(T, ErrorCode)> {
+        let mut denied = Vec::new();
+        if self.access().is_enabled() {
+            let view = self.view_with(Permission::topic(operation));
+            for topic in std::mem::take(topics) {
+                match view.topic(topic_ref(&topic)) {
+                    Ok(_) | Err(PartitionError::UnknownTopicOrPartition) => topics.push(topic),
+                    Err(error) => denied.push((topic, error.code())),
+                }
+            }
+        }
+        denied
     }
 
     /// Gives access to the broker. The `Authorized` argument proves that the handler has checked permissions.
@@ -149,31 +240,27 @@ impl RequestContext {
 
     pub fn encode<M: Message>(&self, response: &M) -> Result<Frame, DisconnectReason> {
         let mut writer = self.client.writer.borrow_mut();
+        writer.set_throttle_time(self.client.throttle.throttle_time_ms());
         let frame = Frame::response(&mut writer, &self.header, response)?;
         self.listener_context().metrics.errors.record(self.header.api, writer.take_errors());
         Ok(frame)
+    }
+
+    /// Charges authorized items to the client's `controller_mutation_rate`; see [`Throttle::admit_mutations`].
+    /// `partitions` gets all topics, because a client may be allowed to change a topic that it cannot describe.
+    pub(crate) fn admit_mutations<T>(
+        &self,
+        items: &mut [Result<T, ApiError>],
+        partitions: impl Fn(&Topics, &T) -> usize,
+    ) -> Mutations {
+        let image = self.listener_context().raw_broker().image();
+        self.client.throttle.admit_mutations(&self.header, items, |item| partitions(image.topics(), item))
     }
 
     /// Returns a `ConfigLookup` that resolves the configuration values in effect on this broker.
     pub(crate) fn config_lookup<'a>(&'a self, view: &'a MetadataView) -> ConfigLookup<'a> {
         let listener = self.listener_context();
         ConfigLookup { configs: view.configs(), settings: listener.settings(), node: listener.node() }
-    }
-
-    /// Submits a command to the active controller. If none is active, waits up to the client's timeout for one.
-    pub(crate) async fn submit(&self, command: &Command, _: Authorized, timeout_ms: i32) -> Result<Reply, ApiError> {
-        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
-        Ok(self.listener_context().raw_broker().submit(command, &self.origin(), timeout).await?)
-    }
-
-    /// Returns the requester's identity, which the controller records with the change.
-    fn origin(&self) -> RecordOrigin {
-        RecordOrigin {
-            principal: "User:ANONYMOUS".to_owned(),
-            api: self.header.api.name().to_owned(),
-            client_id: self.client_id().to_owned(),
-            record_count: 0,
-        }
     }
 
     /// Returns the address at which this client can reach a broker.

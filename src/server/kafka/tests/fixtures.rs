@@ -4,11 +4,15 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
 use crate::metadata::nodes::Registration;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
+use crate::metadata::security::SecurityStage;
 use crate::metadata::{Image, MetadataRecord};
-use crate::server::kafka::auth::{AllowAll, ClientAccess, MetadataView, Operation, Permission};
-use std::net::SocketAddr;
+use crate::security::Principal;
+use crate::security::authorizer::Policy;
+use crate::server::authorizer::NodeAuthorizer;
+use crate::server::kafka::auth::{ClientAccess, MetadataView, Operation, Permission};
 use std::rc::Rc;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 pub(crate) const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 const TRACES: TopicId = TopicId(Uuid([8; 16]));
@@ -36,8 +40,9 @@ pub fn image() -> Image {
 
 /// Returns the test cluster's metadata ([`image`]) as seen by a client that has every permission.
 pub(crate) fn view() -> MetadataView {
-    let client = SocketAddr::from(([10, 0, 0, 1], 40_000));
-    let access = ClientAccess::new(Arc::new(AllowAll), client);
+    let authorizer = NodeAuthorizer::with_policy(false, Policy::default(), watch::channel(SecurityStage::Open).1);
+    let images = watch::channel(Arc::new(image())).1;
+    let access = ClientAccess::new(authorizer, images, Principal::anonymous(), [10, 0, 0, 1].into());
     MetadataView::new(Arc::new(image()), Rc::new(access), Permission::topic(Operation::Describe))
 }
 

@@ -61,6 +61,22 @@ pub(crate) trait RequestHandler {
         false
     }
 
+    /// Returns whether quotas allow handling this request now. If not, it is offered again once `is_muted` is false.
+    fn admit(&mut self, _frame: &Bytes) -> Result<bool, DisconnectReason> {
+        Ok(true)
+    }
+
+    /// Returns whether a quota forbids taking requests for now.
+    fn is_muted(&self) -> bool {
+        false
+    }
+
+    /// Called when the connection's task wakes up.
+    fn on_resume(&self) {}
+
+    /// Called before the connection's task sleeps or ends. A muted handler must wake the task when the muting is over.
+    fn on_suspend(&self, _cx: &mut Context<'_>) {}
+
     /// Returns whether the connection should close once it has sent a response and has no request in flight.
     fn is_closing(&self) -> bool {
         false
@@ -116,6 +132,13 @@ struct ClientConnection<A> {
     write_buffer: WriteBuffer,
 }
 
+/// A connection can also end by being dropped, so this is the one place that sees every close.
+impl<A> Drop for ClientConnection<A> {
+    fn drop(&mut self) {
+        self.stream.notify_close();
+    }
+}
+
 impl<A: RequestHandler> ClientConnection<A> {
     fn new(
         stream: Connection,
@@ -138,6 +161,13 @@ impl<A: RequestHandler> ClientConnection<A> {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Never, DisconnectReason>> {
+        self.handler.on_resume();
+        let outcome = self.poll_requests(cx);
+        self.handler.on_suspend(cx);
+        outcome
+    }
+
+    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Poll<Result<Never, DisconnectReason>> {
         let written = loop {
             self.handle_requests(cx)?;
             self.collect_responses(cx)?;
@@ -180,6 +210,10 @@ impl<A: RequestHandler> ClientConnection<A> {
     fn handle_requests(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
         let mut now = None;
         while self.can_handle() {
+            let Some(frame) = self.read_buffer.peek() else { break };
+            if !self.handler.admit(frame)? {
+                break;
+            }
             let Some(frame) = self.read_buffer.next() else { break };
             self.timeouts.on_request();
             // The first two bytes of a request are its API key.
@@ -194,7 +228,8 @@ impl<A: RequestHandler> ClientConnection<A> {
     }
 
     fn update_response_bytes(&mut self) {
-        self.memory.set_response_bytes(self.responses.ready_memory() + self.write_buffer.memory);
+        let unsent = self.write_buffer.memory + self.write_buffer.held_by_stream;
+        self.memory.set_response_bytes(self.responses.ready_memory() + unsent);
     }
 
     /// Moves ready responses to the write buffer, in request order.
@@ -262,13 +297,16 @@ impl<A: RequestHandler> ClientConnection<A> {
             && bytes < MAX_IN_FLIGHT_BYTES
             && self.memory.can_respond()
             && !self.handler.is_busy()
+            && !self.handler.is_muted()
     }
 
     fn state(&self) -> ConnectionState {
-        if self.write_buffer.bytes > 0 {
+        if self.write_buffer.bytes + self.write_buffer.held_by_stream > 0 {
             ConnectionState::Sending
         } else if !self.responses.is_empty() {
             ConnectionState::Handling
+        } else if self.handler.is_muted() && !self.read_buffer.is_empty() {
+            ConnectionState::Throttled
         } else if self.memory.is_waiting() {
             ConnectionState::AwaitingMemory
         } else if self.read_buffer.is_empty() {

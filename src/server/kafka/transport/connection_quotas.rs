@@ -12,6 +12,7 @@ mod limits;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -77,6 +78,7 @@ struct OpenConnection {
 struct SlotHandle {
     last_use: LastUse,
     evict: Notify,
+    is_plaintext: AtomicBool,
 }
 
 impl ConnectionQuotas {
@@ -111,6 +113,15 @@ impl ConnectionQuotas {
         }
     }
 
+    /// Closes the connections that were marked with [`ConnectionSlot::mark_plaintext`].
+    pub(crate) fn evict_plaintext(&self) {
+        for OpenConnection { handle, .. } in self.state().connections.values() {
+            if handle.is_plaintext.load(Ordering::SeqCst) {
+                handle.evict.notify_one();
+            }
+        }
+    }
+
     /// Returns the number of open connections of each listener.
     pub(crate) fn open_connections(&self) -> Vec<(String, usize)> {
         self.state().listeners.iter().map(|(name, listener)| (name.clone(), listener.open)).collect()
@@ -124,6 +135,12 @@ impl ConnectionQuotas {
 impl ListenerQuota {
     /// Waits until the rate and connection limits allow another connection, and returns its slot.
     pub async fn acquire(&self, ip: IpAddr) -> Result<ConnectionSlot, AddressLimitReached> {
+        self.wait_for_rate().await;
+        self.wait_for_slot(ip).await
+    }
+
+    /// Waits until the rate limits allow another connection.
+    pub async fn wait_for_rate(&self) {
         let listener = &self.listener;
         let delay = self.quotas.state().delay(listener, Instant::now());
         if !delay.is_zero() {
@@ -135,6 +152,11 @@ impl ListenerQuota {
             );
             sleep(delay).await;
         }
+    }
+
+    /// Waits until the connection limits allow another connection, and returns its slot.
+    pub async fn wait_for_slot(&self, ip: IpAddr) -> Result<ConnectionSlot, AddressLimitReached> {
+        let listener = &self.listener;
         let mut has_warned = false;
         loop {
             let mut changed = pin!(self.quotas.0.changed.notified());
@@ -172,7 +194,12 @@ impl ConnectionSlot {
         self.handle.last_use.clone()
     }
 
-    /// Waits until this connection must close because `max.connections` was lowered.
+    /// Marks the connection as one that must close when the cluster starts to require TLS.
+    pub fn mark_plaintext(&self) {
+        self.handle.is_plaintext.store(true, Ordering::SeqCst);
+    }
+
+    /// Waits until this connection must close, because `max.connections` was lowered or TLS is now required.
     pub async fn evicted(&self) {
         self.handle.evict.notified().await;
     }
@@ -199,7 +226,9 @@ impl QuotaState {
     }
 
     fn register(&mut self, listener: &str, ip: IpAddr) -> (u64, Arc<SlotHandle>) {
-        let handle = Arc::new(SlotHandle { last_use: LastUse::now(), evict: Notify::new() });
+        let handle =
+            SlotHandle { last_use: LastUse::now(), evict: Notify::new(), is_plaintext: AtomicBool::new(false) };
+        let handle = Arc::new(handle);
         let id = self.next_id;
         self.next_id += 1;
         self.connections.insert(id, OpenConnection { handle: Arc::clone(&handle), is_evicted: false });

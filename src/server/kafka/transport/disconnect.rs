@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tracing::{debug, warn};
 
+use crate::security::Principal;
 use crate::wire::frame::FrameError;
 use crate::wire::header::HeaderError;
 use crate::wire::{ApiKey, DecodeError, EncodeError};
@@ -33,6 +34,24 @@ pub enum DisconnectReason {
     TooManyUnreadResponses,
     #[error("max.connections was lowered, and this connection was among the least recently used")]
     Evicted,
+    #[error("the client's other connections have exceeded its {quota} quota by too much to serve a new one")]
+    QuotaExceeded { quota: &'static str },
+    #[error("the client sent plaintext, but this listener requires TLS")]
+    TlsRequired,
+    #[error("the TLS handshake failed: {0}")]
+    TlsFailed(io::Error),
+    #[error("the client did not finish its TLS or SASL handshake in time")]
+    HandshakeTimeout,
+    #[error("too many handshakes are in progress, and this one was the oldest from its address")]
+    TooManyHandshakes,
+    #[error("the client failed to log in")]
+    LoginFailed,
+    #[error("the client sent a {api} request before it logged in; check its security.protocol")]
+    NotLoggedIn { api: ApiKey },
+    #[error("the client announced {length} bytes before it logged in, but the limit is {max_bytes}")]
+    LoginTooLarge { length: i32, max_bytes: usize },
+    #[error("the session of {0} expired before it re-authenticated")]
+    SessionExpired(Principal),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -60,6 +79,9 @@ impl DisconnectReason {
             | Self::StalledProducer
             | Self::Idle(_)
             | Self::Evicted
+            | Self::LoginFailed
+            | Self::TlsRequired
+            | Self::QuotaExceeded { .. }
             | Self::Io(_)
             | Self::UnacknowledgedFailure { .. } => {
                 debug!(event = "kafka.connection_ended", %from, reason = %self, "client connection closed");

@@ -34,6 +34,11 @@ impl ReadBuffer {
         Some(next)
     }
 
+    /// Returns the request that `next` would remove.
+    pub fn peek(&self) -> Option<&Bytes> {
+        self.frames.front()
+    }
+
     pub fn has_next(&self) -> bool {
         !self.frames.is_empty()
     }

@@ -103,6 +103,11 @@ impl ResponseQueue {
         if let ApiResponse::Ready(frame) = response { Some(frame) } else { None }
     }
 
+    /// Returns the API key of each in-flight request.
+    pub(crate) fn apis(&self) -> impl Iterator<Item = i16> {
+        self.queued.iter().map(|(_, request)| request).chain(&self.unhandled).map(|request| request.api)
+    }
+
     /// Returns the number of in-flight requests.
     pub fn len(&self) -> usize {
         self.queued.len() + self.unhandled.len()

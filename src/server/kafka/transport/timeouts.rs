@@ -24,6 +24,8 @@ pub(crate) enum ConnectionState {
     Sending,
     /// Waiting for memory from the shared budget.
     AwaitingMemory,
+    /// Waiting until a quota allows the next request, which has at least partly arrived.
+    Throttled,
     /// Waiting for the next request.
     Idle,
     /// Waiting for the rest of a request.
@@ -96,7 +98,10 @@ impl ConnectionTimeouts {
 
     fn track_wait(&mut self, state: ConnectionState) {
         let kind = match state {
-            ConnectionState::Handling | ConnectionState::Sending | ConnectionState::Idle => return self.wait = None,
+            ConnectionState::Handling
+            | ConnectionState::Sending
+            | ConnectionState::Throttled
+            | ConnectionState::Idle => return self.wait = None,
             ConnectionState::AwaitingMemory => WaitKind::Memory,
             ConnectionState::Receiving { .. } => WaitKind::Frame,
         };
@@ -118,7 +123,10 @@ impl ConnectionTimeouts {
                 return Err(DisconnectReason::NoMemory);
             }
             ConnectionState::Handling => return Ok(()),
-            ConnectionState::Sending | ConnectionState::Idle | ConnectionState::AwaitingMemory => {}
+            ConnectionState::Sending
+            | ConnectionState::Throttled
+            | ConnectionState::Idle
+            | ConnectionState::AwaitingMemory => {}
         }
         match self.max_idle {
             Some(max_idle) if now - self.last_use.get() >= max_idle => Err(DisconnectReason::Idle(max_idle)),

@@ -41,6 +41,8 @@ pub(crate) struct WriteBuffer {
     /// The number of responses pushed since the last write.
     responses: usize,
     unflushed: bool,
+    /// An upper bound for the written bytes that the stream still holds. Only TLS streams hold any.
+    pub held_by_stream: usize,
     loader: Arc<dyn Worker>,
     /// Set while a worker loads the next chunk of a file into the page cache.
     loading: Option<LocalBoxFuture<'static, io::Result<()>>>,
@@ -52,7 +54,18 @@ pub(crate) struct WriteBuffer {
 impl WriteBuffer {
     pub fn new(loader: Arc<dyn Worker>) -> Self {
         let segments = VecDeque::new();
-        Self { segments, bytes: 0, memory: 0, responses: 0, unflushed: false, loader, loading: None, loaded: 0 }
+        let (bytes, memory, held_by_stream) = (0, 0, 0);
+        Self {
+            segments,
+            bytes,
+            memory,
+            responses: 0,
+            unflushed: false,
+            held_by_stream,
+            loader,
+            loading: None,
+            loaded: 0,
+        }
     }
 
     pub fn push(&mut self, frame: &Frame) {
@@ -80,17 +93,18 @@ impl WriteBuffer {
                 }
             };
             match written {
-                Poll::Pending => return Ok(before - self.bytes),
+                Poll::Pending => {
+                    self.held_by_stream = stream.max_unflushed_bytes();
+                    return Ok(before - self.bytes);
+                }
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(written) => self.advance(written?),
             }
             self.unflushed = true;
         }
-        if self.unflushed
-            && let Poll::Ready(flushed) = Pin::new(stream).poll_flush(cx)
-        {
-            flushed?;
-            self.unflushed = false;
+        if self.unflushed {
+            self.unflushed = Pin::new(&mut *stream).poll_flush(cx)?.is_pending();
+            self.held_by_stream = if self.unflushed { stream.max_unflushed_bytes() } else { 0 };
         }
         Ok(before - self.bytes)
     }

@@ -99,7 +99,7 @@ impl World {
     }
 
     pub fn heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> Reply<ConsumerGroupHeartbeatResponse> {
-        let client = ClientInfo { id: "jay", host: "/127.0.0.1" };
+        let client = ClientInfo { id: "jay", host: "/127.0.0.1", topic_filter: None };
         self.step(|group, env| match check_heartbeat(1, request, &env.settings.consumer) {
             Ok(()) => group.heartbeat(env, client, request),
             Err(error) => Reply::now(error.into()),

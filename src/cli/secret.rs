@@ -1,0 +1,129 @@
+//! `dohle secret`, which creates, shows and changes a secret file. These commands work without a running node.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::console::{Console, Exit, Output, TextTable};
+use crate::base::World;
+use crate::base::limits::MAX_PEER_SECRETS;
+use crate::host;
+use crate::net::authority::{generate_secret, parse_secret};
+use crate::security::secret::{ClusterSecret, PeerSecret};
+
+#[derive(Args)]
+pub(super) struct SecretArgs {
+    #[command(subcommand)]
+    command: SecretCommand,
+    /// Output format
+    #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Subcommand)]
+enum SecretCommand {
+    /// Create a secret file for a cluster
+    Create(FileArg),
+    /// Show the fingerprints of the peer secrets in a file
+    Show(FileArg),
+    /// Add a new peer secret to a file, and keep the old one valid
+    Rotate {
+        #[command(flatten)]
+        file: FileArg,
+        /// Also replace the certificate authority; clients must trust the new one before nodes get the file
+        #[arg(long)]
+        new_ca: bool,
+    },
+    /// Remove all but the newest peer secret from a file, once every node has loaded that secret
+    Retire(FileArg),
+    /// Print the certificate that clients must trust, in PEM format
+    Ca(FileArg),
+}
+
+#[derive(Args)]
+struct FileArg {
+    /// Path of the secret file
+    file: PathBuf,
+}
+
+pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Exit {
+    let (result, next_step) = match &args.command {
+        SecretCommand::Create(FileArg { file }) => {
+            (create(world, file), "Copy the file to every node, and keep it private.")
+        }
+        SecretCommand::Show(FileArg { file }) | SecretCommand::Ca(FileArg { file }) => (read(world, file), ""),
+        SecretCommand::Rotate { file: FileArg { file }, new_ca } => (
+            rotate(world, file, *new_ca),
+            "Copy the file to every node. Once all of them have loaded it, run `dohle secret retire`.",
+        ),
+        SecretCommand::Retire(FileArg { file }) => (retire(world, file), "Copy the file to every node."),
+    };
+    let secret = match result {
+        Ok(secret) => secret,
+        Err(error) => {
+            console.print_error(&error, args.output);
+            return Exit::Failed;
+        }
+    };
+    let fingerprints: Vec<_> = secret.fingerprints().iter().map(ToString::to_string).collect();
+    console.print(&match (args.output, &args.command) {
+        (Output::Json, _) => format!("{}\n", json!({ "fingerprints": fingerprints, "ca_pem": secret.ca_pem() })),
+        (Output::Table, SecretCommand::Ca(_)) => secret.ca_pem(),
+        (Output::Table, _) => {
+            let mut table = TextTable::new(["FINGERPRINT", "STATE"]);
+            for (index, fingerprint) in fingerprints.into_iter().enumerate() {
+                table.push([fingerprint, if index == 0 { "newest" } else { "old" }.to_owned()]);
+            }
+            format!("{}\n", format!("{}\n{next_step}", table.render()).trim_end())
+        }
+    });
+    Exit::Success
+}
+
+fn create(world: &World, path: &Path) -> Result<ClusterSecret, String> {
+    if read_bytes(world, path)?.is_some() {
+        return Err(format!("{} already exists\nhint: use another path, or run `dohle secret rotate`", path.display()));
+    }
+    write(world, path, generate(world)?)
+}
+
+fn rotate(world: &World, path: &Path, new_ca: bool) -> Result<ClusterSecret, String> {
+    let mut secret = read(world, path)?;
+    if secret.peer_secrets.len() >= MAX_PEER_SECRETS {
+        return Err(format!(
+            "the file already has {MAX_PEER_SECRETS} peer secrets\nhint: copy it to every node, then run `dohle secret \
+             retire`"
+        ));
+    }
+    secret.peer_secrets.insert(0, PeerSecret::generate(&*world.entropy));
+    if new_ca {
+        ClusterSecret { ca_certificate: secret.ca_certificate, ca_key: secret.ca_key, .. } = generate(world)?;
+    }
+    write(world, path, secret)
+}
+
+fn retire(world: &World, path: &Path) -> Result<ClusterSecret, String> {
+    let mut secret = read(world, path)?;
+    secret.peer_secrets.truncate(1);
+    write(world, path, secret)
+}
+
+fn generate(world: &World) -> Result<ClusterSecret, String> {
+    generate_secret(world).map_err(|error| format!("failed to generate a secret: {error}"))
+}
+
+fn read(world: &World, path: &Path) -> Result<ClusterSecret, String> {
+    let missing = || format!("{} does not exist\nhint: create it with `dohle secret create`", path.display());
+    let bytes = read_bytes(world, path)?.ok_or_else(missing)?;
+    parse_secret(&bytes).map_err(|error| format!("failed to read {}: {error}", path.display()))
+}
+
+fn read_bytes(world: &World, path: &Path) -> Result<Option<Vec<u8>>, String> {
+    world.disk.read(path).map_err(|error| format!("failed to read {}: {error}", path.display()))
+}
+
+fn write(world: &World, path: &Path, secret: ClusterSecret) -> Result<ClusterSecret, String> {
+    let written = world.disk.replace_private(&host::absolute(path), secret.encode().as_bytes());
+    written.map(|()| secret).map_err(|error| format!("failed to write {}: {error}", path.display()))
+}

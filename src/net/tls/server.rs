@@ -1,0 +1,247 @@
+//! The TLS configuration of one listener, which follows changes to its key store and trust store.
+//!
+//! The files are reread and compared periodically, because file notifications miss the symlink swaps of Kubernetes. The
+//! old configuration stays in use until the new files are stable and valid. Open connections are never affected.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+
+use super::provider::{TlsError, provider};
+use super::stores::{StoreFiles, TlsSettings};
+use crate::base::World;
+use crate::base::clock::WallMillis;
+use crate::base::executor::Task;
+use crate::base::limits::{TLS_RELOAD_INTERVAL, TLS_RELOAD_SETTLE_TIME};
+use crate::config::listener::Protocol;
+use crate::config::{ResolvedConfig, Value};
+use crate::security::Principal;
+use crate::security::certificate::PrincipalMapper;
+
+/// The certificate that a node issues to itself, once it has the cluster's CA.
+type GeneratedCertificate = watch::Receiver<Option<Arc<CertifiedKey>>>;
+
+const DAY_MS: i64 = 24 * 60 * 60 * 1000;
+
+/// A warning is logged when a certificate has this many days left.
+const WARNING_DAYS: [i64; 4] = [0, 1, 7, 30];
+
+/// A handle to a listener's current TLS configuration. Reloading stops when the last clone is dropped.
+#[derive(Clone)]
+pub struct ServerTls {
+    source: Arc<Source>,
+    _reloader: Option<Arc<Task>>,
+    current: watch::Receiver<Loaded>,
+}
+
+/// Everything that is needed to build a configuration, except the contents of the files.
+struct Source {
+    world: World,
+    listener: String,
+    settings: TlsSettings,
+    mapper: PrincipalMapper,
+    generated: GeneratedCertificate,
+    failed_reloads: AtomicU64,
+}
+
+struct Loaded {
+    files: StoreFiles,
+    config: Arc<ServerConfig>,
+    /// The start and end of the configured certificate's validity, or `None` if the generated one is used.
+    validity: Option<(WallMillis, WallMillis)>,
+}
+
+impl ServerTls {
+    /// Loads the `ssl.*` settings of a listener, and starts watching their files. Uses the `generated` certificate if
+    /// no key store is configured.
+    ///
+    /// As in Kafka (KIP-684), `ssl.client.auth` without a listener prefix applies only if the protocol is `SSL`.
+    pub(crate) fn new(
+        world: &World,
+        config: &ResolvedConfig,
+        listener: &str,
+        protocol: Protocol,
+        generated: GeneratedCertificate,
+    ) -> Result<Self, TlsError> {
+        let in_listener =
+            |error: TlsError| TlsError::new(format!("listener {listener}: {}", error.problem), error.hint);
+        let settings = listener_settings(config, listener, protocol);
+        let rules = settings.get("ssl.principal.mapping.rules").unwrap_or_default();
+        let mapper = PrincipalMapper::parse(rules).map_err(|problem| {
+            let hint = "write each rule as RULE:pattern/replacement/[LU] or DEFAULT, without look-around";
+            in_listener(TlsError::new(format!("ssl.principal.mapping.rules is invalid: {problem}"), hint))
+        })?;
+        let (world, listener, failed_reloads) = (world.clone(), listener.to_owned(), AtomicU64::new(0));
+        let source = Arc::new(Source { world, listener, settings, mapper, generated, failed_reloads });
+        let files = source.settings.read_files(&*source.world.disk);
+        let loaded = files.and_then(|files| source.load(files)).map_err(in_listener)?;
+        let has_stores = loaded.validity.is_some() || loaded.files.trust_store.is_some();
+        let (sender, current) = watch::channel(loaded);
+        let reload = || source.world.executor.spawn_essential("tls.reload", Box::pin(reload(source.clone(), sender)));
+        let reloader = has_stores.then(reload).map(Arc::new);
+        Ok(Self { source, _reloader: reloader, current })
+    }
+
+    /// Returns the configuration for a new connection.
+    pub(crate) fn config(&self) -> Arc<ServerConfig> {
+        self.current.borrow().config.clone()
+    }
+
+    /// Returns whether the listener has its own certificate, instead of the generated one.
+    pub(crate) fn has_key_store(&self) -> bool {
+        self.current.borrow().validity.is_some()
+    }
+
+    /// Returns the principal of a verified client certificate. Fails if no mapping rule matches its subject.
+    pub(crate) fn principal(&self, certificate: &CertificateDer<'_>) -> io::Result<Principal> {
+        self.source.mapper.principal(certificate).map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, problem))
+    }
+
+    /// Returns when the certificate in use expires, or `None` if there is none yet.
+    pub(crate) fn expiry(&self) -> Option<WallMillis> {
+        let configured = self.current.borrow().validity;
+        configured.or_else(|| validity(self.source.generated.borrow().as_ref()?)).map(|(_, end)| end)
+    }
+
+    /// Returns how often changed files could not be used.
+    pub(crate) fn failed_reloads(&self) -> u64 {
+        self.source.failed_reloads.load(Ordering::Relaxed)
+    }
+}
+
+fn listener_settings(config: &ResolvedConfig, listener: &str, protocol: Protocol) -> TlsSettings {
+    let names = config.iter().map(|(name, _)| name).filter(|name| name.starts_with("ssl."));
+    let values = names.filter_map(|name| {
+        let inherits = name != "ssl.client.auth" || protocol == Protocol::Ssl;
+        let setting = config.listener_setting(listener, name).or(config.setting(name).filter(|_| inherits))?;
+        (setting.value != Value::Unset).then(|| (name.to_owned(), setting.value.to_string()))
+    });
+    let mut settings = TlsSettings(values.collect());
+    if settings.get("ssl.client.auth").is_none_or(|mode| mode.eq_ignore_ascii_case("none")) {
+        settings.0.retain(|name, _| !name.starts_with("ssl.truststore.") && name != "ssl.client.auth");
+    }
+    settings
+}
+
+impl Source {
+    /// Builds a configuration. Each has its own session cache, because a resumed session skips certificate checks.
+    fn load(&self, files: StoreFiles) -> Result<Loaded, TlsError> {
+        let builder = self.settings.algorithms()?.server_builder(&self.world);
+        let client_auth = self.settings.get("ssl.client.auth");
+        let builder = if let Some(mode) = client_auth {
+            let hint = "set ssl.truststore.location to the CA certificates that sign your clients' certificates";
+            let no_roots = || TlsError::new(format!("ssl.client.auth is {mode}, but there is no trust store"), hint);
+            let roots = self.settings.roots(&files)?.ok_or_else(no_roots)?;
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
+            let verifier =
+                if mode.eq_ignore_ascii_case("requested") { verifier.allow_unauthenticated() } else { verifier };
+            builder.with_client_cert_verifier(verifier.build().map_err(|_| no_roots())?)
+        } else {
+            builder.with_no_client_auth()
+        };
+        let key = self.settings.certified_key(&files)?;
+        let validity = key.as_deref().and_then(validity);
+        let mut config = builder.with_cert_resolver(match key {
+            Some(key) => Arc::new(SingleCertAndKey::from(key)),
+            None => Arc::new(GeneratedResolver(self.generated.clone())),
+        });
+        if client_auth.is_some() {
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
+        Ok(Loaded { files, config: Arc::new(config), validity })
+    }
+
+    /// Loads changed files. Unlike at startup, there is a working certificate, so an unusable one is rejected.
+    fn load_replacement(&self, files: StoreFiles, previous: &StoreFiles) -> Result<Loaded, TlsError> {
+        let is_new_key = files.key_store != previous.key_store;
+        let (loaded, now) = (self.load(files)?, self.world.clock.now());
+        if is_new_key && loaded.validity.is_some_and(|(start, end)| now < start || end < now) {
+            return Err(TlsError::new("the new certificate has expired or is not valid yet", "check its dates"));
+        }
+        Ok(loaded)
+    }
+
+    /// Logs an approaching expiry, once for each of the `WARNING_DAYS`.
+    fn warn_about_expiry(&self, expiry: WallMillis, last_warning: &mut Option<(WallMillis, i64)>) {
+        let (listener, remaining_ms) = (&self.listener, expiry.0.saturating_sub(self.world.clock.now().0));
+        let Some(days) = WARNING_DAYS.into_iter().find(|days| remaining_ms <= days * DAY_MS) else { return };
+        if last_warning.replace((expiry, days)) == Some((expiry, days)) {
+            return;
+        }
+        if days == 0 {
+            error!(event = "tls.certificate_expired", listener, "the listener's certificate has expired");
+        } else {
+            let days_left = remaining_ms / DAY_MS;
+            warn!(event = "tls.certificate_expiring", listener, days_left, "the listener's certificate expires soon");
+        }
+    }
+}
+
+async fn reload(source: Arc<Source>, current: watch::Sender<Loaded>) {
+    let (worker, listener) = (source.world.executor.worker("tls-reload"), &source.listener);
+    let read_files = || {
+        let source = source.clone();
+        worker.call(move || source.settings.read_files(&*source.world.disk))
+    };
+    let (mut last_warning, mut last_error) = (None, None);
+    loop {
+        let (previous, validity) = {
+            let current = current.borrow();
+            (current.files.clone(), current.validity)
+        };
+        if let Some((_, expiry)) = validity {
+            source.warn_about_expiry(expiry, &mut last_warning);
+        }
+        sleep(TLS_RELOAD_INTERVAL).await;
+        let files = read_files().await;
+        if files.as_ref() == Ok(&previous) {
+            last_error = None;
+            continue;
+        }
+        // A file that is still being written can look valid, for example if it lacks only its last certificate.
+        sleep(TLS_RELOAD_SETTLE_TIME).await;
+        if read_files().await != files {
+            continue;
+        }
+        let loader = source.clone();
+        match worker.call(move || loader.load_replacement(files?, &previous)).await {
+            Ok(loaded) => {
+                current.send_replace(loaded);
+                last_error = None;
+                info!(event = "tls.reloaded", listener, "reloaded the listener's certificates");
+            }
+            Err(error) => {
+                source.failed_reloads.fetch_add(1, Ordering::Relaxed);
+                if last_error.replace(error.clone()).as_ref() != Some(&error) {
+                    let TlsError { problem, hint } = error;
+                    warn!(event = "tls.reload_failed", listener, problem, hint, "kept the previous certificates");
+                }
+            }
+        }
+    }
+}
+
+fn validity(key: &CertifiedKey) -> Option<(WallMillis, WallMillis)> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(key.cert.first()?).ok()?;
+    let validity = certificate.validity();
+    Some((WallMillis(validity.not_before.timestamp() * 1000), WallMillis(validity.not_after.timestamp() * 1000)))
+}
+
+/// Presents the latest generated certificate. Handshakes fail while there is none.
+#[derive(Debug)]
+struct GeneratedResolver(GeneratedCertificate);
+
+impl ResolvesServerCert for GeneratedResolver {
+    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.borrow().clone()
+    }
+}

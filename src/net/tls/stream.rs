@@ -1,0 +1,269 @@
+//! A [`ByteStream`] that encrypts another one.
+//!
+//! ```text
+//! TlsStream ─► tokio-rustls ─► Transport ─► socket
+//! ```
+//!
+//! tokio-rustls cannot rebuild a stream from its parts, so [`Transport`] lets us take out the socket and put it back on
+//! another runtime. Buffers exist only while data is in transit, which keeps idle connections small.
+
+use std::cell::RefCell;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::{Buf, BytesMut};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ServerConfig};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::base::disk::{FileRange, truncated_error};
+use crate::base::limits::{MAX_TLS_HANDSHAKE_BYTES, TLS_BUFFER_BYTES};
+use crate::base::network::{ByteStream, Connection, DetachedStream};
+
+/// The first byte that every TLS client sends.
+pub(crate) const HANDSHAKE_BYTE: u8 = 0x16;
+
+thread_local! {
+    /// Holds file data between reading and encrypting it. All connections of a thread share it.
+    static FILE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; TLS_BUFFER_BYTES]);
+}
+
+/// Runs the server's side of a handshake, without a time limit. Also returns the client's verified certificate, if any.
+pub async fn accept(
+    socket: Connection,
+    config: Arc<ServerConfig>,
+) -> io::Result<(Connection, Option<CertificateDer<'static>>)> {
+    let transport = Transport { handshake_allowance: Some(MAX_TLS_HANDSHAKE_BYTES), ..Transport::new(socket) };
+    let mut stream = Box::pin(TlsAcceptor::from(config).accept(transport)).await?;
+    let (transport, session) = stream.get_mut();
+    transport.handshake_allowance = None;
+    session.set_buffer_limit(Some(TLS_BUFFER_BYTES));
+    let certificate = session.peer_certificates().and_then(<[_]>::first).cloned();
+    Ok((Box::new(TlsStream(stream.into())), certificate))
+}
+
+/// Runs the client's side of a handshake, without a time limit.
+pub async fn connect(
+    socket: Connection,
+    config: Arc<ClientConfig>,
+    name: ServerName<'static>,
+) -> io::Result<Connection> {
+    let mut stream = Box::pin(TlsConnector::from(config).connect(name, Transport::new(socket))).await?;
+    stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES));
+    Ok(Box::new(TlsStream(stream.into())))
+}
+
+/// Waits for the first byte. Returns it with a connection from which it can be read again.
+pub(crate) async fn peek(mut socket: Connection) -> io::Result<(u8, Connection)> {
+    let first = socket.read_u8().await?;
+    Ok((first, Box::new(Transport { unread: BytesMut::from(&[first][..]), ..Transport::new(socket) })))
+}
+
+struct TlsStream(tokio_rustls::TlsStream<Transport>);
+
+impl TlsStream {
+    /// Waits until earlier data has reached the socket. The next write then accepts a whole buffer.
+    fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.0.get_ref().1.wants_write() { Pin::new(&mut self.0).poll_flush(cx) } else { Poll::Ready(Ok(())) }
+    }
+}
+
+impl ByteStream for TlsStream {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.0.get_ref().0.peer_addr()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.get_ref().0.local_addr()
+    }
+
+    fn poll_send_file(mut self: Pin<&mut Self>, cx: &mut Context<'_>, range: &FileRange) -> Poll<io::Result<usize>> {
+        ready!(self.poll_drain(cx))?; // otherwise we would read file data that cannot be sent yet
+        FILE_BUFFER.with_borrow_mut(|buffer| {
+            let chunk = &mut buffer[..range.length.min(TLS_BUFFER_BYTES)];
+            if range.file.read_at(chunk, range.position)? < chunk.len() {
+                return Poll::Ready(Err(truncated_error()));
+            }
+            Pin::new(&mut self.0).poll_write(cx, chunk)
+        })
+    }
+
+    fn max_unflushed_bytes(&self) -> usize {
+        if self.0.get_ref().1.wants_write() { TLS_BUFFER_BYTES } else { 0 }
+    }
+
+    fn notify_close(&mut self) {
+        self.0.get_mut().1.send_close_notify();
+        // If the socket is full or broken, the peer sees an unexpected end of the stream, which is the truth.
+        let _ = self.poll_drain(&mut Context::from_waker(Waker::noop()));
+    }
+
+    fn detach(mut self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
+        let socket = self.0.get_mut().0.take_socket()?;
+        Ok(Box::new(Detached { stream: self, socket, transport: |stream| stream.0.get_mut().0 }))
+    }
+}
+
+impl AsyncRead for TlsStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.0.get_mut().0.may_read_ahead = buffer.remaining() > MIN_READ_AHEAD_REQUEST_BYTES;
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for TlsStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_drain(cx))?;
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_drain(cx))?;
+        Pin::new(&mut self.0).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+/// A caller that reads at most this much at a time does not benefit from reading ahead.
+const MIN_READ_AHEAD_REQUEST_BYTES: usize = 4096;
+
+/// A socket that can be removed and replaced, with the bytes that were read from it ahead of time.
+struct Transport {
+    /// `None` while the stream is detached.
+    socket: Option<Connection>,
+    unread: BytesMut,
+    /// Whether large reads may replace small ones. rustls asks for only 4 KiB at a time, which wastes system calls.
+    may_read_ahead: bool,
+    /// Whether the last read filled its buffer, so that the socket probably has more data.
+    has_backlog: bool,
+    /// The number of bytes that a client may still send before it must have finished its handshake.
+    handshake_allowance: Option<usize>,
+}
+
+impl Transport {
+    fn new(socket: Connection) -> Self {
+        let (socket, unread) = (Some(socket), BytesMut::new());
+        Self { socket, unread, may_read_ahead: false, has_backlog: false, handshake_allowance: None }
+    }
+
+    fn socket(&mut self) -> Pin<&mut dyn ByteStream> {
+        Pin::new(&mut **self.socket.as_mut().expect("a detached stream cannot be used"))
+    }
+
+    fn take_socket(&mut self) -> io::Result<Box<dyn DetachedStream>> {
+        self.socket.take().ok_or(io::ErrorKind::NotConnected)?.detach()
+    }
+
+    fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut unread = BytesMut::with_capacity(TLS_BUFFER_BYTES);
+        self.has_backlog = false;
+        let read = ready!(pin!(self.socket().read_buf(&mut unread)).poll(cx))?;
+        (self.unread, self.has_backlog) = (unread, read == TLS_BUFFER_BYTES);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl ByteStream for Transport {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.as_ref().ok_or(io::ErrorKind::NotConnected)?.peer_addr()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.as_ref().ok_or(io::ErrorKind::NotConnected)?.local_addr()
+    }
+
+    fn poll_send_file(mut self: Pin<&mut Self>, cx: &mut Context<'_>, range: &FileRange) -> Poll<io::Result<usize>> {
+        self.socket().poll_send_file(cx, range)
+    }
+
+    fn detach(mut self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
+        let socket = self.take_socket()?;
+        Ok(Box::new(Detached { stream: self, socket, transport: |stream| stream }))
+    }
+}
+
+impl AsyncRead for Transport {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.handshake_allowance == Some(0) {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "the TLS handshake is too large")));
+        }
+        let before = buffer.remaining();
+        if self.unread.is_empty() && self.may_read_ahead && self.has_backlog {
+            ready!(self.poll_read_ahead(cx))?;
+        } else if self.unread.is_empty() {
+            ready!(self.socket().poll_read(cx, buffer))?;
+            self.has_backlog = buffer.remaining() == 0;
+        }
+        let length = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread[..length]);
+        self.unread.advance(length);
+        if self.unread.is_empty() {
+            self.unread = BytesMut::new(); // frees the memory
+        }
+        if let Some(allowance) = &mut self.handshake_allowance {
+            *allowance = allowance.saturating_sub(before - buffer.remaining());
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Transport {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.socket().poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.socket().poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.as_ref().is_some_and(AsyncWrite::is_write_vectored)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket().poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket().poll_shutdown(cx)
+    }
+}
+
+/// A stream whose socket is moving to another runtime.
+struct Detached<S> {
+    stream: Box<S>,
+    socket: Box<dyn DetachedStream>,
+    /// Finds the transport in the stream.
+    transport: fn(&mut S) -> &mut Transport,
+}
+
+impl<S: ByteStream> DetachedStream for Detached<S> {
+    fn attach(self: Box<Self>) -> io::Result<Connection> {
+        let Self { mut stream, socket, transport } = *self;
+        transport(&mut stream).socket = Some(socket.attach()?);
+        Ok(stream)
+    }
+}

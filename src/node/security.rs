@@ -1,0 +1,419 @@
+//! Keeps a node's [`NodeSecurity`] up to date with its settings, its secret file and the cluster's security stage.
+//!
+//! The stage comes only from the metadata. A node saves it before applying it, and never lowers it. `--secure` gets the
+//! `Locked` stage into the metadata in one of two ways: a new cluster is created with it, and a single existing node
+//! submits it. It stops a node of any other open cluster, because the other nodes and their clients are not prepared.
+//!
+//! A node that has a secret may be about to learn that its cluster was locked in its absence. It therefore serves no
+//! Kafka client, and locks its admin port, until it has caught up with the metadata. We then call it *settled*.
+
+mod files;
+mod gate;
+
+use std::future::pending;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::error::{SecurityError, StartError};
+use super::identity::NodeIdentity;
+use crate::base::World;
+use crate::base::clock::WallMillis;
+use crate::base::disk::Disk;
+use crate::base::executor::{Task, Worker};
+use crate::base::limits::{CERTIFICATE_RENEWAL_AGE, SECRET_RELOAD_INTERVAL};
+use crate::broker::Broker;
+use crate::config::listener::Address;
+use crate::config::{NodeConfig, key};
+use crate::controller::{Command, SetSecurityStage};
+use crate::metadata::record::{FeatureLevel, RecordOrigin};
+use crate::metadata::security::SecurityStage;
+use crate::net::authority::{generate_secret, issue_certificate};
+use crate::quorum::{Controller, DecisionError, ImageReceiver, SetOnce};
+use crate::security::secret::{ClusterSecret, SECRET_FILE};
+use crate::server::security::NodeSecurity;
+use files::{SavedState, read_secret, write_client_files};
+use gate::Gate;
+
+/// The only writer of a node's security state.
+pub(super) struct SecurityManager {
+    world: World,
+    data_dir: PathBuf,
+    security: NodeSecurity,
+    /// The stage, and the settings in effect, which may come from an earlier run.
+    state: SavedState,
+    /// The contents of `security.toml`.
+    saved: SavedState,
+    settled: SetOnce<()>,
+    worker: Arc<dyn Worker>,
+    /// The names and addresses that the node's certificate is valid for.
+    hosts: Vec<String>,
+    issued_at: WallMillis,
+    /// The last problem with the secret file, so that it is logged only once.
+    last_problem: Option<String>,
+}
+
+impl SecurityManager {
+    /// Loads or creates the secret, and applies the saved stage. Call this before any port is served.
+    pub fn load(world: &World, config: &NodeConfig, known: Option<&NodeIdentity>) -> Result<Self, StartError> {
+        let (disk, data_dir) = (&*world.disk, &config.data_dir);
+        let failed = |cause| StartError::DataDirectory { path: data_dir.clone(), cause };
+        let saved = SavedState::read(disk, data_dir).map_err(failed)?;
+        // Settings bind a node only once it belongs to a cluster. Until then, the operator may change their mind.
+        let earlier = if known.is_some() { saved.clone() } else { SavedState::default() };
+        let state = SavedState {
+            stage: saved.stage,
+            is_secure: config.is_secure.unwrap_or(earlier.is_secure),
+            secret_file: config.secret_file.clone().or(earlier.secret_file),
+        };
+        if state.is_secure && FeatureLevel::max_supported(&config.settings) < FeatureLevel::SECURITY {
+            return Err(SecurityError::FeatureLevelLimited.into());
+        }
+        let mut security = NodeSecurity::open(world, &config.settings);
+        security.secret_file = state.secret_file.clone().unwrap_or_else(|| data_dir.join(SECRET_FILE));
+        let mut manager = Self {
+            world: world.clone(),
+            data_dir: data_dir.clone(),
+            security,
+            state,
+            saved,
+            settled: SetOnce::default(),
+            worker: world.executor.worker("security"),
+            hosts: configured_hosts(config),
+            issued_at: WallMillis::default(),
+            last_problem: None,
+        };
+        let secret = manager.load_secret(known)?;
+        if let Some(secret) = &secret {
+            manager.install(secret.clone()).map_err(failed)?;
+        }
+        if secret.is_none() || manager.state.stage == SecurityStage::Locked {
+            manager.settled.set(());
+        }
+        // A member of an open cluster saves its new settings only once it is settled, because they may be a mistake.
+        let is_accepted = known.is_none() || manager.state.stage > SecurityStage::Open;
+        if is_accepted && manager.state != manager.saved {
+            manager.state.write(disk, data_dir).map_err(failed)?;
+            manager.saved = manager.state.clone();
+        }
+        let has_admin = manager.state.stage >= SecurityStage::Audit || manager.state.is_secure && known.is_none();
+        if let Some(secret) = secret.filter(|_| has_admin) {
+            write_client_files(disk, data_dir, &secret).map_err(failed)?;
+        }
+        manager.publish();
+        Ok(manager)
+    }
+
+    /// Reads the secret file at startup, and creates it for the first node of a secure cluster.
+    fn load_secret(&self, known: Option<&NodeIdentity>) -> Result<Option<ClusterSecret>, StartError> {
+        let path = self.secret_path();
+        let invalid = |cause| SecurityError::InvalidSecret { path: path.clone(), cause };
+        let secret = read_secret(&*self.world.disk, &path).map_err(invalid)?;
+        let was_locked = self.state.stage >= SecurityStage::PeerTlsRequired || known.is_some() && self.saved.is_secure;
+        if secret.is_none() && (was_locked || self.state.secret_file.is_some()) {
+            return Err(SecurityError::MissingSecret { path }.into());
+        }
+        if secret.is_some() || !self.state.is_secure {
+            return Ok(secret);
+        }
+        if known.is_some_and(|known| !known.is_controller() || known.roster.controllers.len() > 1) {
+            return Err(SecurityError::OpenCluster.into());
+        }
+        let secret = generate_secret(&self.world).map_err(invalid)?;
+        self.world.disk.replace_private(&path, secret.encode().as_bytes()).map_err(invalid)?;
+        info!(
+            event = "security.secret_created",
+            path = %path.display(),
+            "created the cluster's secret file. Start other nodes with --secret-file and a copy of it"
+        );
+        Ok(Some(secret))
+    }
+
+    pub fn security(&self) -> &NodeSecurity {
+        &self.security
+    }
+
+    /// Returns the stage and the `admin` user with which this node would create a new cluster, unless that is `Open`.
+    pub fn initial_stage(&self) -> Option<SetSecurityStage> {
+        self.stage_request(SecurityStage::Locked).filter(|_| self.state.is_secure)
+    }
+
+    /// Warns if anyone on the network can use the admin or peer port. Fails if that would bypass an authorizer.
+    pub fn check_exposure(&self, config: &NodeConfig, admin: SocketAddr, peer: SocketAddr) -> Result<(), StartError> {
+        let ports = [("admin", admin, self.needs_admin_lock()), ("peer", peer, self.security.peers.is_required())];
+        let exposed = ports.iter().filter(|(_, bound, is_locked)| !is_locked && !bound.ip().is_loopback());
+        let ports = exposed.map(|(name, bound, _)| format!("the {name} port ({bound})")).collect::<Vec<_>>();
+        let ports = ports.join(" and ");
+        if ports.is_empty() {
+            return Ok(());
+        }
+        if !config.settings.text(key!("authorizer.class.name")).is_empty() {
+            return Err(SecurityError::ExposedPorts { ports }.into());
+        }
+        warn!(
+            event = "security.ports_open",
+            ports,
+            "anyone who can reach these ports can control the cluster. Use --secure for a new cluster, or run \
+             `dohle cluster secure`"
+        );
+        Ok(())
+    }
+
+    /// Returns a gate that opens once the node is settled.
+    pub fn gate(&self) -> Gate {
+        Gate(self.settled.clone())
+    }
+
+    /// Starts following the secret file and the metadata. `started` must be set to the node's broker, if it has one,
+    /// once the node has joined its cluster.
+    pub fn spawn(
+        mut self,
+        peer_address: &str,
+        controller: SetOnce<Controller>,
+        started: SetOnce<Option<Broker>>,
+    ) -> Task {
+        self.hosts.extend(Address::parse(peer_address, 0).map(|address| address.host));
+        let executor = Arc::clone(&self.world.executor);
+        let run = async move {
+            let Err(error) = self.run(&controller, &started).await;
+            self.world.executor.failure().report(error.to_string());
+            pending().await
+        };
+        executor.spawn_essential("node.security", Box::pin(run))
+    }
+
+    async fn run(
+        &mut self,
+        controller: &SetOnce<Controller>,
+        started: &SetOnce<Option<Broker>>,
+    ) -> Result<std::convert::Infallible, StartError> {
+        let mut caught_up = std::pin::pin!(wait_until_caught_up(controller, started));
+        let (mut images, mut is_caught_up) = (None, false);
+        loop {
+            self.renew_certificate();
+            tokio::select! {
+                biased;
+                current = &mut caught_up, if !is_caught_up => (images, is_caught_up) = (Some(current), true),
+                // A controller has metadata on its disk, which counts even if it cannot reach the other nodes.
+                controller = controller.wait(), if images.is_none() => images = Some(controller.watch_image()),
+                () = wait_for_stage_above(images.as_mut(), self.state.stage) => {}
+                () = sleep(SECRET_RELOAD_INTERVAL) => self.reload_secret().await,
+            }
+            let Some(stage) = images.as_ref().map(|images| images.borrow().security_stage()) else { continue };
+            if stage > self.state.stage {
+                self.raise_stage(stage).await?;
+            }
+            if is_caught_up {
+                self.reconcile(controller.get().ok()).await?;
+            }
+        }
+    }
+
+    /// Saves a higher stage, and then applies it.
+    async fn raise_stage(&mut self, stage: SecurityStage) -> Result<(), StartError> {
+        self.state.stage = stage;
+        if stage >= SecurityStage::PeerTlsRequired && self.security.cluster_secret().is_none() {
+            // The node cannot go on, and must not serve anyone while it writes the file.
+            self.publish();
+            self.save().await?;
+            return Err(SecurityError::MissingSecret { path: self.secret_path() }.into());
+        }
+        self.save().await?;
+        self.update_client_files().await;
+        self.publish();
+        info!(event = "security.stage_applied", %stage, "applied the cluster's security stage");
+        Ok(())
+    }
+
+    /// Settles the node, or gets the stage that it needs into the metadata. Call this only once the node has caught up.
+    async fn reconcile(&mut self, controller: Option<&Controller>) -> Result<(), StartError> {
+        if self.state.is_secure && self.state.stage == SecurityStage::Open {
+            if let Some(controller) = controller.filter(|controller| is_only_node(controller)) {
+                return self.submit_stage(controller, SecurityStage::Locked).await;
+            }
+            // Forget the settings, so that the node can return to its cluster without them.
+            self.state = SavedState::default();
+            self.save().await?;
+            return Err(SecurityError::OpenCluster.into());
+        }
+        self.save().await?;
+        if !self.is_settled() {
+            self.settled.set(());
+            self.publish();
+        }
+        // `dohle quorum recover` can bring back metadata from before the cluster was locked.
+        match controller.filter(|it| it.is_active() && it.image().security_stage() < self.state.stage) {
+            Some(controller) => self.submit_stage(controller, self.state.stage).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Asks this node's controller to raise the stage. The next round retries unless the request is rejected.
+    async fn submit_stage(&self, controller: &Controller, stage: SecurityStage) -> Result<(), StartError> {
+        let Some(request) = self.stage_request(stage) else { return Ok(()) };
+        let origin = RecordOrigin { principal: "node".to_owned(), api: "Secure".to_owned(), ..Default::default() };
+        match controller.submit(Command::SetSecurityStage(request), origin).await {
+            Err(DecisionError::Rejected { rejection, .. }) => Err(SecurityError::Rejected(rejection).into()),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    fn stage_request(&self, stage: SecurityStage) -> Option<SetSecurityStage> {
+        let admin_credentials = self.security.cluster_secret()?.admin_credentials(&*self.world.entropy);
+        Some(SetSecurityStage { stage, admin_credentials })
+    }
+
+    /// Applies the current state to the three ports. The stage comes last, because it tells `dohle cluster secure` that
+    /// the rest is done.
+    fn publish(&self) {
+        let (updates, stage) = (self.security.updates(), self.state.stage);
+        if self.state.locks_ports() || stage >= SecurityStage::PeerTlsRequired {
+            self.security.peers.require();
+        }
+        let is_locked = self.needs_admin_lock() || !self.is_settled();
+        updates.is_admin_locked.send_if_modified(|current| std::mem::replace(current, is_locked) != is_locked);
+        updates.stage.send_if_modified(|current| std::mem::replace(current, stage) != stage);
+    }
+
+    /// Loads the secret file if it has changed. If it is invalid or gone, the node keeps the secret that it has.
+    async fn reload_secret(&mut self) {
+        let (path, current) = (self.secret_path(), self.security.cluster_secret());
+        let file = path.clone();
+        let result = match self.on_worker(move |disk, _| read_secret(disk, &file)).await {
+            Ok(secret) if secret.as_ref() == current.as_deref() => Ok(()),
+            Ok(Some(secret)) => match self.install(secret) {
+                Ok(()) => {
+                    self.update_client_files().await;
+                    Ok(())
+                }
+                Err(error) => Err(error),
+            },
+            Ok(None) => Err(io::ErrorKind::NotFound.into()),
+            Err(error) => Err(error),
+        };
+        let problem = result.err().map(|error: io::Error| error.to_string());
+        if let Some(error) = problem.as_ref().filter(|_| problem != self.last_problem) {
+            warn!(
+                event = "security.secret_reload_failed",
+                path = %path.display(),
+                error,
+                "failed to read the secret file. The node keeps any secret that it has already loaded"
+            );
+        }
+        self.last_problem = problem;
+    }
+
+    /// Starts using a secret file's contents.
+    fn install(&mut self, secret: ClusterSecret) -> io::Result<()> {
+        self.security.peers.set_secrets(&secret.peer_secrets)?;
+        let fingerprints: Vec<_> = secret.fingerprints().iter().map(ToString::to_string).collect();
+        let certificate = secret.ca_certificate.clone();
+        let previous = self.security.updates().secret.send_replace(Some(Arc::new(secret)));
+        if previous.as_ref().is_none_or(|previous| previous.ca_certificate != certificate) {
+            self.issued_at = WallMillis::default();
+        }
+        // The metadata in the data directory will hold credentials. Only the directory's owner can restrict it.
+        if previous.is_none()
+            && let Err(error) = self.world.disk.make_dir_private(&self.data_dir)
+        {
+            warn!(event = "security.data_dir_shared", %error, "failed to make the data directory private");
+        }
+        info!(event = "security.secret_loaded", fingerprints = fingerprints.join(","), "loaded the secret file");
+        Ok(())
+    }
+
+    /// Issues a certificate for this node if it has none from the current authority, or if the last one is getting old.
+    fn renew_certificate(&mut self) {
+        let now = self.world.clock.now();
+        let is_due = now < self.issued_at || now.abs_diff(self.issued_at) >= CERTIFICATE_RENEWAL_AGE;
+        let Some(secret) = self.security.cluster_secret().filter(|_| is_due) else { return };
+        // With a wildcard listener, clients are told the address that they dialled, which is probably this one.
+        self.hosts.extend(self.world.network.own_address().map(|address| address.to_string()));
+        self.hosts.sort();
+        self.hosts.dedup();
+        match issue_certificate(&self.world, &secret, &self.hosts) {
+            Ok(certificate) => {
+                self.issued_at = now;
+                self.security.updates().certificate.send_replace(Some(Arc::new(certificate)));
+                let hosts = self.hosts.join(",");
+                info!(event = "security.certificate_issued", hosts, "issued a certificate for this node");
+            }
+            Err(error) => warn!(event = "security.certificate_failed", %error, "failed to issue a certificate"),
+        }
+    }
+
+    /// Writes the files that clients need, once the cluster has an `admin` user. The node can run without them.
+    async fn update_client_files(&self) {
+        let has_admin = self.state.stage >= SecurityStage::Audit;
+        let Some(secret) = self.security.cluster_secret().filter(|_| has_admin) else { return };
+        if let Err(error) = self.on_worker(move |disk, dir| write_client_files(disk, dir, &secret)).await {
+            warn!(event = "security.client_files_failed", %error, "failed to write ca.pem and client.properties");
+        }
+    }
+
+    /// Writes `security.toml` if it is out of date.
+    async fn save(&mut self) -> Result<(), StartError> {
+        if self.state != self.saved {
+            let state = self.state.clone();
+            let written = self.on_worker(move |disk, dir| state.write(disk, dir)).await;
+            written.map_err(|cause| StartError::DataDirectory { path: self.data_dir.clone(), cause })?;
+            self.saved = self.state.clone();
+        }
+        Ok(())
+    }
+
+    /// Runs `job` with the disk and the data directory on the worker, because this task shares its thread with Raft.
+    async fn on_worker<T: Send + 'static>(&self, job: impl FnOnce(&dyn Disk, &Path) -> T + Send + 'static) -> T {
+        let (disk, data_dir) = (Arc::clone(&self.world.disk), self.data_dir.clone());
+        self.worker.call(move || job(&*disk, &data_dir)).await
+    }
+
+    fn secret_path(&self) -> PathBuf {
+        self.security.secret_file.clone()
+    }
+
+    fn needs_admin_lock(&self) -> bool {
+        self.state.locks_ports() || self.state.stage >= SecurityStage::Audit
+    }
+
+    fn is_settled(&self) -> bool {
+        self.settled.get().is_ok()
+    }
+}
+
+/// Waits until the node has all metadata that was committed before it started, and returns the source of that metadata.
+async fn wait_until_caught_up(controller: &SetOnce<Controller>, started: &SetOnce<Option<Broker>>) -> ImageReceiver {
+    match started.wait().await {
+        Some(broker) => {
+            broker.wait_until_caught_up().await;
+            broker.images()
+        }
+        None => controller.wait().await.watch_image(),
+    }
+}
+
+async fn wait_for_stage_above(images: Option<&mut ImageReceiver>, stage: SecurityStage) {
+    let Some(images) = images else { return pending().await };
+    if images.wait_for(|image| image.security_stage() > stage).await.is_err() {
+        pending().await // the node is stopping
+    }
+}
+
+/// Returns whether the cluster has no controller and no broker other than this node.
+fn is_only_node(controller: &Controller) -> bool {
+    let [voter] = &controller.voters()[..] else { return false };
+    controller.is_voter() && controller.image().nodes().iter().all(|node| node.id == voter.node)
+}
+
+/// Returns the hosts by which clients may reach this node, as far as the configuration shows them.
+fn configured_hosts(config: &NodeConfig) -> Vec<String> {
+    let listeners = config.listeners.iter().flat_map(|listener| listener.advertised.iter().chain([&listener.bind]));
+    let addresses = listeners.chain([&config.admin_listen]).filter(|address| !address.is_wildcard());
+    let local = ["localhost", "127.0.0.1", "::1"].into_iter().chain(config.hostname.as_deref());
+    let hosts = addresses.map(|address| address.host.as_str()).chain(local);
+    hosts.filter(|host| host.is_ascii() && !host.is_empty()).map(str::to_owned).collect()
+}

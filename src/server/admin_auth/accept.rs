@@ -1,0 +1,188 @@
+//! Accepts the connections of the admin port, detects TLS by the first byte, and serves HTTP/1 and HTTP/2 on them.
+//!
+//! A connection is on probation during its handshake and, if the port is locked, until a request has valid credentials.
+//! Such connections are limited in number and in time. A new one displaces an old one, so a flood of silent connections
+//! cannot keep an operator or a health probe out.
+//!
+//! TLS handshakes run on their own thread, because the admin port shares its thread with Raft.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
+
+use axum::Router;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use tokio::io::AsyncReadExt;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+use tower::ServiceExt;
+use tracing::warn;
+
+use super::credentials::{ConnectionInfo, Transport};
+use super::gate::AdminGate;
+use crate::base::executor::{LocalTaskFactory, Reactor};
+use crate::base::limits::{
+    ACCEPT_RETRY, ADMIN_CONNECTION_WINDOW_BYTES, ADMIN_LOGIN_TIMEOUT, MAX_ADMIN_HEADER_BYTES, MAX_ADMIN_STREAMS,
+    MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS,
+};
+use crate::base::network::{Connection, Listener};
+use crate::net::{tls, token_tls};
+
+struct Server {
+    gate: Arc<AdminGate>,
+    routes: Router,
+    /// Started by the first TLS connection.
+    handshakes: OnceLock<Arc<dyn Reactor>>,
+}
+
+/// Serves `routes` until the future is dropped, which closes all connections.
+pub(in crate::server) async fn serve(mut listener: Box<dyn Listener>, gate: Arc<AdminGate>, routes: Router) {
+    let server = Server { gate, routes, handshakes: OnceLock::new() };
+    let (mut connections, mut on_probation) = (FuturesUnordered::new(), VecDeque::new());
+    loop {
+        let mut accept = Box::pin(accept(&mut *listener));
+        let (connection, info) = loop {
+            tokio::select! {
+                biased;
+                Some(()) = connections.next() => {}
+                accepted = &mut accept => break accepted,
+            }
+        };
+        server.make_room(&mut on_probation);
+        on_probation.push_back(Arc::downgrade(&info));
+        connections.push(Box::pin(server.run(connection, info)));
+    }
+}
+
+async fn accept(listener: &mut dyn Listener) -> (Connection, Arc<ConnectionInfo>) {
+    loop {
+        match listener.accept().await.and_then(|connection| Ok((connection.peer_addr()?, connection))) {
+            Ok((address, connection)) => return (connection, Arc::new(ConnectionInfo::new(address))),
+            Err(error) => {
+                warn!(event = "admin.accept_failed", %error, "failed to accept a connection on the admin port");
+                sleep(ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+impl Server {
+    fn is_on_probation(&self, info: &ConnectionInfo) -> bool {
+        info.transport.get().is_none() || (self.gate.security.is_admin_locked() && !info.has_authenticated())
+    }
+
+    /// If too many connections are on probation, closes the oldest one from the address that has the most.
+    fn make_room(&self, on_probation: &mut VecDeque<Weak<ConnectionInfo>>) {
+        let live = on_probation.drain(..).filter_map(|info| info.upgrade());
+        let mut live: Vec<_> = live.filter(|info| self.is_on_probation(info)).collect();
+        if live.len() >= MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS {
+            let mut counts = BTreeMap::<IpAddr, usize>::new();
+            live.iter().for_each(|info| *counts.entry(info.address.ip()).or_default() += 1);
+            let oldest = live.iter().position(|info| counts.get(&info.address.ip()) == counts.values().max());
+            live.remove(oldest.unwrap_or(0)).evicted.notify_one();
+        }
+        on_probation.extend(live.iter().map(Arc::downgrade));
+    }
+
+    async fn run(&self, connection: Connection, info: Arc<ConnectionInfo>) {
+        tokio::select! {
+            biased;
+            () = info.evicted.notified() => {}
+            () = self.wait_for_failed_probation(&info) => {}
+            // An error only means that the client has gone away, or does not speak HTTP.
+            _ = Box::pin(self.serve_http(connection, &info)) => return,
+        }
+        self.gate.dropped_connections.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns once the connection has been on probation for too long. Locking the port starts a new probation.
+    async fn wait_for_failed_probation(&self, info: &ConnectionInfo) {
+        let mut lock = self.gate.security.watch_admin_lock();
+        while !info.has_authenticated() {
+            let was_locked = *lock.borrow();
+            sleep(ADMIN_LOGIN_TIMEOUT).await;
+            if info.transport.get().is_none() || (was_locked && self.is_on_probation(info)) {
+                return;
+            }
+            drop(lock.wait_for(|is_locked| *is_locked).await); // cannot fail, because the gate holds the sender
+        }
+        pending().await
+    }
+
+    async fn serve_http(&self, connection: Connection, info: &Arc<ConnectionInfo>) -> io::Result<()> {
+        let (connection, transport) = self.handshake(connection, info).await?;
+        info.transport.get_or_init(|| transport);
+        let (routes, info) = (self.routes.clone(), Arc::clone(info));
+        let service = service_fn(move |mut request: http::Request<Incoming>| {
+            request.extensions_mut().insert(Arc::clone(&info));
+            routes.clone().oneshot(request)
+        });
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder.http1().max_buf_size(MAX_ADMIN_HEADER_BYTES as usize);
+        builder
+            .http2()
+            .max_header_list_size(MAX_ADMIN_HEADER_BYTES)
+            .max_concurrent_streams(MAX_ADMIN_STREAMS)
+            .initial_connection_window_size(ADMIN_CONNECTION_WINDOW_BYTES);
+        builder.serve_connection(TokioIo::new(connection), service).await.map_err(io::Error::other)
+    }
+
+    async fn handshake(&self, connection: Connection, info: &ConnectionInfo) -> io::Result<(Connection, Transport)> {
+        let (first_byte, mut connection) = tls::peek(connection).await?;
+        match first_byte {
+            // A failure is not reported, because a command tries every token that it finds on its machine.
+            token_tls::FIRST_BYTE => {
+                connection.read_u8().await?;
+                Ok((self.accept_tls(connection, self.gate.token_tls()?).await?.0, Transport::Tls(None)))
+            }
+            tls::HANDSHAKE_BYTE => {
+                let accept = async {
+                    let mut config = ServerConfig::clone(&self.gate.tls.config());
+                    // gRPC clients insist on negotiating HTTP/2.
+                    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+                    let (connection, certificate) = self.accept_tls(connection, Arc::new(config)).await?;
+                    let principal = certificate.map(|it| self.gate.tls.principal(&it)).transpose();
+                    io::Result::Ok((connection, Transport::Tls(principal?)))
+                };
+                accept.await.inspect_err(|error| self.gate.record_failed_handshake(info.address, error))
+            }
+            _ => Ok((connection, Transport::Plaintext)),
+        }
+    }
+
+    /// Performs a TLS handshake on the handshake thread. Dropping the future closes the connection.
+    async fn accept_tls(
+        &self,
+        connection: Connection,
+        config: Arc<ServerConfig>,
+    ) -> io::Result<(Connection, Option<CertificateDer<'static>>)> {
+        let (detached, (mut sender, receiver)) = (connection.detach()?, oneshot::channel());
+        let handshake = async move {
+            let (connection, certificate) = tls::accept(detached.attach()?, config).await?;
+            io::Result::Ok((connection.detach()?, certificate))
+        };
+        let task: LocalTaskFactory = Box::new(move || {
+            Box::pin(async move {
+                let result = tokio::select! {
+                    biased;
+                    () = sender.closed() => return,
+                    result = Box::pin(handshake) => result,
+                };
+                drop(sender.send(result)); // the connection may have been evicted
+            })
+        });
+        self.handshakes.get_or_init(|| self.gate.world.executor.reactor("admin-tls")).run(task).await;
+        let (detached, certificate) = receiver.await.map_err(io::Error::other)??;
+        Ok((detached.attach()?, certificate))
+    }
+}

@@ -1,0 +1,83 @@
+//! The sender of an admin request, which the authentication layer adds to the request's extensions.
+
+use std::net::SocketAddr;
+
+use tonic::{Request, Status};
+
+use crate::metadata::Image;
+use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+use crate::metadata::security::AclVersion;
+use crate::security::Principal;
+use crate::server::authorizer::NodeAuthorizer;
+
+/// The sender of an admin request.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub principal: Principal,
+    pub address: SocketAddr,
+    /// Whether the caller has this node's `admin.token`, which makes it a super user.
+    pub is_local_operator: bool,
+    /// The ACLs that admitted the request, or `None` if they do not matter for this caller.
+    pub acl_version: Option<AclVersion>,
+    /// `None` if the caller may do everything, because it is the local operator or the port is not locked.
+    pub(super) authorizer: Option<NodeAuthorizer>,
+}
+
+impl Caller {
+    /// Returns the sender of a request. Fails if the request has bypassed the authentication layer.
+    pub(crate) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        let caller = request.extensions().get::<Self>().cloned();
+        caller.ok_or_else(|| Status::unauthenticated("the request has not been authenticated"))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn local_operator() -> Self {
+        let (principal, address) = (Principal::anonymous(), SocketAddr::from(([127, 0, 0, 1], 0)));
+        Self { principal, address, is_local_operator: true, acl_version: None, authorizer: None }
+    }
+
+    pub(super) fn is_super_user(&self) -> bool {
+        let is_listed =
+            |it: &NodeAuthorizer| it.policy(*it.watch_stage().borrow()).super_users.contains(self.principal.as_str());
+        self.is_local_operator || self.authorizer.as_ref().is_some_and(is_listed)
+    }
+
+    pub(super) fn depends_on_acls(&self) -> bool {
+        self.authorizer.as_ref().is_some_and(NodeAuthorizer::is_enabled) && !self.is_super_user()
+    }
+
+    /// Returns whether the caller has a permission, without logging a denial. Use it to filter results.
+    pub(crate) fn may(&self, image: &Image, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        self.authorizer.as_ref().is_none_or(|authorizer| {
+            authorizer.explain(image, &self.principal, self.address.ip(), operation, kind, name).is_allowed()
+        })
+    }
+
+    pub(crate) fn may_on_cluster(&self, image: &Image, operation: Operation) -> bool {
+        self.may(image, operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Fails with PERMISSION_DENIED, and logs the denial, unless the caller has a permission. An audit changes nothing.
+    pub(crate) fn require(
+        &self,
+        image: &Image,
+        operation: Operation,
+        kind: ResourceType,
+        name: &str,
+    ) -> Result<(), Status> {
+        let Self { principal, address, authorizer, .. } = self;
+        let allows = |it: &NodeAuthorizer| it.authorize_strictly(image, principal, address.ip(), operation, kind, name);
+        if authorizer.as_ref().is_none_or(allows) {
+            return Ok(());
+        }
+        let resource = match kind {
+            ResourceType::Cluster => "the cluster".to_owned(),
+            _ => format!("{} {}", format!("{kind:?}").to_lowercase(), name.escape_debug()),
+        };
+        Err(Status::permission_denied(format!("{principal} lacks the {operation:?} permission on {resource}")))
+    }
+
+    pub(crate) fn require_on_cluster(&self, image: &Image, operation: Operation) -> Result<(), Status> {
+        self.require(image, operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+}

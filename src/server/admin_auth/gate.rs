@@ -1,0 +1,241 @@
+//! Decides who the sender of an admin request is, and whether the permission table admits them.
+
+use std::fmt::Display;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rustls::ServerConfig;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use tracing::warn;
+
+use super::caller::Caller;
+use super::credentials::{Claim, Credentials, PasswordCache};
+use super::permissions::Access;
+use crate::base::World;
+use crate::base::limits::{ADMIN_FAILURE_LOG_INTERVAL, MAX_CONCURRENT_ADMIN_LOGINS};
+use crate::broker::Broker;
+use crate::config::listener::Protocol;
+use crate::config::{NodeConfig, Value, key};
+use crate::metadata::Image;
+use crate::net::tls::{ServerTls, TlsError};
+use crate::net::token_tls::{self, TOKEN_FILE};
+use crate::security::Principal;
+use crate::server::security::NodeSecurity;
+use crate::telemetry::Exposition;
+
+/// The user name under which the metadata log records commands that were sent with the local token.
+const LOCAL_OPERATOR: &str = "local-operator";
+
+/// The credentials and certificates with which the admin port checks its callers.
+pub struct AdminGate {
+    pub(super) world: World,
+    pub(super) security: NodeSecurity,
+    pub(super) tls: ServerTls,
+    token: String,
+    token_tls: OnceLock<Arc<ServerConfig>>,
+    /// The node's metadata and broker, once it has joined its cluster.
+    metadata: OnceLock<(watch::Receiver<Arc<Image>>, Option<Broker>)>,
+    passwords: PasswordCache,
+    running_logins: Semaphore,
+    failure_delay: Duration,
+    next_failure_log: Mutex<Instant>,
+    failed_logins: AtomicU64,
+    failed_handshakes: AtomicU64,
+    pub(super) dropped_connections: AtomicU64,
+}
+
+impl AdminGate {
+    /// Loads the port's certificate and creates a new local token. Fails if the TLS settings are invalid.
+    pub fn new(world: &World, config: &NodeConfig, security: NodeSecurity) -> Result<Self, TlsError> {
+        let settings = &config.settings;
+        // The port inherits `ssl.client.auth` only where that setting already identifies Kafka clients.
+        let is_set = |name| settings.setting(name).is_some_and(|setting| setting.value != Value::Unset);
+        let inherits_client_auth = config.listeners.iter().any(|listener| listener.protocol == Protocol::Ssl)
+            && (is_set("ssl.truststore.location") || is_set("ssl.truststore.certificates"));
+        let protocol = if inherits_client_auth { Protocol::Ssl } else { Protocol::SaslSsl };
+        let tls = ServerTls::new(world, settings, "ADMIN", protocol, security.certificate.clone())?;
+        let mut token = [0; 32];
+        world.entropy.fill(&mut token);
+        let delay_ms = settings.number(key!("connection.failed.authentication.delay.ms"));
+        Ok(Self {
+            world: world.clone(),
+            security,
+            tls,
+            token: URL_SAFE_NO_PAD.encode(token),
+            token_tls: OnceLock::new(),
+            metadata: OnceLock::new(),
+            passwords: PasswordCache::new(&*world.entropy),
+            running_logins: Semaphore::new(MAX_CONCURRENT_ADMIN_LOGINS),
+            failure_delay: Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0)),
+            next_failure_log: Mutex::new(Instant::now()),
+            failed_logins: AtomicU64::new(0),
+            failed_handshakes: AtomicU64::new(0),
+            dropped_connections: AtomicU64::new(0),
+        })
+    }
+
+    /// Writes the local token to the data directory. A failure is only logged, so that a node starts on a full disk.
+    ///
+    /// Each start replaces the token. While the node was down, another process may have listened on its port and
+    /// received the old token from a tool that does not verify the server.
+    pub fn save_token(&self, data_dir: &Path) {
+        if let Err(error) = self.world.disk.replace_private(&data_dir.join(TOKEN_FILE), self.token.as_bytes()) {
+            warn!(
+                event = "admin.token_not_saved",
+                %error,
+                "failed to write admin.token; commands on this machine need --command-config if the port is locked"
+            );
+        }
+    }
+
+    /// Returns the TLS settings with which the node proves that it knows its token.
+    pub(super) fn token_tls(&self) -> io::Result<Arc<ServerConfig>> {
+        if let Some(config) = self.token_tls.get() {
+            return Ok(Arc::clone(config));
+        }
+        let config = token_tls::server_config(&self.world, &self.token)?;
+        Ok(Arc::clone(self.token_tls.get_or_init(|| config)))
+    }
+
+    /// Makes the users and ACLs available. Until then, a locked port accepts only the local token.
+    pub(in crate::server) fn attach(&self, images: watch::Receiver<Arc<Image>>, broker: Option<Broker>) {
+        self.metadata.get_or_init(|| (images, broker));
+    }
+
+    pub(super) fn images(&self) -> Option<&watch::Receiver<Arc<Image>>> {
+        self.metadata.get().map(|(images, _)| images)
+    }
+
+    /// Returns the metadata, unless it is still being replayed and could contain a deleted user or lack a DENY.
+    fn image(&self) -> Result<Arc<Image>, Status> {
+        let image = self.metadata.get().and_then(|(images, broker)| {
+            Some(Arc::clone(&images.borrow())).filter(|image| has_loaded_metadata(image, broker.as_ref()))
+        });
+        image.ok_or_else(|| Status::unavailable("this node has not loaded its users yet, and accepts only admin.token"))
+    }
+
+    /// Authenticates a request, and checks the permission that the table requires for it.
+    pub(super) async fn admit(&self, claim: &Claim, access: Access) -> Result<Caller, Status> {
+        let Claim { connection, credentials } = claim;
+        let is_local_operator = matches!(credentials, Credentials::Token(token)
+            if verify_slices_are_equal(token.as_bytes(), self.token.as_bytes()).is_ok());
+        let caller = |principal, authorizer| Caller {
+            principal,
+            address: connection.address,
+            is_local_operator,
+            authorizer,
+            acl_version: None,
+        };
+        if is_local_operator {
+            connection.set_authenticated();
+            return Ok(caller(Principal::user(LOCAL_OPERATOR), None));
+        }
+        if !self.security.is_admin_locked() {
+            return Ok(caller(Principal::anonymous(), None));
+        }
+        let mut caller = caller(self.authenticate(claim).await?, Some(self.security.authorizer.clone()));
+        connection.set_authenticated();
+        let image = self.image()?;
+        caller.acl_version = caller.depends_on_acls().then(|| image.acl_version());
+        match access {
+            Access::Open | Access::PerResource => {}
+            Access::Cluster(operation) => caller.require_on_cluster(&image, operation)?,
+            Access::SuperUser if caller.is_super_user() => {}
+            Access::SuperUser => {
+                let (principal, address) = (&caller.principal, caller.address);
+                if self.may_log_failure() {
+                    warn!(event = "admin.super_user_required", %principal, %address, "rejected an admin request");
+                }
+                let hint = "run the command on the node's machine, or as a user that `super.users` lists";
+                return Err(Status::permission_denied(format!("{principal} is not a super user\nhint: {hint}")));
+            }
+        }
+        Ok(caller)
+    }
+
+    async fn authenticate(&self, Claim { connection, credentials }: &Claim) -> Result<Principal, Status> {
+        let busy = |_| Status::unavailable("too many requests on this connection are waiting for a login");
+        let waiting = (!connection.has_authenticated()).then(|| connection.waiting_logins.try_acquire());
+        let (_waiting, _turn) = (waiting.transpose().map_err(busy)?, connection.login_turn.lock().await);
+        let outcome = match credentials {
+            Credentials::Missing => return Err(Status::unauthenticated("this admin port requires credentials")),
+            Credentials::Unusable(reason) => Err(*reason),
+            Credentials::Certificate(principal) => Ok(principal.clone()),
+            Credentials::Password { user, password } => {
+                self.verify_password(user, password).await?.ok_or("the user name or password is wrong")
+            }
+            Credentials::Token(token) => {
+                let _running = self.running_logins.acquire().await;
+                self.security.logins.verify_token(token).await.ok_or("the token is invalid or has expired")
+            }
+        };
+        if let Err(reason) = outcome {
+            self.failed_logins.fetch_add(1, Ordering::Relaxed);
+            if self.may_log_failure() {
+                // The user name is not logged, because people type their password there by mistake.
+                let address = connection.address;
+                warn!(event = "admin.login_failed", %address, reason, "rejected the credentials of an admin request");
+            }
+            sleep(self.failure_delay).await;
+        }
+        outcome.map_err(Status::unauthenticated)
+    }
+
+    async fn verify_password(&self, user: &str, password: &str) -> Result<Option<Principal>, Status> {
+        if !self.passwords.contains(self.image()?.users(), user, password) {
+            let _running = self.running_logins.acquire().await;
+            let image = self.image()?;
+            if self.security.logins.verify_password(&image, user, password).await.is_none() {
+                return Ok(None);
+            }
+            self.passwords.insert(image.users(), user, password);
+        }
+        // The user may have been changed during the check.
+        Ok(self.passwords.contains(self.image()?.users(), user, password).then(|| Principal::user(user)))
+    }
+
+    pub(super) fn record_failed_handshake(&self, address: SocketAddr, error: &dyn Display) {
+        self.failed_handshakes.fetch_add(1, Ordering::Relaxed);
+        if self.may_log_failure() {
+            warn!(event = "admin.handshake_failed", %address, %error, "a TLS handshake failed on the admin port");
+        }
+    }
+
+    fn may_log_failure(&self) -> bool {
+        let (now, mut next) = (Instant::now(), self.next_failure_log.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_due = now >= *next;
+        if is_due {
+            *next = now + ADMIN_FAILURE_LOG_INTERVAL;
+        }
+        is_due
+    }
+
+    pub(in crate::server) fn write_metrics(&self, out: &mut Exposition) {
+        let is_locked = u8::from(self.security.is_admin_locked());
+        out.gauge("dohle_admin_locked", "1 if the admin port requires credentials.").value(is_locked);
+        out.counter("dohle_admin_failed_logins_total", "Admin requests with wrong credentials.")
+            .value(self.failed_logins.load(Ordering::Relaxed));
+        out.counter("dohle_admin_failed_handshakes_total", "Failed TLS handshakes on the admin port.")
+            .value(self.failed_handshakes.load(Ordering::Relaxed));
+        out.counter(
+            "dohle_admin_dropped_connections_total",
+            "Admin connections closed for not authenticating in time.",
+        )
+        .value(self.dropped_connections.load(Ordering::Relaxed));
+    }
+}
+
+/// Returns whether the image is recent. A starting broker's is not until it includes the broker's own registration.
+pub(in crate::server) fn has_loaded_metadata(image: &Image, broker: Option<&Broker>) -> bool {
+    let has_replayed = |broker: &Broker| broker.epoch().is_some_and(|it| image.applied().0.cast_signed() >= it.0);
+    image.cluster().id.is_some() && broker.is_none_or(has_replayed)
+}

@@ -1,0 +1,145 @@
+//! Ends an open admin request as soon as its sender would no longer be admitted.
+//!
+//! The request body is guarded too. Otherwise a sender could start a request, wait until the port is locked or the
+//! permission is revoked, and only then send the body.
+
+use std::future::pending;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use http::HeaderMap;
+use hyper::body::{Frame, SizeHint};
+use tokio::sync::watch;
+use tokio::task::unconstrained;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::caller::Caller;
+use super::credentials::Claim;
+use super::gate::AdminGate;
+use super::permissions::Access;
+use crate::base::executor::BoxFuture;
+use crate::base::limits::ADMIN_STREAM_RECHECK;
+use crate::metadata::Image;
+
+/// Everything that is needed to check a request again.
+#[derive(Clone)]
+pub(super) struct Recheck {
+    gate: Arc<AdminGate>,
+    claim: Arc<Claim>,
+    access: Access,
+    lock: watch::Receiver<bool>,
+    images: Option<watch::Receiver<Arc<Image>>>,
+    /// Whether the handler was told to check permissions. `None` before the first check.
+    is_restricted: Option<bool>,
+}
+
+impl Recheck {
+    pub fn new(gate: Arc<AdminGate>, claim: Claim, access: Access) -> Self {
+        let (lock, images) = (gate.security.watch_admin_lock(), gate.images().cloned());
+        Self { gate, claim: Arc::new(claim), access, lock, images, is_restricted: None }
+    }
+
+    pub async fn admit(&mut self) -> Result<Caller, Status> {
+        self.ignore_past_changes();
+        let caller = self.gate.admit(&self.claim, self.access).await?;
+        let is_restricted = caller.authorizer.is_some();
+        if !*self.is_restricted.get_or_insert(is_restricted) && is_restricted {
+            return Err(Status::unauthenticated("the admin port was locked during the request; send it again"));
+        }
+        Ok(caller)
+    }
+
+    fn ignore_past_changes(&mut self) {
+        self.lock.mark_unchanged();
+        self.images.iter_mut().for_each(watch::Receiver::mark_unchanged);
+    }
+
+    pub fn guard_request(self, body: Body) -> Body {
+        Body::new(GuardedBody { body, is_response: false, is_checking: false, step: Some(self.wait_for_change()) })
+    }
+
+    /// Guards a response. A request that has revoked its own sender's access still reports its success.
+    pub fn guard_response(mut self, body: Body) -> Body {
+        self.ignore_past_changes();
+        Body::new(GuardedBody { body, is_response: true, is_checking: false, step: Some(self.wait_for_change()) })
+    }
+
+    fn wait_for_change(mut self) -> Step {
+        let timer = sleep(ADMIN_STREAM_RECHECK);
+        // Without `unconstrained`, tokio may report no change merely because the task has run for long enough.
+        Box::pin(unconstrained(async move {
+            // While the port is open, the metadata cannot change the outcome.
+            let images = self.images.as_mut().filter(|_| self.is_restricted == Some(true));
+            let image_change = async {
+                let Some(images) = images else { return pending().await };
+                images.changed().await
+            };
+            tokio::select! {
+                biased;
+                Ok(()) = self.lock.changed() => {}
+                Ok(()) = image_change => {}
+                () = timer => {}
+            }
+            Ok(self)
+        }))
+    }
+
+    fn check(mut self) -> Step {
+        Box::pin(async move {
+            self.admit().await?;
+            Ok(self)
+        })
+    }
+}
+
+type Step = BoxFuture<'static, Result<Recheck, Status>>;
+
+/// A body that alternates between waiting for a change and checking the sender. It passes nothing on during a check.
+struct GuardedBody {
+    body: Body,
+    is_response: bool,
+    is_checking: bool,
+    /// `None` once a check has failed.
+    step: Option<Step>,
+}
+
+impl HttpBody for GuardedBody {
+    type Data = Bytes;
+    type Error = axum::BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        while let Some(step) = &mut self.step {
+            match step.as_mut().poll(cx) {
+                Poll::Pending if self.is_checking => return Poll::Pending,
+                Poll::Pending => return Pin::new(&mut self.body).poll_frame(cx).map_err(Into::into),
+                Poll::Ready(Ok(recheck)) => {
+                    self.is_checking = !self.is_checking;
+                    self.step = Some(if self.is_checking { recheck.check() } else { recheck.wait_for_change() });
+                }
+                Poll::Ready(Err(status)) => {
+                    self.step = None;
+                    let mut trailers = HeaderMap::new();
+                    let has_trailers = self.is_response && status.add_header(&mut trailers).is_ok();
+                    return Poll::Ready(Some(if has_trailers {
+                        Ok(Frame::trailers(trailers))
+                    } else {
+                        Err(status.into())
+                    }));
+                }
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,265 @@
+//! The authorizer of a node, which its Kafka and admin ports share.
+//!
+//! `security/authorizer.rs` evaluates the ACLs. This module decides whether the result is enforced, and reports denials
+//! (`denials.rs`). The mode follows from `authorizer.class.name` and from the node's security stage:
+//!
+//! | Stage | Without `authorizer.class.name` | With it |
+//! |---|---|---|
+//! | before `Audit` | off | enforced |
+//! | `Audit`, `ClientTlsRequired` | audited: denials are reported, and the access is allowed | enforced |
+//! | `Locked` | enforced | enforced |
+
+mod denials;
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::warn;
+
+use self::denials::Denials;
+pub use self::denials::{Access, MissingAccess};
+use crate::config::{ResolvedConfig, key};
+use crate::metadata::Image;
+use crate::metadata::acls::{Acl, Acls, CLUSTER_NAME, Effect, Operation, ResourceType};
+use crate::metadata::security::{ADMIN_USER, SecurityStage};
+use crate::security::Principal;
+use crate::security::authorizer::{Decision, Policy};
+use crate::telemetry::Exposition;
+
+/// A node's authorizer. Clones share the same state.
+#[derive(Clone)]
+pub struct NodeAuthorizer(Arc<AuthorizerState>);
+
+struct AuthorizerState {
+    /// Whether `authorizer.class.name` is set.
+    is_configured: bool,
+    /// The policy from the node's settings.
+    configured: Policy,
+    /// The policy from the `Audit` stage on, in which the `admin` user is a super user too.
+    secured: Policy,
+    stage: watch::Receiver<SecurityStage>,
+    denials: Mutex<Denials>,
+}
+
+/// What happens to an access that the ACLs do not allow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AuthorizerMode {
+    /// ACLs are not evaluated.
+    Off,
+    /// The denial is reported, but the access is allowed.
+    Audited,
+    Enforced,
+}
+
+impl NodeAuthorizer {
+    pub fn new(settings: &ResolvedConfig, stage: watch::Receiver<SecurityStage>) -> Self {
+        let is_configured = !settings.text(key!("authorizer.class.name")).is_empty();
+        Self::with_policy(is_configured, Policy::new(settings), stage)
+    }
+
+    pub(crate) fn with_policy(is_configured: bool, configured: Policy, stage: watch::Receiver<SecurityStage>) -> Self {
+        let mut secured = configured.clone();
+        secured.super_users.insert(Principal::user(ADMIN_USER).as_str().to_owned());
+        Self(Arc::new(AuthorizerState { is_configured, configured, secured, stage, denials: Mutex::default() }))
+    }
+
+    /// Returns whether ACLs are evaluated, which includes an audit.
+    pub fn is_enabled(&self) -> bool {
+        self.mode(self.stage()) != AuthorizerMode::Off
+    }
+
+    /// Returns whether an access that the ACLs do not allow is rejected. This is false during an audit.
+    pub fn is_enforced(&self) -> bool {
+        self.mode(self.stage()) == AuthorizerMode::Enforced
+    }
+
+    /// Returns whether the principal may do everything, whatever the ACLs say.
+    pub(crate) fn is_super_user(&self, principal: &Principal) -> bool {
+        self.policy(self.stage()).super_users.contains(principal.as_str())
+    }
+
+    /// Returns whether the access may proceed. A denial is logged and counted, even if an audit lets it proceed.
+    pub fn authorize(
+        &self,
+        image: &Image,
+        principal: &Principal,
+        address: IpAddr,
+        operation: Operation,
+        resource_type: ResourceType,
+        name: &str,
+    ) -> bool {
+        let is_allowed = self.explain(image, principal, address, operation, resource_type, name).is_allowed();
+        let is_enforced = self.is_enforced();
+        if !is_allowed {
+            self.report_denial(principal, address, operation, resource_type, name, is_enforced);
+        }
+        is_allowed || !is_enforced
+    }
+
+    /// Like [`Self::authorize`], but also rejects the access during an audit. Changes to users, ACLs, quotas and broker
+    /// settings need this check, or any client could give itself access that outlasts the audit.
+    pub fn authorize_strictly(
+        &self,
+        image: &Image,
+        principal: &Principal,
+        address: IpAddr,
+        operation: Operation,
+        resource_type: ResourceType,
+        name: &str,
+    ) -> bool {
+        let is_allowed = self.explain(image, principal, address, operation, resource_type, name).is_allowed();
+        if !is_allowed {
+            self.report_denial(principal, address, operation, resource_type, name, true);
+        }
+        is_allowed
+    }
+
+    /// Returns the rule that decides about the access, without reporting a denial. An audit does not affect the result.
+    pub fn explain(
+        &self,
+        image: &Image,
+        principal: &Principal,
+        address: IpAddr,
+        operation: Operation,
+        resource_type: ResourceType,
+        name: &str,
+    ) -> Decision {
+        let stage = self.stage();
+        match self.mode(stage) {
+            AuthorizerMode::Off => Decision::NoAuthorizer,
+            _ => self.policy(stage).decide(image.acls(), principal, address, operation, resource_type, name),
+        }
+    }
+
+    /// Returns the accesses that this node has denied, or would have denied without an audit, in sorted order.
+    /// Call [`Self::forget_granted`] first to omit those that the ACLs allow by now.
+    pub fn missing(&self) -> Vec<MissingAccess> {
+        self.denials().missing()
+    }
+
+    /// Returns how many denials were left out of [`Self::missing`] since it last had room, because it is bounded.
+    pub fn unlisted_denials(&self) -> u64 {
+        self.denials().unlisted()
+    }
+
+    /// Removes the accesses that the ACLs in `image` allow from [`Self::missing`], which makes room for others.
+    pub fn forget_granted(&self, image: &Image) {
+        let policy = self.policy(self.stage());
+        let granted = self.missing().into_iter().filter(|missing| is_granted(policy, image.acls(), missing));
+        let granted: Vec<Access> = granted.map(|missing| missing.access).collect();
+        self.denials().forget(&granted);
+    }
+
+    /// Removes the accesses of clients that have not logged in from [`Self::missing`].
+    pub(crate) fn forget_anonymous(&self) {
+        let accesses = self.missing().into_iter().map(|missing| missing.access);
+        let anonymous: Vec<Access> = accesses.filter(|access| access.principal == Principal::anonymous()).collect();
+        self.denials().forget(&anonymous);
+    }
+
+    /// Logs a warning for each setting that leaves the cluster open to everyone, or closed to its operators.
+    pub(crate) fn warn_about_policy(&self, image: &Image) {
+        let policy = self.policy(self.stage());
+        if !self.is_enabled() {
+            if !policy.super_users.is_empty() {
+                warn!(
+                    event = "authorizer.not_enabled",
+                    "super.users is set, but every client has full access; set authorizer.class.name"
+                );
+            }
+            return;
+        }
+        if policy.super_users.contains(Principal::anonymous().as_str()) {
+            warn!(
+                event = "authorizer.anonymous_super_user",
+                "super.users contains User:ANONYMOUS, so every unauthenticated client has full access"
+            );
+        }
+        if !has_administrator(policy, image.acls()) {
+            warn!(
+                event = "authorizer.no_administrator",
+                "no super user or ACL allows ALTER on the cluster, so no client can manage ACLs; set super.users"
+            );
+        }
+    }
+
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        let counts = self.denials().counts();
+        let mut denied = out.counter(
+            "dohle_authorization_denials_total",
+            "Accesses that the ACLs did not allow. `enforced` is false for those that an audit let through.",
+        );
+        for ((resource_type, operation, is_enforced), count) in counts {
+            let labels: [(_, &dyn std::fmt::Display); 3] =
+                [("resource_type", &resource_type), ("operation", &operation), ("enforced", &is_enforced)];
+            denied.sample(&labels, count);
+        }
+    }
+
+    pub(crate) fn watch_stage(&self) -> watch::Receiver<SecurityStage> {
+        self.0.stage.clone()
+    }
+
+    pub(crate) fn mode(&self, stage: SecurityStage) -> AuthorizerMode {
+        if self.0.is_configured || stage == SecurityStage::Locked {
+            AuthorizerMode::Enforced
+        } else if stage >= SecurityStage::Audit {
+            AuthorizerMode::Audited
+        } else {
+            AuthorizerMode::Off
+        }
+    }
+
+    pub(crate) fn policy(&self, stage: SecurityStage) -> &Policy {
+        if stage >= SecurityStage::Audit { &self.0.secured } else { &self.0.configured }
+    }
+
+    /// Logs, counts and lists a denial.
+    pub(crate) fn report_denial(
+        &self,
+        principal: &Principal,
+        address: IpAddr,
+        operation: Operation,
+        resource_type: ResourceType,
+        name: &str,
+        is_enforced: bool,
+    ) {
+        let access = Access { principal: principal.clone(), resource_type, name: name.to_owned(), operation };
+        let address = address.to_canonical();
+        let suppressed = self.denials().record(&access, address, is_enforced, Instant::now());
+        if let Some(suppressed) = suppressed {
+            access.log_denial(address, is_enforced, suppressed);
+        }
+    }
+
+    fn stage(&self) -> SecurityStage {
+        *self.0.stage.borrow()
+    }
+
+    fn denials(&self) -> MutexGuard<'_, Denials> {
+        self.0.denials.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether the ACLs now allow an access that was denied.
+fn is_granted(policy: &Policy, acls: &Acls, MissingAccess { access, address, .. }: &MissingAccess) -> bool {
+    let Access { principal, resource_type, name, operation } = access;
+    policy.decide(acls, principal, *address, *operation, *resource_type, name).is_allowed()
+        || (*operation == Operation::IdempotentWrite
+            && policy.allows_any(acls, principal, *address, Operation::Write, ResourceType::Topic))
+}
+
+/// Returns whether some principal may alter the cluster, which is the permission to change ACLs.
+fn has_administrator(policy: &Policy, acls: &Acls) -> bool {
+    let covers_cluster = |acl: &&Acl| acl.resource_type == ResourceType::Cluster && acl.covers(CLUSTER_NAME);
+    let allows_alter =
+        |acl: &Acl| acl.effect == Effect::Allow && matches!(acl.operation, Operation::Alter | Operation::All);
+    !policy.super_users.is_empty()
+        || acls.iter().filter(covers_cluster).any(allows_alter)
+        || (policy.allow_if_no_acl && acls.iter().find(covers_cluster).is_none())
+}
+
+#[cfg(test)]
+mod tests;

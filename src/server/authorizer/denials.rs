@@ -1,0 +1,130 @@
+//! Counts denied accesses, limits how often they are logged, and lists them for `dohle acl missing`.
+//!
+//! Clients choose the resource names and retry quickly, so both the list and the log rate are bounded. The counters are
+//! always exact.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::base::limits::{
+    DENIAL_LOG_INTERVAL, MAX_LOGGED_DENIALS, MAX_LOGGED_NAME_CHARS, MAX_MISSING_ACCESS_BYTES, MAX_MISSING_ACCESSES,
+};
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::security::Principal;
+
+/// An operation of a principal on a resource.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Access {
+    pub principal: Principal,
+    pub resource_type: ResourceType,
+    pub name: String,
+    pub operation: Operation,
+}
+
+/// An access that the ACLs did not allow.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MissingAccess {
+    pub access: Access,
+    /// The client's address in the latest attempt.
+    pub address: IpAddr,
+    /// The number of denied attempts.
+    pub count: u64,
+}
+
+/// The number of denials by resource type, operation and whether they were enforced.
+type DenialCounts = BTreeMap<(ResourceType, Operation, bool), u64>;
+
+/// The denials of one node.
+#[derive(Default)]
+pub(super) struct Denials {
+    counts: DenialCounts,
+    listed: BTreeMap<Access, Attempts>,
+    /// The number of denials that did not fit in `listed`.
+    unlisted: u64,
+    /// The start of the current logging interval, and the number of lines logged in it.
+    interval: Option<(Instant, usize)>,
+    /// The number of denials since the last one that was logged.
+    suppressed: u64,
+}
+
+/// The denied attempts of one access.
+struct Attempts {
+    address: IpAddr,
+    count: u64,
+    logged_at: Option<Instant>,
+}
+
+impl Denials {
+    /// Records a denial. If it should be logged, returns the number of denials that were not logged since the last one.
+    pub(super) fn record(&mut self, access: &Access, address: IpAddr, is_enforced: bool, now: Instant) -> Option<u64> {
+        *self.counts.entry((access.resource_type, access.operation, is_enforced)).or_default() += 1;
+        let is_small = access.name.len() + access.principal.as_str().len() <= MAX_MISSING_ACCESS_BYTES;
+        if is_small && self.listed.len() < MAX_MISSING_ACCESSES && !self.listed.contains_key(access) {
+            self.listed.insert(access.clone(), Attempts { address, count: 0, logged_at: None });
+        }
+        let mut unlisted = Attempts { address, count: 0, logged_at: None };
+        let attempts = self.listed.get_mut(access).unwrap_or(&mut unlisted);
+        attempts.address = address;
+        attempts.count += 1;
+
+        let is_recent = |time: Instant| now.duration_since(time) < DENIAL_LOG_INTERVAL;
+        let (start, lines) = self.interval.filter(|(start, _)| is_recent(*start)).unwrap_or((now, 0));
+        let should_log = lines < MAX_LOGGED_DENIALS && !attempts.logged_at.is_some_and(is_recent);
+        if should_log {
+            attempts.logged_at = Some(now);
+            self.interval = Some((start, lines + 1));
+        }
+        self.unlisted += unlisted.count;
+        self.suppressed += u64::from(!should_log);
+        should_log.then(|| std::mem::take(&mut self.suppressed))
+    }
+
+    pub(super) fn missing(&self) -> Vec<MissingAccess> {
+        let to_missing = |(access, &Attempts { address, count, .. }): (&Access, &Attempts)| MissingAccess {
+            access: access.clone(),
+            address,
+            count,
+        };
+        self.listed.iter().map(to_missing).collect()
+    }
+
+    pub(super) fn unlisted(&self) -> u64 {
+        self.unlisted
+    }
+
+    /// Removes accesses from the list. Unlisted accesses then get another chance, so their count starts over.
+    pub(super) fn forget(&mut self, accesses: &[Access]) {
+        for access in accesses {
+            self.listed.remove(access);
+            self.unlisted = 0;
+        }
+    }
+
+    pub(super) fn counts(&self) -> DenialCounts {
+        self.counts.clone()
+    }
+}
+
+impl Access {
+    pub(super) fn log_denial(&self, address: IpAddr, is_enforced: bool, suppressed: u64) {
+        let Self { principal, resource_type, name, operation } = self;
+        let name: String = name.escape_debug().take(MAX_LOGGED_NAME_CHARS).collect();
+        let resource = format!("{resource_type}:{name}");
+        if is_enforced {
+            warn!(
+                event = "authorizer.denied",
+                %principal, %address, %operation, %resource, suppressed,
+                "denied an operation that no ACL allows"
+            );
+        } else {
+            warn!(
+                event = "authorizer.would_deny",
+                %principal, %address, %operation, %resource, suppressed,
+                "allowed an operation that will be denied after the audit"
+            );
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! SaslAuthenticate (36), versions 0-2. Continues a re-authentication (KIP-368). A connection's first login never gets
+//! here: `sasl/first_login.rs` handles it.
+//!
+//! Errors:
+//! - ILLEGAL_SASL_STATE if no re-authentication is in progress.
+//! - SASL_AUTHENTICATION_FAILED if the credentials are invalid, or if the principal or the mechanism has changed. The
+//!   connection is then closed.
+
+use std::rc::Rc;
+
+use crate::server::kafka::auth::Permission;
+use crate::server::kafka::request::context::RequestContext;
+use crate::wire::ErrorCode;
+use crate::wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+
+pub(crate) const NEEDS: Permission = Permission::Public;
+
+pub(crate) async fn handle(context: Rc<RequestContext>, request: SaslAuthenticateRequest) -> SaslAuthenticateResponse {
+    let response = match &context.client.sasl {
+        Some(session) => session.authenticate(&request.auth_bytes).await,
+        None => None,
+    };
+    response.unwrap_or_else(|| SaslAuthenticateResponse {
+        error_code: ErrorCode::IllegalSaslState,
+        error_message: Some("No SASL exchange is in progress on this connection.".into()),
+        ..Default::default()
+    })
+}

@@ -1,0 +1,25 @@
+//! SaslHandshake (17), versions 0-1. Starts a re-authentication (KIP-368). A connection's first handshake never gets
+//! here: `sasl/first_login.rs` handles it.
+//!
+//! Errors:
+//! - ILLEGAL_SASL_STATE if the listener does not use SASL, if the session never expires, if the previous
+//!   re-authentication started less than a second ago, or for version 0.
+//! - UNSUPPORTED_SASL_MECHANISM if the mechanism is not enabled. The connection is then closed.
+
+use std::rc::Rc;
+
+use crate::server::kafka::auth::Permission;
+use crate::server::kafka::request::context::RequestContext;
+use crate::wire::ErrorCode;
+use crate::wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
+
+pub(crate) const NEEDS: Permission = Permission::Public;
+
+pub(crate) async fn handle(context: Rc<RequestContext>, request: SaslHandshakeRequest) -> SaslHandshakeResponse {
+    let client = &context.client;
+    let response = match client.sasl.as_ref().filter(|_| context.version() >= 1) {
+        Some(session) => session.handshake(&client.listener_context, client.address, &request.mechanism).await,
+        None => None,
+    };
+    response.unwrap_or_else(|| SaslHandshakeResponse { error_code: ErrorCode::IllegalSaslState, ..Default::default() })
+}

@@ -1,0 +1,246 @@
+//! Checks the permissions of one connection against the broker's current ACLs.
+//!
+//! Decisions are cached. Each check first looks for a new metadata image or security stage, which costs two atomic
+//! loads, so a revocation applies as soon as the broker has published it. Without an authorizer, a check is one branch.
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+use tokio::sync::watch;
+
+use crate::base::limits::MAX_DECISION_CACHE_BYTES;
+use crate::coordinator::group::TopicFilter;
+use crate::metadata::Image;
+use crate::metadata::acls::{Acls, CLUSTER_NAME, Operation, ResourceType};
+use crate::metadata::security::SecurityStage;
+use crate::security::Principal;
+use crate::server::authorizer::{AuthorizerMode, NodeAuthorizer};
+
+/// The approximate memory that a cache entry needs in addition to its name.
+const CACHE_ENTRY_BYTES: usize = 64;
+
+/// A resource that a request names. ACLs refer to topics by name, so an id must be resolved with a `MetadataView`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Resource<'a> {
+    Topic(&'a str),
+    Group(&'a str),
+    TransactionalId(&'a str),
+    Cluster,
+}
+
+/// The permissions of one client connection.
+pub struct ClientAccess {
+    authorizer: NodeAuthorizer,
+    principal: Principal,
+    address: IpAddr,
+    /// The mode at the last [`Self::refresh`].
+    mode: Cell<AuthorizerMode>,
+    cache: RefCell<DecisionCache>,
+}
+
+/// The decisions for one principal, with the stage and the ACLs that they are based on.
+struct DecisionCache {
+    stages: watch::Receiver<SecurityStage>,
+    images: watch::Receiver<Arc<Image>>,
+    stage: SecurityStage,
+    acls: Arc<Acls>,
+    by_name: BTreeMap<Box<str>, Decisions>,
+    bytes: usize,
+    can_write_any_topic: Option<bool>,
+}
+
+/// The decisions for the resources of one name, as sets with a bit for each pair of resource type and operation.
+#[derive(Default)]
+struct Decisions {
+    known: u128,
+    allowed: u128,
+}
+
+/// Identifies the stage and the ACLs that decisions are based on. Versions of different connections can be compared.
+pub(crate) struct AccessVersion(SecurityStage, Weak<Acls>);
+
+impl PartialEq for AccessVersion {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0 && self.1.ptr_eq(&other.1)
+    }
+}
+
+impl<'a> Resource<'a> {
+    fn type_and_name(self) -> (ResourceType, &'a str) {
+        match self {
+            Self::Topic(name) => (ResourceType::Topic, name),
+            Self::Group(name) => (ResourceType::Group, name),
+            Self::TransactionalId(name) => (ResourceType::TransactionalId, name),
+            Self::Cluster => (ResourceType::Cluster, CLUSTER_NAME),
+        }
+    }
+}
+
+impl ClientAccess {
+    pub fn new(
+        authorizer: NodeAuthorizer,
+        mut images: watch::Receiver<Arc<Image>>,
+        principal: Principal,
+        address: IpAddr,
+    ) -> Self {
+        let mut stages = authorizer.watch_stage();
+        let stage = *stages.borrow_and_update();
+        let acls = Arc::clone(images.borrow_and_update().acls());
+        let cache = DecisionCache {
+            stages,
+            images,
+            stage,
+            acls,
+            by_name: BTreeMap::new(),
+            bytes: 0,
+            can_write_any_topic: None,
+        };
+        Self { mode: Cell::new(authorizer.mode(stage)), authorizer, principal, address, cache: RefCell::new(cache) }
+    }
+
+    pub(crate) fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
+    /// Picks up a new security stage, which may have enabled the authorizer. Every request calls this first.
+    pub(crate) fn refresh(&self) {
+        let cache = &mut *self.cache.borrow_mut();
+        if cache.stages.has_changed().unwrap_or(true) {
+            let stage = *cache.stages.borrow_and_update();
+            if stage != cache.stage {
+                cache.stage = stage;
+                cache.clear();
+                self.mode.set(self.authorizer.mode(stage));
+            }
+        }
+    }
+
+    /// Returns whether ACLs are evaluated, which includes an audit.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.mode.get() != AuthorizerMode::Off
+    }
+
+    pub(crate) fn is_enforced(&self) -> bool {
+        self.mode.get() == AuthorizerMode::Enforced
+    }
+
+    /// Returns whether an access that the client has asked for may proceed, and reports it if the ACLs deny it.
+    pub(super) fn check(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        // Broker settings and quotas outlast an audit, so they are protected during it.
+        let is_strict = || operation == Operation::AlterConfigs && resource == Resource::Cluster;
+        !self.is_enabled() || self.check_and_report(operation, resource, is_strict())
+    }
+
+    /// Like [`Self::check`], but also rejects the access during an audit.
+    pub(super) fn check_strictly(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.refresh();
+        !self.is_enabled() || self.check_and_report(operation, resource, true)
+    }
+
+    /// Like [`Self::check`], but reports nothing. This is for filtering what the client has not asked for by name.
+    pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        // A listing visits every resource once, so it would only flush the cache.
+        !self.is_enabled() || self.decide(operation, resource, false) || !self.is_enforced()
+    }
+
+    /// Returns what the ACLs say, even during an audit, and reports nothing. If either of two permissions is enough,
+    /// test the first one with this function and check the second one, so that an audit lists the second as missing.
+    pub(crate) fn is_granted(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        !self.is_enabled() || self.decide(operation, resource, true)
+    }
+
+    /// Returns whether the ACLs let the client write to at least one topic.
+    pub(crate) fn can_write_any_topic(&self) -> bool {
+        if !self.is_enabled() {
+            return true;
+        }
+        let cache = &mut *self.current();
+        let (policy, acls) = (self.authorizer.policy(cache.stage), &cache.acls);
+        let evaluate = || policy.allows_any(acls, &self.principal, self.address, Operation::Write, ResourceType::Topic);
+        *cache.can_write_any_topic.get_or_insert_with(evaluate)
+    }
+
+    /// Returns a value that changes whenever the client's permissions may have. `None` without an authorizer.
+    pub(crate) fn version(&self) -> Option<AccessVersion> {
+        let cache = self.is_enabled().then(|| self.current())?;
+        Some(AccessVersion(cache.stage, Arc::downgrade(&cache.acls)))
+    }
+
+    /// Returns the filter for the topics that a pattern subscription of this client may match, if it needs one.
+    pub(crate) fn topic_filter(&self) -> Option<TopicFilter> {
+        self.is_enforced().then(|| -> TopicFilter {
+            let (authorizer, principal, address) = (self.authorizer.clone(), self.principal.clone(), self.address);
+            Arc::new(move |image: &Image, topic: &str| {
+                authorizer
+                    .explain(image, &principal, address, Operation::Describe, ResourceType::Topic, topic)
+                    .is_allowed()
+            })
+        })
+    }
+
+    fn check_and_report(&self, operation: Operation, resource: Resource<'_>, is_strict: bool) -> bool {
+        if self.decide(operation, resource, true) {
+            return true;
+        }
+        let is_enforced = is_strict || self.is_enforced();
+        let (resource_type, name) = resource.type_and_name();
+        self.authorizer.report_denial(&self.principal, self.address, operation, resource_type, name, is_enforced);
+        !is_enforced
+    }
+
+    fn decide(&self, operation: Operation, resource: Resource<'_>, should_cache: bool) -> bool {
+        let (resource_type, name) = resource.type_and_name();
+        let bit = 1_u128 << (resource_type as u8 * 16 + operation as u8); // the codes are below 8 and below 16
+        let mut cache = self.current();
+        if let Some(decisions) = cache.by_name.get(name).filter(|decisions| decisions.known & bit != 0) {
+            return decisions.allowed & bit != 0;
+        }
+        let policy = self.authorizer.policy(cache.stage);
+        let decision = policy.decide(&cache.acls, &self.principal, self.address, operation, resource_type, name);
+        if should_cache {
+            cache.insert(name, bit, decision.is_allowed());
+        }
+        decision.is_allowed()
+    }
+
+    /// Returns the cache, after emptying it if the stage or the ACLs have changed.
+    fn current(&self) -> RefMut<'_, DecisionCache> {
+        self.refresh();
+        let mut cache = self.cache.borrow_mut();
+        if cache.images.has_changed().unwrap_or(true) {
+            let acls = Arc::clone(cache.images.borrow_and_update().acls());
+            if !Arc::ptr_eq(&acls, &cache.acls) {
+                cache.acls = acls;
+                cache.clear();
+            }
+        }
+        cache
+    }
+}
+
+impl DecisionCache {
+    fn insert(&mut self, name: &str, bit: u128, is_allowed: bool) {
+        let bytes = if self.by_name.contains_key(name) { 0 } else { name.len() + CACHE_ENTRY_BYTES };
+        if bytes > MAX_DECISION_CACHE_BYTES {
+            return;
+        }
+        if self.bytes + bytes > MAX_DECISION_CACHE_BYTES {
+            self.clear();
+        }
+        self.bytes += bytes;
+        let decisions = self.by_name.entry(name.into()).or_default();
+        decisions.known |= bit;
+        decisions.allowed |= if is_allowed { bit } else { 0 };
+    }
+
+    fn clear(&mut self) {
+        self.by_name.clear();
+        self.bytes = 0;
+        self.can_write_any_topic = None;
+    }
+}
+
+#[cfg(test)]
+mod tests;

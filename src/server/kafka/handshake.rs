@@ -1,0 +1,79 @@
+//! Runs TLS and SASL on a new connection, before it is served.
+//!
+//! Handshakes run on their own reactor, so that their cryptography does not delay established connections. They have a
+//! time limit and their own slots, so clients without credentials cannot exhaust `max.connections`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::time::timeout;
+
+use super::listener_context::ListenerContext;
+use super::sasl::{self, session::SaslSession};
+use super::transport::disconnect::DisconnectReason;
+use crate::base::limits::MAX_STARTUP_HOLD;
+use crate::base::network::Connection;
+use crate::config::listener::Protocol;
+use crate::metadata::security::SecurityStage;
+use crate::net::tls::{self, ServerTls};
+use crate::security::Principal;
+
+/// What a handshake has established about a client.
+pub(super) enum Identity {
+    /// A client without TLS or SASL, on a `PLAINTEXT` listener.
+    Plaintext,
+    /// A client of an `SSL` listener. It is anonymous if it presented no certificate.
+    Tls(Principal),
+    Sasl(SaslSession),
+}
+
+/// Returns the stage that applies to clients. The node's saved stage can lag the metadata for a moment.
+pub(super) fn current_stage(context: &ListenerContext) -> SecurityStage {
+    let saved = *context.security.stage.borrow();
+    saved.max(context.raw_broker().image().security_stage())
+}
+
+/// Waits for current metadata. Without it, the broker would reject new users and report topics as missing.
+pub(super) async fn wait_for_metadata(context: &ListenerContext) -> Result<(), DisconnectReason> {
+    let caught_up = timeout(MAX_STARTUP_HOLD, context.raw_broker().wait_until_caught_up()).await;
+    caught_up.map_err(|_| DisconnectReason::NoMetadata)
+}
+
+/// Authenticates a client as its listener requires. A `PLAINTEXT` listener gets here only in a secured cluster, where
+/// it speaks `SASL_SSL` and, during an audit, also plaintext.
+pub(super) async fn negotiate(
+    stream: Connection,
+    from: SocketAddr,
+    context: &Arc<ListenerContext>,
+    protocol: Protocol,
+    server_tls: Option<&ServerTls>,
+) -> Result<(Connection, Identity), DisconnectReason> {
+    wait_for_metadata(context).await?;
+    // The later steps are boxed, so that a silent client does not occupy the memory for them.
+    let (first_byte, mut stream) = tls::peek(stream).await?;
+    if protocol != Protocol::SaslPlaintext {
+        if first_byte != tls::HANDSHAKE_BYTE {
+            let is_allowed =
+                protocol == Protocol::Plaintext && current_stage(context) < SecurityStage::ClientTlsRequired;
+            return if is_allowed { Ok((stream, Identity::Plaintext)) } else { Err(DisconnectReason::TlsRequired) };
+        }
+        let server_tls = server_tls.ok_or_else(|| tls_failure(io::Error::other("the TLS settings are invalid")))?;
+        let certificate;
+        (stream, certificate) = Box::pin(tls::accept(stream, server_tls.config())).await.map_err(tls_failure)?;
+        if protocol == Protocol::Ssl {
+            let principal = certificate.map(|certificate| server_tls.principal(&certificate)).transpose();
+            return Ok((stream, Identity::Tls(principal.map_err(tls_failure)?.unwrap_or_else(Principal::anonymous))));
+        }
+    }
+    let session = Box::pin(sasl::authenticate(&mut stream, context, from)).await;
+    let session = session.inspect_err(|_| stream.notify_close())?;
+    Ok((stream, Identity::Sasl(session)))
+}
+
+fn tls_failure(error: io::Error) -> DisconnectReason {
+    match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::Other => DisconnectReason::TlsFailed(error),
+        _ => DisconnectReason::Io(error),
+    }
+}

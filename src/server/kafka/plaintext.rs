@@ -1,0 +1,133 @@
+//! Records the clients of `PLAINTEXT` listeners, so that an operator knows who must still move to TLS.
+//!
+//! A connection is recorded once, at its first request. This also happens in an open cluster, because connections can
+//! be much older than the decision to secure it.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::base::limits::{MAX_PLAINTEXT_CLIENT_ID_CHARS, MAX_PLAINTEXT_CLIENTS};
+use crate::wire::RequestHeader;
+
+/// How long a client is still listed after it has disconnected. Some clients connect only briefly.
+const RETENTION: Duration = Duration::from_secs(60);
+
+/// The client id under which clients are counted when the list is full.
+const OVERFLOW_ID: &str = "(others)";
+
+/// A client that uses plaintext now, or did so within the last minute.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PlaintextClient {
+    /// The client id, shortened and with control characters escaped.
+    pub client_id: String,
+    pub address: IpAddr,
+    /// The number of open connections, which is 0 if the client has disconnected.
+    pub connections: usize,
+}
+
+/// The plaintext clients of a broker. Clones share the list.
+#[derive(Clone, Default)]
+pub(crate) struct PlaintextClients(Arc<Mutex<BTreeMap<ClientKey, Usage>>>);
+
+type ClientKey = (String, IpAddr);
+
+struct Usage {
+    connections: usize,
+    last_seen: Instant,
+}
+
+/// A connection's share of the list. Dropping it records that the connection has closed.
+pub(crate) struct PlaintextConnection {
+    clients: PlaintextClients,
+    address: IpAddr,
+    key: Option<ClientKey>,
+}
+
+impl PlaintextClients {
+    pub fn track(&self, address: IpAddr) -> PlaintextConnection {
+        PlaintextConnection { clients: self.clone(), address: address.to_canonical(), key: None }
+    }
+
+    pub fn list(&self) -> Vec<PlaintextClient> {
+        let mut clients = self.lock();
+        clients.retain(|_, usage| usage.connections > 0 || usage.last_seen.elapsed() < RETENTION);
+        let describe = |((client_id, address), usage): (&ClientKey, &Usage)| PlaintextClient {
+            client_id: client_id.clone(),
+            address: *address,
+            connections: usage.connections,
+        };
+        clients.iter().map(describe).collect()
+    }
+
+    /// Counts a connection, and returns the key under which it was counted.
+    fn add(&self, mut key: ClientKey) -> ClientKey {
+        let mut clients = self.lock();
+        if clients.len() >= MAX_PLAINTEXT_CLIENTS && !clients.contains_key(&key) {
+            match clients.iter().find(|(_, usage)| usage.connections == 0).map(|(key, _)| key.clone()) {
+                Some(disconnected) => drop(clients.remove(&disconnected)),
+                None => key = (OVERFLOW_ID.to_owned(), Ipv4Addr::UNSPECIFIED.into()),
+            }
+        }
+        clients.entry(key.clone()).or_insert(Usage { connections: 0, last_seen: Instant::now() }).connections += 1;
+        key
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ClientKey, Usage>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PlaintextConnection {
+    /// Records the client if this is its first request.
+    pub fn on_request(&mut self, frame: &Bytes) {
+        if self.key.is_none() {
+            let client_id = RequestHeader::decode(frame.clone()).ok().and_then(|(header, _)| header.client_id);
+            let client_id = client_id.as_deref().unwrap_or_default().escape_debug();
+            self.key = Some(self.clients.add((client_id.take(MAX_PLAINTEXT_CLIENT_ID_CHARS).collect(), self.address)));
+        }
+    }
+}
+
+impl Drop for PlaintextConnection {
+    fn drop(&mut self) {
+        let Some(key) = &self.key else { return };
+        if let Some(usage) = self.clients.lock().get_mut(key) {
+            *usage = Usage { connections: usage.connections - 1, last_seen: Instant::now() };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connect(clients: &PlaintextClients, client_id: &str) -> PlaintextConnection {
+        let mut frame = vec![0, 18, 0, 0, 0, 0, 0, 1, 0, u8::try_from(client_id.len()).unwrap()]; // ApiVersions v0
+        frame.extend(client_id.as_bytes());
+        let mut connection = clients.track(Ipv4Addr::LOCALHOST.into());
+        (0..2).for_each(|_| connection.on_request(&frame.clone().into()));
+        connection
+    }
+
+    #[test]
+    fn counts_each_connection_once_and_remembers_closed_ones() {
+        let clients = PlaintextClients::default();
+        let _open = [connect(&clients, "billing"), connect(&clients, "billing")];
+        drop(connect(&clients, "cron\n"));
+        let counts: Vec<_> = clients.list().into_iter().map(|client| (client.client_id, client.connections)).collect();
+        assert_eq!(counts, [("billing".to_owned(), 2), ("cron\\n".to_owned(), 0)]);
+    }
+
+    #[test]
+    fn full_list_still_counts_every_connection() {
+        let clients = PlaintextClients::default();
+        let open: Vec<_> = (0..2 * MAX_PLAINTEXT_CLIENTS).map(|index| connect(&clients, &index.to_string())).collect();
+        assert_eq!(clients.list().len(), MAX_PLAINTEXT_CLIENTS + 1);
+        assert_eq!(clients.list().iter().map(|client| client.connections).sum::<usize>(), open.len());
+    }
+}

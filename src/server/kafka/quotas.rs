@@ -1,0 +1,472 @@
+//! Enforces client quotas by throttling connections (KIP-219).
+//!
+//! A client that has exceeded a quota still gets its response at once, with `throttle_time_ms` set. Its connection is
+//! then *muted*: no further request is taken from it for that long. This also slows clients that ignore the field, and
+//! producers with acks=0, which get no response.
+//!
+//! | Quota | Charged | When exceeded |
+//! |---|---|---|
+//! | `producer_byte_rate` | each Produce request's size, on arrival | muted |
+//! | `consumer_byte_rate` | each Fetch response's size | the next fetch returns no data; muted |
+//! | `request_percentage` | the reactor time that the connection uses | muted |
+//! | `controller_mutation_rate` | partitions created or deleted | THROTTLING_QUOTA_EXCEEDED (KIP-599); muted |
+//!
+//! A client could escape muting by sending each request on a new connection. The first request that a connection
+//! charges to a quota is therefore *held* until the quota's earlier debt is paid.
+//!
+//! `security/quota.rs` selects the quotas and keeps their balances.
+
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Context;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tracing::info;
+
+use super::request::api_error::ApiError;
+use super::transport::disconnect::DisconnectReason;
+use crate::base::limits::{MAX_PARTITIONS_PER_REQUEST, MAX_QUOTA_HOLD, THROTTLE_LOG_INTERVAL};
+use crate::config::{ResolvedConfig, key};
+use crate::metadata::quotas::QuotaKind::{ConsumerByteRate, ControllerMutationRate};
+use crate::metadata::quotas::QuotaKind::{ProducerByteRate, RequestPercentage};
+use crate::metadata::quotas::{QuotaKind, Quotas};
+use crate::security::Principal;
+use crate::security::quota::{self, Buckets, Limit, TokenBucket, Windows};
+use crate::wire::{ApiKey, ErrorCode, RequestHeader, Text};
+
+/// Smaller debts cannot be reported in `throttle_time_ms`, so they are carried over to the next request.
+const MIN_THROTTLE: Duration = Duration::from_millis(1);
+
+/// The client quotas of one broker. Clones share their state.
+#[derive(Clone)]
+pub struct ClientQuotas(Arc<Shared>);
+
+struct Shared {
+    /// Whether any quota is configured. Requests check nothing else while it is false.
+    is_enabled: AtomicBool,
+    quotas: watch::Sender<Arc<Quotas>>,
+    windows: Windows,
+    mutation_windows: Windows,
+    /// The origin of the buckets' times.
+    started_at: Instant,
+    buckets: Mutex<Buckets>,
+    throttling: Mutex<Vec<Throttling>>,
+}
+
+/// How much one kind of quota has throttled clients.
+#[derive(Clone)]
+pub(crate) struct Throttling {
+    pub kind: QuotaKind,
+    pub count: u64,
+    pub total: Duration,
+    logged_at: Option<Instant>,
+}
+
+impl ClientQuotas {
+    pub(crate) fn new(settings: &ResolvedConfig) -> Self {
+        let windows =
+            |count, seconds| Windows { count: settings.number(count) as f64, seconds: settings.number(seconds) as f64 };
+        let unused = |kind: &QuotaKind| Throttling { kind: *kind, count: 0, total: Duration::ZERO, logged_at: None };
+        Self(Arc::new(Shared {
+            is_enabled: AtomicBool::new(false),
+            quotas: watch::Sender::new(Arc::default()),
+            windows: windows(key!("quota.window.num"), key!("quota.window.size.seconds")),
+            mutation_windows: windows(
+                key!("controller.quota.window.num"),
+                key!("controller.quota.window.size.seconds"),
+            ),
+            started_at: Instant::now(),
+            buckets: Mutex::default(),
+            throttling: Mutex::new(QuotaKind::VALUES.iter().map(unused).collect()),
+        }))
+    }
+
+    /// Applies the quotas of a new metadata image to all connections, including those that are muted.
+    pub(crate) fn set(&self, quotas: &Arc<Quotas>) {
+        if Arc::ptr_eq(&self.0.quotas.borrow(), quotas) {
+            return;
+        }
+        if quotas.is_empty() {
+            *lock(&self.0.buckets) = Buckets::default();
+        }
+        self.0.is_enabled.store(!quotas.is_empty(), Ordering::Relaxed);
+        self.0.quotas.send_replace(Arc::clone(quotas));
+    }
+
+    /// Returns the number of quota values that are in effect.
+    pub(crate) fn configured(&self) -> usize {
+        self.0.quotas.borrow().len()
+    }
+
+    pub(crate) fn bucket_count(&self) -> usize {
+        lock(&self.0.buckets).len()
+    }
+
+    pub(crate) fn throttling(&self) -> Vec<Throttling> {
+        lock(&self.0.throttling).clone()
+    }
+
+    fn account(&self, quotas: &Quotas, kind: QuotaKind, user: &str, client_id: &str) -> Option<Account> {
+        let quota = quota::select(quotas, kind, user, client_id)?;
+        let windows = if kind == ControllerMutationRate { self.0.mutation_windows } else { self.0.windows };
+        let limit = Limit::new(kind, quota.value, windows);
+        let bucket = lock(&self.0.buckets).get(&quota, limit, self.0.started_at.elapsed());
+        Some(Account { kind, bucket, limit })
+    }
+
+    fn record_throttle(&self, kind: QuotaKind, principal: &Principal, client_id: &str, time: Duration) {
+        let mut all = lock(&self.0.throttling);
+        let Some(throttling) = all.iter_mut().find(|throttling| throttling.kind == kind) else { return };
+        throttling.count += 1;
+        throttling.total = throttling.total.saturating_add(time);
+        if throttling.logged_at.is_some_and(|logged_at| logged_at.elapsed() < THROTTLE_LOG_INTERVAL) {
+            return;
+        }
+        throttling.logged_at = Some(Instant::now());
+        drop(all);
+        info!(
+            event = "kafka.client_throttled",
+            quota = kind.name(),
+            %principal,
+            client_id = %quota::shorten(client_id).escape_debug(),
+            throttle_ms = time.as_millis() as u64,
+            "throttled a client that exceeded its quota"
+        );
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The quota enforcement of one connection.
+pub(crate) struct Throttle {
+    quotas: ClientQuotas,
+    /// Absent while the cluster has no quotas.
+    meter: RefCell<Option<Box<Meter>>>,
+}
+
+impl Throttle {
+    pub fn new(quotas: ClientQuotas) -> Self {
+        Self { quotas, meter: RefCell::default() }
+    }
+
+    /// Charges a request that has arrived, and returns whether it may be handled now. If not, the connection is muted,
+    /// and must offer the same request again afterwards.
+    #[inline]
+    pub fn admit(&self, principal: &Principal, frame: &Bytes) -> Result<bool, DisconnectReason> {
+        let mut meter = self.meter.borrow_mut();
+        if !self.quotas.0.is_enabled.load(Ordering::Relaxed) {
+            *meter = None;
+            return Ok(true);
+        }
+        meter.get_or_insert_with(|| Box::new(Meter::new(self.quotas.clone(), principal.clone()))).admit(frame)
+    }
+
+    #[inline]
+    pub fn is_muted(&self) -> bool {
+        self.meter.borrow().as_ref().is_some_and(|meter| meter.muted_until.is_some())
+    }
+
+    /// Starts measuring reactor time. Called whenever the connection's task wakes up.
+    #[inline]
+    pub fn resume(&self) {
+        self.with_meter(Meter::start_clock);
+    }
+
+    /// Stops measuring reactor time. If the connection is muted, arranges for its task to wake up when that ends.
+    #[inline]
+    pub fn suspend(&self, cx: &mut Context<'_>) {
+        if let Some(meter) = &mut *self.meter.borrow_mut() {
+            meter.suspend(cx);
+        }
+    }
+
+    /// Returns the `throttle_time_ms` for a response that is about to be sent: how long the connection stays muted.
+    #[inline]
+    pub fn throttle_time_ms(&self) -> i32 {
+        self.with_meter(Meter::throttle_time_ms).unwrap_or(0)
+    }
+
+    /// Returns the most that one fetch should return, so that a consumer gets a steady flow instead of rare bursts.
+    #[inline]
+    pub fn max_fetch_bytes(&self) -> usize {
+        let limit = self.with_meter(|meter| Some(meter.account(ConsumerByteRate)?.limit));
+        limit.flatten().map_or(usize::MAX, |limit| limit.initial as usize)
+    }
+
+    /// Mutes the connection if earlier fetches have exceeded the quota. If so, the response must contain no data.
+    #[inline]
+    pub fn throttle_fetch(&self) -> bool {
+        self.with_meter(|meter| meter.mute(ConsumerByteRate, meter.charge(ConsumerByteRate, 0.0))).unwrap_or(false)
+    }
+
+    #[inline]
+    pub fn charge_fetch(&self, bytes: usize) {
+        self.with_meter(|meter| meter.charge(ConsumerByteRate, bytes as f64));
+    }
+
+    /// Charges the partitions that each item creates or deletes. Once the quota is exceeded, replaces the remaining
+    /// items with errors, unless the request's version is too old for that.
+    pub fn admit_mutations<T>(
+        &self,
+        header: &RequestHeader,
+        items: &mut [Result<T, ApiError>],
+        partitions: impl Fn(&T) -> usize,
+    ) -> Mutations {
+        let is_strict = !is_permissive_mutation(header);
+        let mut mutations = Mutations { charged: Vec::new(), must_mute: !is_strict };
+        self.with_meter(|meter| {
+            for item in items {
+                let Ok(admitted) = item else { continue };
+                let cost = partitions(admitted).min(MAX_PARTITIONS_PER_REQUEST) as f64;
+                if is_strict && cost > 0.0 && !meter.charge(ControllerMutationRate, 0.0).is_zero() {
+                    let code = ErrorCode::ThrottlingQuotaExceeded;
+                    *item = Err(ApiError::new(code, code.message()));
+                    // A client that only asked for metadata must be able to go on producing to its other topics.
+                    mutations.must_mute = header.api != ApiKey::Metadata;
+                } else {
+                    meter.charge(ControllerMutationRate, cost);
+                    mutations.charged.push(cost);
+                }
+            }
+        });
+        mutations
+    }
+
+    /// Refunds the mutations that the controller has rejected, and mutes the connection if the quota is still exceeded.
+    /// `decided` has one result for each admitted item.
+    pub fn settle_mutations<D>(
+        &self,
+        mutations: Mutations,
+        decided: Result<&Vec<D>, &ApiError>,
+        is_rejected: impl Fn(&D) -> bool,
+    ) {
+        self.with_meter(|meter| {
+            let charged = mutations.charged.iter();
+            let refund: f64 = match decided {
+                Ok(decided) => charged.zip(decided).filter(|(_, it)| is_rejected(it)).map(|(cost, _)| cost).sum(),
+                Err(error) if error.code == ErrorCode::RequestTimedOut => 0.0, // the command may still be applied
+                Err(_) => charged.sum(),
+            };
+            let debt = meter.charge(ControllerMutationRate, -refund);
+            if mutations.must_mute {
+                meter.mute(ControllerMutationRate, debt);
+            }
+        });
+    }
+
+    #[inline]
+    fn with_meter<R>(&self, act: impl FnOnce(&mut Meter) -> R) -> Option<R> {
+        let mut meter = self.meter.borrow_mut();
+        let meter = meter.as_deref_mut()?;
+        meter.apply_changes();
+        Some(act(meter))
+    }
+}
+
+/// The mutations of one request that were charged before the controller decided on them.
+#[must_use]
+pub(crate) struct Mutations {
+    charged: Vec<f64>,
+    must_mute: bool,
+}
+
+/// Returns whether a request creates or deletes partitions in a version that predates THROTTLING_QUOTA_EXCEEDED.
+fn is_permissive_mutation(header: &RequestHeader) -> bool {
+    match header.api {
+        ApiKey::CreateTopics => header.version < 6,
+        ApiKey::DeleteTopics => header.version < 5,
+        ApiKey::CreatePartitions => header.version < 3,
+        _ => false,
+    }
+}
+
+/// A quota that applies to a connection, and the bucket that it is charged to.
+struct Account {
+    kind: QuotaKind,
+    bucket: Arc<TokenBucket>,
+    limit: Limit,
+}
+
+/// The state of a connection in a cluster that has quotas.
+struct Meter {
+    quotas: ClientQuotas,
+    changes: watch::Receiver<Arc<Quotas>>,
+    principal: Principal,
+    /// The client id of the latest request, or `None` before the first one.
+    client_id: Option<Text>,
+    accounts: Vec<Account>,
+    /// The kinds of quota for which this connection has already had its first request.
+    used: Vec<QuotaKind>,
+    /// Whether the next request was charged already, and has been held since.
+    is_holding: bool,
+    /// The start of the reactor time that has not been charged yet.
+    running_since: Option<Instant>,
+    muted_until: Option<Instant>,
+    /// Completes when the muting ends or the quotas change.
+    alarm: Option<LocalBoxFuture<'static, ()>>,
+}
+
+impl Meter {
+    fn new(quotas: ClientQuotas, principal: Principal) -> Self {
+        Self {
+            changes: quotas.0.quotas.subscribe(),
+            quotas,
+            principal,
+            client_id: None,
+            accounts: Vec::new(),
+            used: Vec::new(),
+            is_holding: false,
+            running_since: None,
+            muted_until: None,
+            alarm: None,
+        }
+    }
+
+    fn admit(&mut self, frame: &Bytes) -> Result<bool, DisconnectReason> {
+        if std::mem::take(&mut self.is_holding) {
+            return Ok(true);
+        }
+        let header = RequestHeader::decode(frame.clone()).ok().map(|(header, _)| header);
+        let client_id = header.as_ref().and_then(|header| header.client_id.clone()).unwrap_or_default();
+        if self.client_id.as_ref() != Some(&client_id) {
+            self.client_id = Some(client_id.detached());
+            self.used.clear();
+            self.open_accounts();
+        }
+        self.apply_changes();
+        let is_produce = header.as_ref().is_some_and(|header| header.api == ApiKey::Produce);
+        self.hold_if_first(RequestPercentage)?;
+        if header.as_ref().is_some_and(is_permissive_mutation) {
+            self.hold_if_first(ControllerMutationRate)?;
+        }
+        if is_produce {
+            self.hold_if_first(ProducerByteRate)?;
+            let debt = self.charge(ProducerByteRate, frame.len() as f64);
+            if !self.is_holding {
+                self.mute(ProducerByteRate, debt);
+            }
+        }
+        if !self.is_holding {
+            self.throttle_reactor_time(); // requests without a response must be throttled too
+        }
+        Ok(!self.is_holding)
+    }
+
+    /// Holds the request if it is the connection's first for this kind of quota, and other connections left a debt.
+    fn hold_if_first(&mut self, kind: QuotaKind) -> Result<(), DisconnectReason> {
+        if self.used.contains(&kind) {
+            return Ok(());
+        }
+        self.used.push(kind);
+        let debt = self.charge(kind, 0.0);
+        self.is_holding |= self.mute(kind, debt);
+        if debt > MAX_QUOTA_HOLD { Err(DisconnectReason::QuotaExceeded { quota: kind.name() }) } else { Ok(()) }
+    }
+
+    fn open_accounts(&mut self) {
+        let quotas = Arc::clone(&self.changes.borrow_and_update());
+        let (user, client_id) = (self.principal.name(), self.client_id.as_deref().unwrap_or_default());
+        let accounts = QuotaKind::VALUES.iter().filter_map(|kind| self.quotas.account(&quotas, *kind, user, client_id));
+        self.accounts = accounts.collect();
+        self.start_clock();
+    }
+
+    /// Switches to the current quotas. Unmutes the connection if its own have changed, because the muting was
+    /// calculated from the old ones. Any remaining debt throttles its next request.
+    fn apply_changes(&mut self) {
+        if !self.changes.has_changed().unwrap_or(false) {
+            return;
+        }
+        let limits = |meter: &Self| meter.accounts.iter().map(|it| (it.kind, it.limit)).collect::<Vec<_>>();
+        let before = limits(self);
+        self.open_accounts();
+        if limits(self) != before {
+            self.muted_until = None;
+        }
+    }
+
+    fn account(&self, kind: QuotaKind) -> Option<&Account> {
+        self.accounts.iter().find(|account| account.kind == kind)
+    }
+
+    /// Charges a quota, and returns its debt if that is large enough to throttle.
+    fn charge(&self, kind: QuotaKind, amount: f64) -> Duration {
+        let Some(account) = self.account(kind) else { return Duration::ZERO };
+        let debt = account.bucket.charge(account.limit, amount, self.quotas.0.started_at.elapsed());
+        if debt < MIN_THROTTLE { Duration::ZERO } else { debt }
+    }
+
+    /// Mutes the connection for at least `debt`. Returns whether there is a debt.
+    fn mute(&mut self, kind: QuotaKind, debt: Duration) -> bool {
+        if debt.is_zero() {
+            return false;
+        }
+        let now = Instant::now();
+        let added = (now + debt).saturating_duration_since(self.muted_until.map_or(now, |until| until.max(now)));
+        self.muted_until = self.muted_until.max(Some(now + debt));
+        if added >= MIN_THROTTLE {
+            self.quotas.record_throttle(kind, &self.principal, self.client_id.as_deref().unwrap_or_default(), added);
+        }
+        true
+    }
+
+    fn start_clock(&mut self) {
+        if self.account(RequestPercentage).is_some() {
+            self.running_since.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// Charges the reactor time used so far, and returns the debt.
+    fn stop_clock(&mut self) -> Duration {
+        let elapsed = self.running_since.take().map(|since| since.elapsed().as_secs_f64());
+        elapsed.map_or(Duration::ZERO, |seconds| self.charge(RequestPercentage, seconds))
+    }
+
+    /// Mutes the connection if it has used too much reactor time.
+    fn throttle_reactor_time(&mut self) {
+        let debt = self.stop_clock();
+        self.mute(RequestPercentage, debt);
+        self.start_clock();
+    }
+
+    fn throttle_time_ms(&mut self) -> i32 {
+        self.throttle_reactor_time();
+        let Some(until) = self.muted_until else { return 0 };
+        let ms = until.saturating_duration_since(Instant::now()).as_micros().div_ceil(1_000);
+        i32::try_from(ms).unwrap_or(i32::MAX).max(1)
+    }
+
+    fn suspend(&mut self, cx: &mut Context<'_>) {
+        while let Some(until) = self.muted_until {
+            let alarm = self.alarm.get_or_insert_with(|| Box::pin(wait_for_unmute(until, self.changes.clone())));
+            if alarm.as_mut().poll(cx).is_pending() {
+                break;
+            }
+            self.alarm = None;
+            self.apply_changes();
+            self.muted_until = self.muted_until.filter(|until| *until > Instant::now());
+            if self.muted_until.is_none() {
+                cx.waker().wake_by_ref();
+            }
+        }
+        self.stop_clock();
+    }
+}
+
+async fn wait_for_unmute(until: Instant, mut changes: watch::Receiver<Arc<Quotas>>) {
+    tokio::select! {
+        biased;
+        _ = changes.changed() => {}
+        () = sleep_until(until) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests;

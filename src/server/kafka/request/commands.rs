@@ -1,0 +1,76 @@
+//! Ensures that a request which changes metadata is authorized with the current ACLs.
+//!
+//! Kafka forwards such a request and authorizes it on the controller. Dohle authorizes it on the broker, whose metadata
+//! can lag. Two steps give the same result:
+//!
+//! 1. The broker catches up before it runs the handler, so a permission that was just granted is never missed.
+//! 2. The command carries the version of the ACLs, and the controller rejects it if they have changed since. The broker
+//!    then starts again at step 1, so a revoked permission is never used, even if step 1 timed out.
+//!
+//! Neither step is needed for a super user. Step 1 is also skipped while the node has no authorizer.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::api_error::ApiError;
+use super::context::{AclCheck, RequestContext};
+use crate::base::limits::{MAX_COMMAND_TIMEOUT, REAUTHORIZATION_TIMEOUT};
+use crate::broker::SubmitError;
+use crate::controller::{Command, RejectionCode, Reply};
+use crate::metadata::record::RecordOrigin;
+use crate::server::kafka::auth::Authorized;
+
+impl RequestContext {
+    /// Runs a handler that submits a command, and runs it again if the ACLs changed in the meantime. The handler must
+    /// have no effect before its command that would be harmful to repeat.
+    pub(crate) async fn run_with_current_acls<R: Clone, F: Future>(
+        self: &Rc<Self>,
+        request: R,
+        handle: impl Fn(Rc<Self>, R) -> F,
+    ) -> F::Output {
+        let deadline = Instant::now() + REAUTHORIZATION_TIMEOUT;
+        if self.listener_context().security.authorizer.is_enabled() && !self.is_super_user() {
+            self.sync_metadata().await;
+        }
+        loop {
+            self.record_acl_version();
+            let response = handle(Rc::clone(self), request.clone()).await;
+            if self.acl_check.get() != AclCheck::Stale || Instant::now() >= deadline || !self.sync_metadata().await {
+                return response;
+            }
+        }
+    }
+
+    /// Records the version of the ACLs for [`Self::submit`]. Call this before authorizing the request.
+    pub(crate) fn record_acl_version(&self) {
+        self.acl_check.set(AclCheck::Started(self.listener_context().raw_broker().image().acl_version()));
+    }
+
+    /// Submits a command to the active controller. If none is active, waits up to the client's timeout for one.
+    pub(crate) async fn submit(&self, command: &Command, _: Authorized, timeout_ms: i32) -> Result<Reply, ApiError> {
+        let broker = self.listener_context().raw_broker();
+        let acl_version = match self.acl_check.get() {
+            AclCheck::Started(version) => version,
+            AclCheck::NotStarted | AclCheck::Stale => broker.image().acl_version(),
+        };
+        let origin = RecordOrigin {
+            principal: self.client.principal().as_str().to_owned(),
+            api: self.header.api.name().to_owned(),
+            client_id: self.client_id().to_owned(),
+            record_count: 0,
+            acl_version: (!self.is_super_user()).then_some(acl_version),
+        };
+        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
+        let reply = broker.submit(command, &origin, timeout).await;
+        if matches!(&reply, Err(SubmitError::Rejected(rejection)) if rejection.code == RejectionCode::StaleAcls) {
+            self.acl_check.set(AclCheck::Stale);
+        }
+        Ok(reply?)
+    }
+
+    fn is_super_user(&self) -> bool {
+        self.listener_context().security.authorizer.is_super_user(self.client.principal())
+    }
+}

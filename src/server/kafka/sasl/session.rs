@@ -1,0 +1,140 @@
+//! The session of a client that has logged in: its expiry, and its renewal by re-authentication (KIP-368).
+//!
+//! Once a session has expired, only SASL requests may be in flight. Any other request closes the connection, whether it
+//! arrives later or was already waiting. An idle connection stays open, because clients re-authenticate only when they
+//! next have something to send.
+
+use std::cell::{Cell, RefCell};
+use std::future::{pending, poll_fn};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::exchange::{Exchange, Login, Step};
+use crate::base::limits::MIN_REAUTHENTICATION_INTERVAL;
+use crate::security::Principal;
+use crate::server::kafka::listener_context::ListenerContext;
+use crate::server::kafka::metrics::LoginEvent;
+use crate::server::kafka::transport::disconnect::DisconnectReason;
+use crate::server::kafka::transport::response_queue::ResponseQueue;
+use crate::wire::ApiKey;
+use crate::wire::messages::sasl_authenticate::SaslAuthenticateResponse;
+use crate::wire::messages::sasl_handshake::SaslHandshakeResponse;
+
+/// The SASL state of one connection.
+///
+/// The connection polls its waiting responses one at a time and in order, so the async methods never overlap.
+pub(crate) struct SaslSession {
+    login: RefCell<Login>,
+    /// The re-authentication that is in progress.
+    exchange: Cell<Option<Box<Exchange>>>,
+    last_renewal_start: Cell<Option<Instant>>,
+    /// Set once a re-authentication has failed. The connection closes after it has sent that response.
+    has_failed: Cell<bool>,
+    /// Wakes the connection if the session expires while a request is waiting.
+    timer: RefCell<Option<Pin<Box<Sleep>>>>,
+}
+
+impl SaslSession {
+    pub(super) fn new(login: Login) -> Self {
+        let (exchange, last_renewal_start, has_failed, timer) = Default::default();
+        Self { login: RefCell::new(login), exchange, last_renewal_start, has_failed, timer }
+    }
+
+    /// Returns the client's principal, which never changes.
+    pub fn principal(&self) -> Principal {
+        self.login.borrow().principal.clone()
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.has_failed.get()
+    }
+
+    /// Returns an error if the connection must close instead of working on the requests in `responses`.
+    pub fn check(&self, context: &ListenerContext, responses: &ResponseQueue) -> Result<(), DisconnectReason> {
+        if self.has_failed() {
+            return Err(DisconnectReason::LoginFailed);
+        }
+        let is_sasl = |api: i16| api == ApiKey::SaslHandshake.number() || api == ApiKey::SaslAuthenticate.number();
+        let has_expired = self.login.borrow().expires_at.is_some_and(|end| Instant::now() >= end);
+        if has_expired && !responses.apis().all(is_sasl) {
+            context.metrics.logins.record(LoginEvent::Expired, &context.listener);
+            return Err(DisconnectReason::SessionExpired(self.principal()));
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::check`], and also wakes the task when the session expires.
+    pub fn poll_check(
+        &self,
+        context: &ListenerContext,
+        responses: &ResponseQueue,
+        cx: &mut Context<'_>,
+    ) -> Result<(), DisconnectReason> {
+        if let Some(end) = self.login.borrow().expires_at.filter(|_| !responses.is_empty()) {
+            let mut timer = self.timer.borrow_mut();
+            let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(end)));
+            let _ = timer.as_mut().poll(cx); // `check` compares the time itself
+        }
+        self.check(context, responses)
+    }
+
+    /// Starts a re-authentication. Returns `None` if the session never expires, or if the previous one started a moment
+    /// ago.
+    pub async fn handshake(
+        &self,
+        context: &Arc<ListenerContext>,
+        from: SocketAddr,
+        mechanism: &str,
+    ) -> Option<SaslHandshakeResponse> {
+        self.stop_if_failed().await;
+        let login = self.login.borrow().clone();
+        let is_too_soon = self.last_renewal_start.get().is_some_and(|at| at.elapsed() < MIN_REAUTHENTICATION_INTERVAL);
+        if login.expires_at.is_none() || is_too_soon {
+            return None;
+        }
+        self.last_renewal_start.set(Some(Instant::now()));
+        let mut exchange = Box::new(Exchange::new(Arc::clone(context), from, Some(login)));
+        let response = exchange.handshake(mechanism).await;
+        self.exchange.set(Some(exchange));
+        self.has_failed.set(response.error_code.is_error());
+        wake_task().await;
+        Some(response)
+    }
+
+    /// Continues a re-authentication. Returns `None` if none is in progress.
+    pub async fn authenticate(&self, message: &[u8]) -> Option<SaslAuthenticateResponse> {
+        self.stop_if_failed().await;
+        let mut exchange = self.exchange.take()?;
+        let (response, step) = exchange.step(message).await;
+        match step {
+            Step::Continue => self.exchange.set(Some(exchange)),
+            Step::Done(login) => {
+                self.login.replace(login);
+                self.timer.take();
+            }
+            Step::Failed => self.has_failed.set(true),
+        }
+        wake_task().await;
+        Some(response)
+    }
+
+    /// Never returns after a failure, so that a client cannot queue further attempts behind a wrong one.
+    async fn stop_if_failed(&self) {
+        if self.has_failed() {
+            pending::<()>().await;
+        }
+    }
+}
+
+/// Makes the connection check the changed session again, once it has written the current response.
+async fn wake_task() {
+    poll_fn(|cx| {
+        cx.waker().wake_by_ref();
+        Poll::Ready(())
+    })
+    .await;
+}

@@ -1,0 +1,122 @@
+//! The password and token checks that the Kafka port and the admin port share.
+//!
+//! Hashing a password takes milliseconds, so it runs on a worker. A check does the same work whether or not the user
+//! exists. The keys that verify tokens are kept up to date by `login/key_cache.rs`.
+
+mod key_cache;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use self::key_cache::KeyCache;
+use crate::base::World;
+use crate::base::executor::Worker;
+use crate::base::limits::{KEY_SET_TIMEOUT, MAX_QUEUED_PASSWORD_CHECKS};
+use crate::config::ResolvedConfig;
+use crate::config::sasl::{KeySource, SaslConfig, listener_names};
+use crate::metadata::Image;
+use crate::metadata::users::ScramMechanism;
+use crate::security::oauth::{TokenError, VerifiedToken};
+use crate::security::{Principal, scram};
+
+/// The listener name under which the admin port looks up its OAuth settings.
+const ADMIN_LISTENER: &str = "ADMIN";
+
+/// A node's password and token checks. Clones share them.
+#[derive(Clone)]
+pub struct Logins(Arc<Shared>);
+
+struct Shared {
+    world: World,
+    /// The worker that hashes passwords. It starts with the first check.
+    worker: OnceLock<Arc<dyn Worker>>,
+    /// Limits the jobs in the worker's queue. The other checks wait here, where they can still be cancelled.
+    queue_slots: Arc<Semaphore>,
+    listeners: BTreeMap<String, Arc<ListenerLogins>>,
+}
+
+/// The SASL settings and the token keys of one listener. The default lets nobody log in.
+#[derive(Default)]
+pub(crate) struct ListenerLogins {
+    pub config: SaslConfig,
+    keys: Option<Arc<KeyCache>>,
+    /// Why the listener's settings are invalid. This stops a node only if the listener needs SASL at startup.
+    problem: Option<String>,
+}
+
+impl Logins {
+    /// Reads the settings of all listeners. Must run on a runtime if OAUTHBEARER is enabled.
+    pub fn new(world: &World, settings: &ResolvedConfig) -> Self {
+        // Listeners with the same key source share one cache.
+        let mut caches: Vec<(KeySource, Arc<KeyCache>)> = Vec::new();
+        let mut cache_for = |source: &KeySource| {
+            let position = caches.iter().position(|(known, _)| known == source).unwrap_or_else(|| {
+                caches.push((source.clone(), Arc::new(KeyCache::start(world, source.clone()))));
+                caches.len() - 1
+            });
+            Arc::clone(&caches[position].1)
+        };
+        let listeners = listener_names(settings).chain([ADMIN_LISTENER.to_owned()]).map(|name| {
+            let logins = match SaslConfig::for_listener(settings, &name) {
+                Ok(config) => {
+                    let keys = config.oauth.as_ref().map(|(source, _)| cache_for(source));
+                    ListenerLogins { config, keys, problem: None }
+                }
+                Err(problem) => ListenerLogins { problem: Some(problem.to_string()), ..Default::default() },
+            };
+            (name, Arc::new(logins))
+        });
+        let queue_slots = Arc::new(Semaphore::new(MAX_QUEUED_PASSWORD_CHECKS));
+        Self(Arc::new(Shared {
+            world: world.clone(),
+            worker: OnceLock::new(),
+            queue_slots,
+            listeners: listeners.collect(),
+        }))
+    }
+
+    pub(crate) fn for_listener(&self, name: &str) -> Arc<ListenerLogins> {
+        self.0.listeners.get(name).cloned().unwrap_or_default()
+    }
+
+    /// Checks a password against the user's SCRAM credentials. Either mechanism's credential may match.
+    pub async fn verify_password(&self, image: &Image, user: &str, password: &str) -> Option<Principal> {
+        let credentials = [ScramMechanism::Sha256, ScramMechanism::Sha512].map(|mechanism| {
+            let credential = image.users().credential(user, mechanism).cloned();
+            // The client never sees this salt, so the decoy needs no secret.
+            (mechanism, credential.unwrap_or_else(|| scram::decoy_credential(mechanism, &[], user)))
+        });
+        let (slot, password) = (Arc::clone(&self.0.queue_slots).acquire_owned().await.ok()?, password.to_owned());
+        let check = move || {
+            let _slot = slot;
+            credentials.iter().any(|(mechanism, credential)| scram::verify_password(credential, *mechanism, &password))
+        };
+        let worker = self.0.worker.get_or_init(|| self.0.world.executor.worker("password"));
+        worker.call(check).await.then(|| Principal::user(user))
+    }
+
+    /// Checks an OAuth token for the admin port. Settings that apply to only one Kafka listener are not used.
+    pub async fn verify_token(&self, token: &str) -> Option<Principal> {
+        let logins = self.for_listener(ADMIN_LISTENER);
+        let verified = timeout(KEY_SET_TIMEOUT, logins.verify_token(token)).await.ok()?;
+        verified.ok().map(|token| token.principal)
+    }
+}
+
+impl ListenerLogins {
+    /// Checks an OAuth token. Waits for as long as the key set has never been loaded.
+    pub async fn verify_token(&self, token: &str) -> Result<VerifiedToken, TokenError> {
+        let (Some(keys), Some((_, rules))) = (&self.keys, &self.config.oauth) else {
+            return Err(TokenError::UnknownKey);
+        };
+        keys.verify(token, rules).await
+    }
+
+    /// Returns the reason why nobody can log in, if the listener's settings are invalid.
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
+    }
+}

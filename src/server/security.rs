@@ -1,0 +1,104 @@
+//! The security state of a node, which its Kafka, admin and peer ports share.
+//!
+//! The ports only read this state. The task in `node/security.rs` updates it from the secret file and the metadata.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
+
+use super::authorizer::NodeAuthorizer;
+use super::login::Logins;
+use crate::base::World;
+use crate::config::ResolvedConfig;
+use crate::metadata::security::SecurityStage;
+use crate::net::{PeerFailure, PeerTls};
+use crate::security::secret::ClusterSecret;
+use crate::telemetry::Exposition;
+
+/// A node's security state. Clones share it.
+#[derive(Clone)]
+pub struct NodeSecurity {
+    /// The effective stage for clients. It never decreases, and it is on disk before it is published here.
+    pub stage: watch::Receiver<SecurityStage>,
+    /// The certificate that the node issued to itself. `None` until the node has a secret file.
+    pub certificate: watch::Receiver<Option<Arc<CertifiedKey>>>,
+    /// The last valid contents of the secret file. It has the fingerprints of the peer secrets, the certificate
+    /// authority and the initial credentials of the `admin` user.
+    pub(crate) secret: watch::Receiver<Option<Arc<ClusterSecret>>>,
+    /// The path at which the node looks for its secret file.
+    pub secret_file: PathBuf,
+    /// The keys and the policy of the peer port.
+    pub peers: PeerTls,
+    pub authorizer: NodeAuthorizer,
+    pub logins: Logins,
+    updates: Arc<SecurityUpdates>,
+}
+
+/// The sending ends of the state in [`NodeSecurity`].
+#[derive(Default)]
+pub(crate) struct SecurityUpdates {
+    pub stage: watch::Sender<SecurityStage>,
+    pub certificate: watch::Sender<Option<Arc<CertifiedKey>>>,
+    pub secret: watch::Sender<Option<Arc<ClusterSecret>>>,
+    pub is_admin_locked: watch::Sender<bool>,
+}
+
+impl NodeSecurity {
+    /// Creates the state of a node without a secret file, at the `Open` stage.
+    pub fn open(world: &World, settings: &ResolvedConfig) -> Self {
+        let updates = Arc::new(SecurityUpdates::default());
+        Self {
+            stage: updates.stage.subscribe(),
+            certificate: updates.certificate.subscribe(),
+            secret: updates.secret.subscribe(),
+            secret_file: PathBuf::new(),
+            peers: PeerTls::default(),
+            authorizer: NodeAuthorizer::new(settings, updates.stage.subscribe()),
+            logins: Logins::new(world, settings),
+            updates,
+        }
+    }
+
+    /// Returns whether requests on the admin port need credentials. This can become true while the node runs.
+    pub fn is_admin_locked(&self) -> bool {
+        *self.updates.is_admin_locked.borrow()
+    }
+
+    /// Returns a receiver for the value of [`Self::is_admin_locked`].
+    pub(crate) fn watch_admin_lock(&self) -> watch::Receiver<bool> {
+        self.updates.is_admin_locked.subscribe()
+    }
+
+    /// Returns the stage that this node has saved in its data directory and applied to its peer port.
+    pub(crate) fn applied_stage(&self) -> SecurityStage {
+        *self.stage.borrow()
+    }
+
+    /// Returns the last valid contents of the secret file, if the node has one.
+    pub(crate) fn cluster_secret(&self) -> Option<Arc<ClusterSecret>> {
+        self.secret.borrow().clone()
+    }
+
+    /// Writes the metrics of the stage and the peer port.
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        let help = "The security stage that this node applies, from 0 (open) to 5 (locked).";
+        out.gauge("dohle_security_stage", help).value(self.applied_stage().code());
+        let help = "Open connections to and from other nodes, for each loaded secret and for plaintext (`none`).";
+        let mut connections = out.gauge("dohle_peer_connections", help);
+        connections.sample(&[("secret", &"none")], self.peers.count_connections(None));
+        for secret in self.cluster_secret().iter().flat_map(|secret| secret.fingerprints()) {
+            connections.sample(&[("secret", &secret)], self.peers.count_connections(Some(secret)));
+        }
+        let help = "Connections to and from other nodes that failed to authenticate.";
+        let mut failures = out.counter("dohle_peer_authentication_failures_total", help);
+        for reason in PeerFailure::ALL {
+            failures.sample(&[("reason", &reason.label())], self.peers.count_failures(reason));
+        }
+    }
+
+    pub(crate) fn updates(&self) -> &SecurityUpdates {
+        &self.updates
+    }
+}

@@ -1,0 +1,424 @@
+//! Tests of a locked admin port, and of the credentials that commands and `dohle bench` use.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use dohle::rpc::admin::events_client::EventsClient;
+use dohle::rpc::admin::topics_client::TopicsClient;
+use dohle::rpc::admin::{DeleteTopicRequest, Event, Topic, WatchRequest};
+use futures_util::{StreamExt, stream};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::sync::oneshot;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Status, Streaming};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+
+use super::certificates::TestCa;
+use crate::cluster::free_address;
+use crate::harness;
+use crate::process::{DOHLE, Server, TIMEOUT, http_text, with_timeout};
+
+const SECURE: &str = "dohle.secure=true";
+
+/// A single node, and a directory for its data and its clients' files.
+struct TestNode {
+    server: Server,
+    kafka: String,
+    admin: String,
+    dir: TempDir,
+}
+
+impl TestNode {
+    fn start(settings: &[&str]) -> Self {
+        Self::start_in(TempDir::new().unwrap(), settings)
+    }
+
+    /// Starts a node. `{dir}` in a setting is replaced by the directory.
+    fn start_in(dir: TempDir, settings: &[&str]) -> Self {
+        harness::acquire_process_permit();
+        let (kafka, admin) = (free_address(), free_address());
+        let mut command = Command::new(DOHLE);
+        command.env_clear().current_dir(dir.path()).args(["server", "--log", "json", "--data-dir", "data"]);
+        command.args(["--listen", &kafka, "--peer-listen", &free_address(), "--admin-listen", &admin]);
+        for setting in settings {
+            command.args(["--set", &setting.replace("{dir}", dir.path().to_str().unwrap())]);
+        }
+        let mut server = Server::start("node", &mut command);
+        server.wait_for_event("node.ready");
+        Self { server, kafka, admin, dir }
+    }
+
+    fn read(&self, file: &str) -> String {
+        std::fs::read_to_string(self.dir.path().join(file)).unwrap()
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        std::fs::write(self.dir.path().join(file), text).unwrap();
+    }
+
+    /// Runs a command with the given environment. Returns its output, or its error message.
+    fn run(&self, environment: &[(&str, &str)], args: &str) -> Result<String, String> {
+        let mut command = with_timeout(DOHLE);
+        command.env_clear().env("DOHLE_ADMIN", &self.admin).envs(environment.iter().copied());
+        let output = command.current_dir(self.dir.path()).args(args.split(' ')).stdin(Stdio::null()).output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    /// Runs a command that finds the node's data directory.
+    #[track_caller]
+    fn as_operator(&self, args: &str) -> String {
+        self.run(&[("DOHLE_DATA_DIR", "data")], args).unwrap()
+    }
+
+    /// Runs a command with `<user>.properties`. The node's own credentials are within reach, and must not be used.
+    fn as_user(&self, user: &str, args: &str) -> Result<String, String> {
+        self.run(&[("DOHLE_DATA_DIR", "data")], &format!("{args} --command-config {user}.properties"))
+    }
+
+    /// Creates a user, and returns the value of an Authorization header for it.
+    fn create_user(&self, user: &str) -> String {
+        self.as_operator(&format!("user create {user} --client-properties {user}.properties"));
+        self.basic(user)
+    }
+
+    fn basic(&self, user: &str) -> String {
+        let properties = self.read(&format!("{user}.properties"));
+        let password = properties.split("password=\"").nth(1).unwrap().split('"').next().unwrap();
+        basic(user, password)
+    }
+
+    /// Sends a plaintext GET request, and returns the status code and the rest of the response.
+    fn get(&self, path: &str, authorization: &str) -> (u16, String) {
+        let mut stream = TcpStream::connect(&self.admin).unwrap();
+        let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\nAuthorization: {authorization}\r\n\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        (response[9..12].parse().unwrap(), response)
+    }
+
+    async fn channel(&self) -> Channel {
+        Endpoint::from_shared(format!("http://{}", self.admin)).unwrap().connect().await.unwrap()
+    }
+
+    async fn watch(&self, authorization: &str) -> Streaming<Event> {
+        let request = request(WatchRequest { follow: true }, authorization);
+        EventsClient::new(self.channel().await).watch(request).await.unwrap().into_inner()
+    }
+
+    /// Starts a request to delete a topic. Returns a future that sends its body and waits for the response.
+    async fn start_deletion(&self, name: &str, authorization: &str) -> impl Future<Output = Code> + use<> {
+        let (mut client, (release, released)) = (tonic::client::Grpc::new(self.channel().await), oneshot::channel());
+        let (started, has_started) = oneshot::channel();
+        let message = DeleteTopicRequest { name: name.to_owned() };
+        let body = stream::once(async move {
+            started.send(()).unwrap();
+            released.await.map(|()| message).unwrap()
+        });
+        let request = request(body.boxed(), authorization);
+        let response = tokio::spawn(async move {
+            client.ready().await.unwrap();
+            let codec = tonic_prost::ProstCodec::<_, Topic>::default();
+            client.client_streaming(request, "/dohle.admin.v1.Topics/Delete".parse().unwrap(), codec).await
+        });
+        has_started.await.unwrap();
+        async move {
+            let _ = release.send(()); // the server may have ended the request already
+            response.await.unwrap().map_or_else(|status| status.code(), |_| Code::Ok)
+        }
+    }
+}
+
+fn basic(user: &str, password: &str) -> String {
+    format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
+}
+
+fn request<T>(message: T, authorization: &str) -> Request<T> {
+    let mut request = Request::new(message);
+    if !authorization.is_empty() {
+        request.metadata_mut().insert("authorization", authorization.parse().unwrap());
+    }
+    request
+}
+
+/// Reads a stream until it fails. Returns the error, and the text of all events before it.
+async fn read_until_error(mut events: Streaming<Event>) -> (Status, String) {
+    let mut text = String::new();
+    loop {
+        match tokio::time::timeout(TIMEOUT, events.message()).await.expect("the stream should end") {
+            Ok(event) => text += &format!("{:?}", event.expect("the stream should end with an error")),
+            Err(status) => return (status, text),
+        }
+    }
+}
+
+#[track_caller]
+fn assert_fails(result: Result<String, String>, expected: &str) {
+    let message = result.unwrap_err();
+    assert!(message.contains(expected) && message.contains("\nhint: "), "expected {expected:?} in: {message}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_health_probes_are_open() {
+    let node = TestNode::start(&[SECURE]);
+    node.as_operator("topic create payroll");
+    assert_eq!(http_text(&node.admin, "/livez").unwrap(), (200, r#"{"status":"alive"}"#.to_owned()));
+    assert_eq!(http_text(&node.admin, "/readyz").unwrap(), (200, r#"{"status":"ready"}"#.to_owned()));
+    HealthClient::new(node.channel().await).check(HealthCheckRequest::default()).await.unwrap();
+    assert_eq!(node.run(&[], "health").unwrap(), "ready\n");
+
+    assert_eq!(http_text(&node.admin, "/metrics").unwrap().0, 401);
+    assert_eq!(http_text(&node.admin, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo").unwrap().0, 401);
+    for path in ["/", "/metrics/", "/readyz/../metrics", "/dohle.admin.v1.Topics/Other"] {
+        assert_eq!(http_text(&node.admin, path).unwrap().0, 404, "{path}");
+    }
+    let delete = TopicsClient::new(node.channel().await).delete(DeleteTopicRequest { name: "payroll".into() }).await;
+    assert_eq!(delete.unwrap_err().code(), Code::Unauthenticated);
+    assert_fails(node.run(&[], "topic list"), "requires credentials\nhint: pass --command-config FILE");
+    assert!(node.as_operator("topic list").contains("payroll"));
+}
+
+#[test]
+fn passwords_and_the_token_are_checked_on_every_request() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let mut node = TestNode::start(&[SECURE]);
+    let token = node.read("data/admin.token");
+    assert_eq!(node.dir.path().join("data/admin.token").metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(node.get("/metrics", &format!("Bearer {token}")).0, 200);
+    assert_eq!(node.get("/metrics", &format!("Bearer {}", &token[1..])).0, 401);
+    node.server.wait_for_event("admin.login_failed");
+
+    let old = node.create_user("alice");
+    assert_eq!(node.get("/metrics", &old).0, 403);
+    node.as_operator("acl grant alice --operation describe --cluster");
+    let (status, metrics) = node.get("/metrics", &old);
+    assert!(status == 200 && metrics.contains("\ndohle_admin_failed_logins_total 1\n"), "{metrics}");
+    let body = |(status, text): (u16, String)| (status, text.split_once("\r\n\r\n").unwrap().1.to_owned());
+    let wrong = body(node.get("/metrics", &basic("alice", "wrong")));
+    assert_eq!(wrong, (401, "error: the user name or password is wrong\n".to_owned()));
+    assert_eq!(body(node.get("/metrics", &basic("nobody", "wrong"))), wrong);
+
+    // Each password is in the cache when it is revoked.
+    node.as_operator("user set-password alice --client-properties alice.properties");
+    let new = node.basic("alice");
+    assert_eq!([node.get("/metrics", &old).0, node.get("/metrics", &new).0], [401, 200]);
+    node.as_operator("user delete alice");
+    assert_eq!(node.get("/metrics", &new).0, 401);
+    assert_fails(node.as_user("alice", "topic list"), "hint: check the credentials in alice.properties");
+
+    node.server.stop("-TERM");
+    let node = TestNode::start_in(node.dir, &[SECURE]);
+    assert_eq!(node.get("/metrics", &format!("Bearer {token}")).0, 401, "a restart should replace the token");
+}
+
+#[test]
+fn a_user_sees_and_changes_only_what_the_acls_allow() {
+    let node = TestNode::start(&[SECURE]);
+    node.create_user("alice");
+    node.as_operator("topic create orders --config retention.ms=123456");
+    node.as_operator("topic create payroll");
+    node.as_operator("acl grant alice --operation describe --topic orders");
+    node.as_operator("acl grant alice --operation create,delete --topic alice- --prefix");
+    let alice = |args: &str| node.as_user("alice", args);
+
+    let topics = alice("topic list").unwrap();
+    assert!(topics.contains("orders") && !topics.contains("payroll"), "{topics}");
+    assert!(!alice("topic describe orders").unwrap().contains("123456"));
+    node.as_operator("acl grant alice --operation describe-configs --topic orders");
+    assert!(alice("topic describe orders").unwrap().contains("123456"));
+    for command in ["describe", "create", "delete"] {
+        let denial = |topic: &str| alice(&format!("topic {command} {topic}")).unwrap_err().replace(topic, "TOPIC");
+        assert_eq!(denial("payroll"), denial("missing"), "the error should not reveal whether a topic exists");
+        assert!(denial("payroll").contains("User:alice lacks the"));
+    }
+    assert_fails(alice("topic delete orders"), "lacks the Delete permission on topic orders");
+    alice("topic create alice-1").unwrap();
+    alice("topic delete alice-1").unwrap();
+
+    let nodes: Value = serde_json::from_str(&alice("node list -o json").unwrap()).unwrap();
+    assert_eq!([&nodes[0]["node_id"], &nodes[0]["peer_address"]], [&json!(1), &json!("")]);
+    for command in ["cluster status", "events", "user list", "user create eve", "acl list", "node drain 1"] {
+        assert_fails(alice(command), "permission on the cluster");
+    }
+    assert_fails(alice("acl grant alice --operation all --cluster"), "lacks the Alter permission on the cluster");
+    node.as_operator("acl grant alice --operation all --cluster");
+    alice("cluster status").unwrap();
+    assert_fails(alice("metadata backup alice.backup"), "User:alice is not a super user");
+    node.run(&[("DOHLE_COMMAND_CONFIG", "data/client.properties")], "metadata backup admin.backup").unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_lists_hide_other_topics() {
+    use dohle::rpc::admin::ListPartitionsRequest;
+    use dohle::rpc::admin::partitions_client::PartitionsClient;
+
+    let node = TestNode::start(&[SECURE]);
+    let alice = node.create_user("alice");
+    node.as_operator("topic create orders --partitions 1");
+    node.as_operator("topic create payroll --partitions 1");
+    node.as_operator("acl grant alice --operation read --topic orders");
+    let mut client = PartitionsClient::new(node.channel().await);
+    let list =
+        |topic: Option<&str>| request(ListPartitionsRequest { topic: topic.map(Into::into), condition: 0 }, &alice);
+    let listed = client.list(list(None)).await.unwrap().into_inner().map(|partition| partition.unwrap().topic);
+    assert_eq!(listed.collect::<Vec<_>>().await, ["orders"]);
+    assert_eq!(client.list(list(Some("payroll"))).await.unwrap_err().code(), Code::PermissionDenied);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoking_access_ends_open_requests() {
+    let node = TestNode::start(&[SECURE]);
+    let (alice, bob) = (node.create_user("alice"), node.create_user("bob"));
+    node.as_operator("acl grant * --operation describe --cluster");
+    node.as_operator("acl grant bob --operation delete --topic *");
+    let (first, second) = (node.watch(&alice).await, node.watch(&bob).await);
+    let deletion = node.start_deletion("earlier", &bob).await;
+    node.as_operator("topic create earlier");
+    node.as_operator("acl deny alice --operation describe --cluster");
+    node.as_operator("user delete bob");
+    node.as_operator("topic create later");
+    for (events, code) in [(first, Code::PermissionDenied), (second, Code::Unauthenticated)] {
+        let (status, text) = read_until_error(events).await;
+        assert!(status.code() == code && text.contains("earlier") && !text.contains("later"), "{status}: {text}");
+    }
+    assert_eq!(deletion.await, Code::Unauthenticated);
+    assert!(node.as_operator("topic list").contains("earlier"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locking_a_running_node_applies_to_open_requests_and_ignores_the_audit() {
+    let node = TestNode::start(&[]);
+    let alice = node.create_user("alice");
+    node.as_operator("topic create earlier");
+    let (events, mut client) = (node.watch("").await, TopicsClient::new(node.channel().await));
+    let deletions = [node.start_deletion("earlier", "").await, node.start_deletion("earlier", &alice).await];
+    node.as_operator("cluster secure");
+    node.as_operator("topic create later");
+
+    let (status, text) = read_until_error(events).await;
+    assert!(status.code() == Code::Unauthenticated && !text.contains("later"), "{status}: {text}");
+    for deletion in deletions {
+        assert_eq!(deletion.await, Code::Unauthenticated);
+    }
+    let delete = |authorization| request(DeleteTopicRequest { name: "earlier".into() }, authorization);
+    assert_eq!(client.delete(delete("")).await.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(client.delete(delete(&alice)).await.unwrap_err().code(), Code::PermissionDenied);
+    assert!(node.as_operator("topic list").contains("earlier"));
+    node.as_operator("group list");
+}
+
+#[test]
+fn a_client_certificate_identifies_the_caller() {
+    let (dir, ca) = (TempDir::new().unwrap(), TestCa::new("test CA"));
+    ca.write(&dir.path().join("ca.pem"));
+    ca.issue("node").write(&dir.path().join("node.pem"));
+    ca.issue("carol").write(&dir.path().join("carol.pem"));
+    TestCa::new("test CA").issue("carol").write(&dir.path().join("forged.pem"));
+    let settings = [
+        SECURE,
+        "listener.name.admin.ssl.keystore.location={dir}/node.pem",
+        "listener.name.admin.ssl.truststore.location={dir}/ca.pem",
+        "listener.name.admin.ssl.client.auth=requested",
+        "listener.name.admin.ssl.principal.mapping.rules=RULE:^CN=(.*)$/$1/",
+    ];
+    let node = TestNode::start_in(dir, &settings);
+    let trust = "security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.location=ca.pem\n";
+    node.write("strict.properties", trust);
+    // The test certificate does not list this process's loopback address.
+    let trust = format!("{trust}ssl.endpoint.identification.algorithm=\n");
+    node.write("none.properties", &trust);
+    for user in ["carol", "forged"] {
+        let key_store = format!("ssl.keystore.type=PEM\nssl.keystore.location={user}.pem\n");
+        node.write(&format!("{user}.properties"), &format!("{trust}{key_store}"));
+    }
+    assert_fails(node.as_user("carol", "cluster status"), "User:carol lacks the Describe permission");
+    node.as_operator("acl grant carol --operation describe --cluster");
+    node.as_user("carol", "cluster status").unwrap();
+    assert_fails(node.as_user("none", "cluster status"), "requires credentials");
+    assert_fails(node.as_user("strict", "cluster status"), "certificate not valid for name");
+    node.as_user("forged", "cluster status").unwrap_err();
+    assert_fails(node.as_user("carol", "group list"), "with security.protocol=SASL_SSL");
+}
+
+#[test]
+fn commands_reveal_no_credentials_to_another_server() {
+    let (node, other) = (TestNode::start(&[SECURE]), TestNode::start(&[SECURE]));
+    let failed_logins = || {
+        let metrics = other.get("/metrics", &format!("Bearer {}", other.read("data/admin.token"))).1;
+        metrics.lines().find_map(|line| line.strip_prefix("dohle_admin_failed_logins_total ")).unwrap().to_owned()
+    };
+    let local = [("DOHLE_DATA_DIR", "data")];
+    assert_fails(node.run(&local, &format!("topic list --admin {}", other.admin)), "were not sent");
+    assert_fails(node.as_user("data/client", &format!("topic list --admin {}", other.admin)), "were not sent");
+    assert_eq!(failed_logins(), "0");
+
+    // Another process on this machine records everything that the command sends.
+    let impostor = TcpListener::bind(free_address()).unwrap();
+    let address = impostor.local_addr().unwrap();
+    let recorder = std::thread::spawn(move || {
+        let record = |stream: std::io::Result<TcpStream>| {
+            let (mut stream, mut received) = (stream.unwrap(), Vec::new());
+            stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+            drop(stream.read_to_end(&mut received));
+            received.first().copied()
+        };
+        impostor.incoming().take(2).map(record).collect::<Vec<_>>()
+    });
+    node.run(&local, &format!("topic list --admin {address}")).unwrap_err();
+    assert_eq!(recorder.join().unwrap(), [Some(0xdf), Some(0x16)], "credentials should wait for a TLS handshake");
+}
+
+#[test]
+fn silent_connections_are_bounded_and_keep_nobody_out() {
+    let node = TestNode::start(&[SECURE]);
+    let start = Instant::now();
+    let open = |index: usize| {
+        let mut stream = TcpStream::connect(&node.admin).unwrap();
+        let stalled: [&[u8]; 4] = [b"", b"\x16\x03\x01", b"GET /readyz HTTP/1.1\r\n", b"GET /livez HTTP/1.1\r\n\r\n"];
+        stream.write_all(stalled[index % 4]).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream
+    };
+    let mut streams: Vec<TcpStream> = (0..300).map(open).collect();
+    node.as_user("data/client", "cluster status").unwrap();
+    assert_eq!(http_text(&node.admin, "/readyz").unwrap().0, 200);
+    let wait_until_closed = |stream: &mut TcpStream| {
+        let result = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+        assert!(matches!(result, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)), "{result:?}");
+    };
+    streams[..150].iter_mut().for_each(wait_until_closed);
+    assert!(start.elapsed() < Duration::from_secs(9), "the oldest connections should be closed before their timeout");
+    streams[150..].iter_mut().for_each(wait_until_closed);
+}
+
+#[test]
+fn kafka_commands_and_the_benchmark_log_in_and_outlast_a_login() {
+    let mechanisms = "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512,PLAIN";
+    let node = TestNode::start(&[SECURE, "connections.max.reauth.ms=1500", mechanisms]);
+    node.create_user("alice");
+    node.as_operator("group list");
+    node.as_operator("transaction list");
+    node.as_user("alice", "group list").unwrap();
+
+    let bench = format!("bench --bootstrap {} --partitions 1 --connections 1 --warm-up-seconds 0", node.kafka);
+    node.as_operator(&format!("{bench} --seconds 3 --consume-seconds 1"));
+    let short = format!("{bench} --seconds 1 --consume-seconds 0");
+    assert_fails(node.as_user("alice", &short), "TOPIC_AUTHORIZATION_FAILED");
+    node.as_operator("acl grant alice --operation all --topic dohle-bench- --prefix");
+    for mechanism in ["SCRAM-SHA-256", "PLAIN"] {
+        node.write("other.properties", &node.read("alice.properties").replace("SCRAM-SHA-512", mechanism));
+        node.as_user("other", &short).unwrap();
+    }
+    node.write("wrong.properties", &node.read("alice.properties").replace("password=\"", "password=\"x"));
+    assert_fails(node.as_user("wrong", &short), "failed to authenticate");
+    assert_fails(node.run(&[], &short), "--command-config");
+    assert_fails(node.as_user("missing", &short), "missing.properties does not exist");
+}
