@@ -150,7 +150,7 @@ impl Login {
     /// Logs in. Returns how long the login lasts, or `None` if it never expires.
     async fn run(&self, exchange: &mut Exchange<'_>) -> Result<Option<Duration>, ClientError> {
         let address = exchange.address;
-        let handshake = SaslHandshakeRequest { mechanism: self.mechanism.clone(), ..Default::default() };
+        let handshake = SaslHandshakeRequest { mechanism: self.mechanism.clone() };
         let response = exchange.call(&handshake).await?;
         if response.error_code.is_error() {
             let offered: Vec<&str> = response.mechanisms.iter().map(Text::as_str).collect();

@@ -82,7 +82,7 @@ const VARIABLES: &[IgnoreRule] = &[
             "KAFKA_INTER_BROKER_PASSWORD",
             "KAFKA_INTER_BROKER_USER",
         ],
-        "authentication is not supported yet",
+        "create users with `dohle user create`",
     ),
     warning(
         &[
@@ -94,7 +94,7 @@ const VARIABLES: &[IgnoreRule] = &[
             "KAFKA_SSL_TRUSTSTORE_FILENAME",
             "KAFKA_TLS_*",
         ],
-        "TLS is not supported yet",
+        "configure TLS with the ssl.keystore.* and ssl.truststore.* keys",
     ),
 ];
 
@@ -208,6 +208,7 @@ const KEYS: &[IgnoreRule] = &[
         "metrics are exposed at /metrics on the admin port",
     ),
     note(&["log4j*", "controller.performance.*"], "Dohle does not use log4j"),
+    note(&["ssl.keystore.type", "ssl.truststore.type"], "Dohle detects PEM and PKCS12 from the contents of the file"),
     note(&["socket.connection.setup.*"], "the timeouts of connections to dohle.peer.listen are not configurable"),
     note(
         &[

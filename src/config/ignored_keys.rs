@@ -335,6 +335,14 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
             .doc("Method for verifying a server's host name against its certificate."),
         unset("ssl.engine.factory.class", ValueType::Class).doc("Java class that creates TLS connections."),
         text("ssl.keymanager.algorithm", "SunX509").doc("Algorithm of Java's TLS key manager."),
+        text("ssl.keystore.type", "PEM")
+            .one_of(&["PEM", "PKCS12", "JKS"])
+            .kafka_default("JKS")
+            .doc("Format of the key store."),
+        text("ssl.truststore.type", "PEM")
+            .one_of(&["PEM", "PKCS12", "JKS"])
+            .kafka_default("JKS")
+            .doc("Format of the trust store."),
         text("ssl.protocol", "TLSv1.3").doc("TLS version that a connection offers first."),
         unset("ssl.provider", ValueType::Text).doc("Name of the Java security provider for TLS."),
         unset("ssl.secure.random.implementation", ValueType::Text).doc("Java random number generator for TLS."),

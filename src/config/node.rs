@@ -22,9 +22,6 @@ const OVERRIDES: Constraint = Constraint::Format("comma-separated ADDRESS:COUNT 
     text.is_empty() || text.split(',').all(|item| item.trim().rsplit_once(':').is_some_and(is_pair))
 });
 
-/// `JKS` is accepted because Java also reads PKCS#12 files under that name, and `keytool` creates them by default.
-const STORE_TYPES: &[&str] = &["PEM", "PKCS12", "JKS"];
-
 fn is_connectable(text: &str) -> bool {
     Address::parse(text, PEER_PORT).is_some_and(|address| !address.is_wildcard())
 }
@@ -230,20 +227,12 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
             .one_of(&["TLSv1.2", "TLSv1.3"])
             .doc("TLS versions that clients may use."),
         list("ssl.cipher.suites", "").doc("Cipher suites that clients may use. If empty, any secure suite is allowed."),
-        text("ssl.keystore.type", "PEM").one_of(STORE_TYPES).kafka_default("JKS").doc(
-            "Format of the key store. Dohle detects PEM and PKCS12 from the contents. A JKS file is rejected at \
-             startup, with the command that converts it.",
-        ),
         unset("ssl.keystore.location", ValueType::Text)
             .doc("PEM or PKCS12 file with the broker's private key and certificates. It is reloaded when it changes."),
         unset("ssl.keystore.password", ValueType::Password).doc("Password of a PKCS12 key store and of its key."),
         unset("ssl.keystore.key", ValueType::Password).doc("Private key of the broker, as inline PEM."),
         unset("ssl.keystore.certificate.chain", ValueType::Password).doc("Broker's certificate chain, as inline PEM."),
         unset("ssl.key.password", ValueType::Password).doc("Password of the private key, if it is encrypted."),
-        text("ssl.truststore.type", "PEM")
-            .one_of(STORE_TYPES)
-            .kafka_default("JKS")
-            .doc("Format of the trust store. Dohle detects PEM and PKCS12 from the contents, and rejects JKS files."),
         unset("ssl.truststore.location", ValueType::Text)
             .doc("PEM or PKCS12 file with the CAs that sign client certificates. It is reloaded when it changes."),
         unset("ssl.truststore.password", ValueType::Password).doc("Password of a PKCS12 trust store."),

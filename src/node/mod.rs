@@ -94,7 +94,7 @@ impl RunningNode {
 
         let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
         let world = &security.peers.secure_world(&address::with_loopback(world, &peer_address, peer_bound));
-        let initial_stage = manager.initial_stage();
+        let (initial_stage, gate, started) = (manager.initial_stage(), manager.gate(), SetOnce::default());
         let startup = Startup { world, config, health: &health, peer_address: &peer_address, initial_stage };
         let plane = startup.control_services(known.as_ref())?;
         let control = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
@@ -104,7 +104,6 @@ impl RunningNode {
         let services =
             PeerServices { control, leader: leading.clone(), broker: broker.clone(), reactors: reactors.clone() };
         let peer = PeerPort::open(world, peer.listener, services, security.peers.clone());
-        let (gate, started) = (manager.gate(), SetOnce::default());
         let security_task = manager.spawn(&peer_address, plane.controller.clone(), started.clone());
 
         let missed_recovery = recovery::watch(world.clone(), health.clone(), plane.clone());

@@ -171,7 +171,7 @@ fn reports_image_variables_and_skips_kubernetes_variables() {
         lines(&problems),
         "CLUSTER_ID: warning: this variable is ignored: dohle.cluster.id = \"production\": expected 22 characters from \
          A-Z a-z 0-9 - _, ending in A, Q, g or w\nKAFKA_CLIENT_USERS: warning: KAFKA_CLIENT_USERS is ignored: \
-         authentication is not supported yet\nKAFKA_CREATE_TOPICS: warning: KAFKA_CREATE_TOPICS is ignored: create \
+         create users with `dohle user create`\nKAFKA_CREATE_TOPICS: warning: KAFKA_CREATE_TOPICS is ignored: create \
          topics with `dohle topic create`, or rely on auto.create.topics.enable\nKAFKA_ENABLE_KRAFT: note: \
          KAFKA_ENABLE_KRAFT is ignored: nodes bootstrap the cluster automatically, so storage needs no \
          formatting\nKAFKA_HEAP_OPTS: note: KAFKA_HEAP_OPTS is ignored: Dohle does not run on a JVM\n"

@@ -110,10 +110,8 @@ fn group_access_does_not_grant_topic_access() {
     let topics = vec![OffsetCommitRequestTopic { topic_id, partitions, ..Default::default() }];
     let by_id = wire.call(10, &OffsetCommitRequest { group_id: SECRET.into(), topics, ..Default::default() });
     assert_eq!(by_id.topics[0].partitions[0].error_code, ErrorCode::TopicAuthorizationFailed);
-    let topic =
-        OffsetDeleteRequestTopic { name: SECRET.into(), partitions: vec![Default::default()], ..Default::default() };
-    let deleted =
-        wire.call(0, &OffsetDeleteRequest { group_id: SECRET.into(), topics: vec![topic], ..Default::default() });
+    let topic = OffsetDeleteRequestTopic { name: SECRET.into(), partitions: vec![Default::default()] };
+    let deleted = wire.call(0, &OffsetDeleteRequest { group_id: SECRET.into(), topics: vec![topic] });
     assert_eq!(deleted.topics[0].partitions[0].error_code, ErrorCode::TopicAuthorizationFailed);
     // These recordings are OffsetCommit and TxnOffsetCommit.
     for name in ["08-v8-1", "28-v5-1"] {

@@ -111,7 +111,7 @@ const CLUSTER: (ResourceType, &str) = (ResourceType::Cluster, CLUSTER_NAME);
 
 fn login(address: &str, user: &str) -> WireClient {
     let mut wire = WireClient::connect(address);
-    assert_eq!(wire.call(1, &SaslHandshakeRequest { mechanism: "PLAIN".into(), ..Default::default() }).error_code, OK);
+    assert_eq!(wire.call(1, &SaslHandshakeRequest { mechanism: "PLAIN".into() }).error_code, OK);
     let request = SaslAuthenticateRequest { auth_bytes: format!("\0{user}\0pw").into(), ..Default::default() };
     assert_eq!(wire.call(1, &request).error_code, OK);
     wire
@@ -314,13 +314,9 @@ fn group_requests_fail_only_for_denied_topics() {
     assert_eq!(fetch_offsets(&mut alice, None), [open]);
 
     let partitions = vec![OffsetDeleteRequestPartition::default()];
-    let entry = |(name, _): (&str, Uuid)| OffsetDeleteRequestTopic {
-        name: name.into(),
-        partitions: partitions.clone(),
-        ..Default::default()
-    };
-    let deleted = alice
-        .call(0, &OffsetDeleteRequest { group_id: "g".into(), topics: topics.map(entry).into(), ..Default::default() });
+    let entry =
+        |(name, _): (&str, Uuid)| OffsetDeleteRequestTopic { name: name.into(), partitions: partitions.clone() };
+    let deleted = alice.call(0, &OffsetDeleteRequest { group_id: "g".into(), topics: topics.map(entry).into() });
     let codes: Vec<_> = deleted.topics.iter().map(|it| (it.name.as_str(), it.partitions[0].error_code)).collect();
     assert_eq!(codes, [("hidden", TopicAuthorizationFailed), ("open", OK)]);
     assert_eq!(fetch_offsets(&mut test.root, None), [("hidden".to_owned(), OK, 7)]);

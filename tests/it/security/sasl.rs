@@ -112,7 +112,7 @@ impl Node {
 }
 
 fn handshake_request(mechanism: &str) -> SaslHandshakeRequest {
-    SaslHandshakeRequest { mechanism: mechanism.into(), ..Default::default() }
+    SaslHandshakeRequest { mechanism: mechanism.into() }
 }
 
 fn handshake(wire: &mut WireClient, version: i16, mechanism: &str) -> SaslHandshakeResponse {

@@ -341,7 +341,7 @@ fn ten_thousand_hostile_connections_are_bounded_and_closed() {
     let (node, config) = (setup.start(&["SASL_SSL", "SASL_PLAINTEXT"], &settings), setup.client(None));
     let log_in = || {
         let mut client = TlsClient::connect(&node.kafka[0], &config);
-        client.call(1, &SaslHandshakeRequest { mechanism: "PLAIN".into(), ..Default::default() }).unwrap();
+        client.call(1, &SaslHandshakeRequest { mechanism: "PLAIN".into() }).unwrap();
         let auth_bytes = bytes::Bytes::from_static(b"\0alice\0pw");
         let response = client.call(1, &SaslAuthenticateRequest { auth_bytes, ..Default::default() }).unwrap();
         assert!(response.error_code == ErrorCode::None && client.is_served(), "{response:?}");
@@ -351,7 +351,7 @@ fn ten_thousand_hostile_connections_are_bounded_and_closed() {
     // Two records with the start of a 64 KiB ClientHello, just below the limit for a handshake.
     let record = |first: &[u8]| [&[0x16, 3, 1, 0x3f, 0], first, &vec![0; 0x3f00 - first.len()]].concat();
     let large_hello = [record(&[1, 0, 0xff, 0]), record(&[])].concat();
-    let handshake = framed(1, 1, &SaslHandshakeRequest { mechanism: "PLAIN".into(), ..Default::default() });
+    let handshake = framed(1, 1, &SaslHandshakeRequest { mechanism: "PLAIN".into() });
     let large_login = [&handshake[..], &500_000_i32.to_be_bytes(), &[0; 60_000]].concat();
     let attacks: [(&str, usize, &[u8]); 5] = [
         ("announces 2 GiB", 1, &i32::MAX.to_be_bytes()),

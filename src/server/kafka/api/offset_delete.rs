@@ -38,10 +38,9 @@ pub(crate) fn handle(
 }
 
 fn topic_error(topic: OffsetDeleteRequestTopic, error_code: ErrorCode) -> OffsetDeleteResponseTopic {
-    let partitions = topic.partitions.into_iter().map(|it| OffsetDeleteResponsePartition {
-        partition_index: it.partition_index,
-        error_code,
-        ..Default::default()
-    });
-    OffsetDeleteResponseTopic { name: topic.name, partitions: partitions.collect(), ..Default::default() }
+    let partitions = topic
+        .partitions
+        .into_iter()
+        .map(|it| OffsetDeleteResponsePartition { partition_index: it.partition_index, error_code });
+    OffsetDeleteResponseTopic { name: topic.name, partitions: partitions.collect() }
 }

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use futures_util::future::join_all;
-use tokio::time::{advance, sleep};
+use tokio::time::advance;
 
 use super::*;
 use crate::security::quota::tests::entity;
@@ -106,9 +106,9 @@ async fn changing_a_connections_own_quota_unmutes_it_at_once() {
         let (quotas, start) = (with_quota(ProducerByteRate, 1.0), Instant::now());
         let throttle = connect(&quotas, &produce(1_000)).await;
         let change = async {
-            sleep(SECOND).await;
+            advance(SECOND).await;
             set(&quotas, &[("alice", ProducerByteRate, 1.0), ("bob", ProducerByteRate, 1.0)]);
-            sleep(SECOND).await;
+            advance(SECOND).await;
             set(&quotas, replacement);
         };
         tokio::join!(

@@ -104,7 +104,7 @@ impl Exchange {
         }
         let error = self.logins.problem().map(|problem| LoginError::InvalidSettings(problem.to_owned()));
         self.fail(error.unwrap_or(LoginError::DisabledMechanism), Instant::now()).await;
-        SaslHandshakeResponse { error_code: ErrorCode::UnsupportedSaslMechanism, mechanisms, ..Default::default() }
+        SaslHandshakeResponse { error_code: ErrorCode::UnsupportedSaslMechanism, mechanisms }
     }
 
     /// Handles one message of the selected mechanism.
