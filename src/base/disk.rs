@@ -231,7 +231,7 @@ impl dyn Disk {
         self.write_and_rename(&*file, bytes, &temp_path, path)
     }
 
-    /// Replaces a file like [`Self::replace`]. Only the owner can read the new contents (mode 0600).
+    /// Replaces a file like `replace`. Only the owner can read the new contents (mode 0600).
     pub fn replace_private(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let temp_path = path.with_added_extension("tmp");
         // A leftover file is not reused, because someone else may have it open.

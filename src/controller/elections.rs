@@ -94,7 +94,8 @@ struct Suitability {
     serving: ReplicaSet,
     /// Replicas that may become leader, because their node is neither fenced nor shutting down.
     active: ReplicaSet,
-    /// The replicas that elections try first: their node is active, has free disk space and is not being emptied.
+    /// The replicas that elections try first: their node is active, has free disk space and is not having its replicas
+    /// moved to other nodes.
     favored: ReplicaSet,
 }
 
@@ -303,7 +304,8 @@ impl<'a> Elector<'a> {
         pick_among(usable.favored).or_else(|| pick_among(usable.active))
     }
 
-    /// Picks a leader from `set`, avoiding nodes that just registered. If all just did, picks the earliest to register.
+    /// Picks the first replica in `set` whose broker has not registered within the last `RESTART_COOLDOWN`. If there is
+    /// none, picks the replica whose broker registered first.
     fn pick_stable(&self, partition: &Partition, set: ReplicaSet) -> Option<usize> {
         let candidates = || partition.members(set).filter_map(|node| self.image.nodes().get(node));
         let is_stable = |node: &&Node| !registered_recently(node, self.now);
@@ -404,7 +406,8 @@ pub(super) fn report_log_ends(
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ElectLeaders {
     pub kind: ElectionKind,
-    /// The partitions to elect leaders for. `None` selects a limited number of partitions that need an election.
+    /// The partitions to elect leaders for. If `None`, the controller picks up to `MAX_ELECTIONS_PER_DECISION`
+    /// partitions for which an election is needed and would succeed.
     pub partitions: Option<Vec<(String, PartitionIndex)>>,
 }
 
@@ -487,7 +490,7 @@ fn elect_one(draft: &mut Draft<'_>, name: &str, index: PartitionIndex, kind: Ele
     Ok(())
 }
 
-/// Returns a limited number of partitions whose leadership should move back to the preferred replica.
+/// Returns up to `MAX_ELECTIONS_PER_DECISION` partitions whose leadership should move back to the preferred replica.
 ///
 /// Each leader change briefly interrupts clients, and another restart may follow soon. Leadership therefore moves only
 /// when the preferred replica is in sync and none of the partition's brokers has registered recently.

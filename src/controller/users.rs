@@ -9,7 +9,7 @@ use super::{Rejection, RejectionCode, features};
 use crate::base::limits::{MAX_USERS, SCRAM_ITERATIONS_RANGE};
 use crate::metadata::MetadataRecord;
 use crate::metadata::record::FeatureLevel;
-use crate::metadata::security::{ADMIN_USER, SecurityStage};
+use crate::metadata::security::{ADMIN_USER, LOCAL_OPERATOR, SecurityStage};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 
 /// A request to change SCRAM credentials. The reply is `Reply::Outcomes`, with one entry for each alteration.
@@ -45,6 +45,9 @@ fn alter_one(draft: &mut Draft<'_>, alteration: &UserAlteration) -> Result<(), R
     let users = draft.image().users();
     if name.is_empty() {
         return Err(RejectionCode::UnacceptableCredential.because("Username must not be empty"));
+    }
+    if name == LOCAL_OPERATOR && credentials.iter().any(|(_, credential)| credential.is_some()) {
+        return Err(RejectionCode::UnacceptableCredential.because("This user name is reserved"));
     }
     check_length(RejectionCode::UnacceptableCredential, "user name", name)?;
     for (index, (mechanism, credential)) in credentials.iter().enumerate() {

@@ -7,6 +7,9 @@ use super::hash::{Digest, DigestKind};
 /// The user that is created when a cluster is locked. It is a super user from [`SecurityStage::Audit`] on.
 pub const ADMIN_USER: &str = "admin";
 
+/// The user name under which the metadata log records commands that were sent with a node's local token.
+pub(crate) const LOCAL_OPERATOR: &str = "local-operator";
+
 /// A step on the way from an open cluster to a locked one. The stage only increases. The discriminants are part of the
 /// metadata log format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]

@@ -15,6 +15,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -38,6 +39,9 @@ use crate::security::secret::{ClusterSecret, SECRET_FILE};
 use crate::server::security::NodeSecurity;
 use files::{SavedState, read_secret, write_client_files};
 use gate::Gate;
+
+/// How often a node without a broker checks whether its controller has caught up.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The only writer of a node's security state.
 pub(super) struct SecurityManager {
@@ -208,7 +212,11 @@ impl SecurityManager {
                 self.raise_stage(stage).await?;
             }
             if is_caught_up {
+                self.security.updates().is_caught_up.send_replace(true);
                 self.reconcile(controller.get().ok()).await?;
+                if let Some(broker) = started.get().ok().and_then(Option::as_ref) {
+                    self.resubmit_stage(broker).await;
+                }
             }
         }
     }
@@ -255,11 +263,27 @@ impl SecurityManager {
     /// Asks this node's controller to raise the stage. The next round retries unless the request is rejected.
     async fn submit_stage(&self, controller: &Controller, stage: SecurityStage) -> Result<(), StartError> {
         let Some(request) = self.stage_request(stage) else { return Ok(()) };
-        let origin = RecordOrigin { principal: "node".to_owned(), api: "Secure".to_owned(), ..Default::default() };
-        match controller.submit(Command::SetSecurityStage(request), origin).await {
+        match controller.submit(Command::SetSecurityStage(request), node_origin()).await {
             Err(DecisionError::Rejected { rejection, .. }) => Err(SecurityError::Rejected(rejection).into()),
             Ok(_) | Err(_) => Ok(()),
         }
+    }
+
+    /// Sends this node's stage to the active controller if the metadata has lost it. A controller that was restored
+    /// onto an empty disk does not know that its cluster was locked. The next round retries.
+    async fn resubmit_stage(&self, broker: &Broker) {
+        if !self.security.is_rolled_back(&broker.image()) {
+            return;
+        }
+        let Some(request) = self.stage_request(self.state.stage) else { return };
+        let (command, origin) = (Command::SetSecurityStage(request), node_origin());
+        let error = broker.submit(&command, &origin, SECRET_RELOAD_INTERVAL).await.err().map(|it| it.to_string());
+        warn!(
+            event = "security.stage_rolled_back",
+            stage = %self.state.stage,
+            error,
+            "the metadata had lost the security stage, so this node submitted it again. Check all users and ACLs"
+        );
     }
 
     fn stage_request(&self, stage: SecurityStage) -> Option<SetSecurityStage> {
@@ -385,6 +409,10 @@ impl SecurityManager {
     }
 }
 
+fn node_origin() -> RecordOrigin {
+    RecordOrigin { principal: "node".to_owned(), api: "Secure".to_owned(), ..Default::default() }
+}
+
 /// Waits until the node has all metadata that was committed before it started, and returns the source of that metadata.
 async fn wait_until_caught_up(controller: &SetOnce<Controller>, started: &SetOnce<Option<Broker>>) -> ImageReceiver {
     match started.wait().await {
@@ -392,7 +420,13 @@ async fn wait_until_caught_up(controller: &SetOnce<Controller>, started: &SetOnc
             broker.wait_until_caught_up().await;
             broker.images()
         }
-        None => controller.wait().await.watch_image(),
+        None => {
+            let controller = controller.wait().await;
+            while !(controller.is_fresh() && controller.is_current()) {
+                sleep(CATCH_UP_POLL_INTERVAL).await;
+            }
+            controller.watch_image()
+        }
     }
 }
 

@@ -131,6 +131,11 @@ impl Controller {
         active.is_some() && active == self.leader_term().leader.map(RaftId::node)
     }
 
+    /// Returns whether the local metadata was recently confirmed to be up to date.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.quorum.is_fresh()
+    }
+
     /// Returns whether this controller is the leader and a quorum has recently confirmed that.
     pub(crate) fn is_active(&self) -> bool {
         self.quorum.is_confirmed_leader()

@@ -125,9 +125,9 @@ fn snappy(bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The state of a chunked decompression.
+/// Decompresses a record batch one chunk at a time, and enforces a limit on the total decompressed size.
 struct Decompressor<'a> {
-    /// The decompressed bytes that `on_chunk` has not removed yet.
+    /// The decompressed output. The `on_chunk` callback may remove bytes that it has processed, to save memory.
     buffer: Vec<u8>,
     max_bytes: usize,
     /// The number of bytes that may still be decompressed.

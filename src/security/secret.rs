@@ -41,7 +41,7 @@ pub(crate) struct ClusterSecret {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct PeerSecret([u8; 32]);
 
-/// The public name of a [`PeerSecret`]. It reveals nothing about the secret.
+/// The public name of a `PeerSecret`. It reveals nothing about the secret.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Fingerprint(pub [u8; 8]);
 

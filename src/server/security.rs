@@ -12,6 +12,7 @@ use super::authorizer::NodeAuthorizer;
 use super::login::Logins;
 use crate::base::World;
 use crate::config::ResolvedConfig;
+use crate::metadata::Image;
 use crate::metadata::security::SecurityStage;
 use crate::net::{PeerFailure, PeerTls};
 use crate::security::secret::ClusterSecret;
@@ -43,6 +44,8 @@ pub(crate) struct SecurityUpdates {
     pub certificate: watch::Sender<Option<Arc<CertifiedKey>>>,
     pub secret: watch::Sender<Option<Arc<ClusterSecret>>>,
     pub is_admin_locked: watch::Sender<bool>,
+    /// Whether the node has applied all metadata that was committed before it started.
+    pub is_caught_up: watch::Sender<bool>,
 }
 
 impl NodeSecurity {
@@ -74,6 +77,13 @@ impl NodeSecurity {
     /// Returns the stage that this node has saved in its data directory and applied to its peer port.
     pub(crate) fn applied_stage(&self) -> SecurityStage {
         *self.stage.borrow()
+    }
+
+    /// Returns whether `image` is from before this node's stage, as after a restore. Anyone may have written the users
+    /// in such an image, so they must not log in.
+    pub(crate) fn is_rolled_back(&self, image: &Image) -> bool {
+        let stage = self.applied_stage();
+        stage >= SecurityStage::Audit && image.security_stage() < stage
     }
 
     /// Returns the last valid contents of the secret file, if the node has one.

@@ -2,7 +2,7 @@
 //!
 //! The attempts are made in this order, and the first one whose handshake succeeds is used:
 //!
-//! 1. The file from `--command-config`. If it is given, steps 2 and 3 are skipped.
+//! 1. The file from `--command-config`. If it is given, steps 2 and 3 are skipped, and so is 4 if it asks for TLS.
 //! 2. Each local `admin.token`. The handshake succeeds only with the node that wrote the token.
 //! 3. Each local `client.properties`. The handshake succeeds with every node of its cluster.
 //! 4. Plaintext without credentials, which is enough for a port that is not locked.
@@ -54,7 +54,7 @@ pub(super) struct Login {
     pub properties: Vec<ClientProperties>,
     /// What to tell the operator if the server asks for credentials or rejects them. It ends with a hint.
     pub advice: String,
-    /// Whether the server is on another machine and could not be verified, although there are credentials for TLS.
+    /// Whether the server could not be verified, and either is on another machine or `--command-config` was given.
     pub is_downgraded: bool,
 }
 
@@ -109,6 +109,6 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
     };
     let advice = problems.iter().map(|problem| format!("; {problem}")).collect::<String>() + "\nhint: " + hint;
     let connection = world.network.connect(address).await?;
-    let is_downgraded = has_failed && !is_loopback(&connection);
+    let is_downgraded = has_failed && (is_explicit || !is_loopback(&connection));
     finish(connection, None, advice, is_downgraded).await
 }

@@ -67,7 +67,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Returns the node ids in restart order. The active controller comes last, so that only one election is needed.
+/// Returns the node ids of a local cluster started by `dohle lab`, in the order in which to restart them. The active
+/// controller comes last, so that only one controller election is needed.
 async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> Result<Vec<i32>, CliError> {
     let first = lab.nodes.first().ok_or_else(|| not_found("the lab has no nodes".to_owned()))?;
     let status = readiness::wait(&first.admin.clone().into(), world, timeout, |_| None).await?;

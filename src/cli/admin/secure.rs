@@ -60,7 +60,8 @@ pub(super) async fn run(
     } else {
         advance(args, target, world, console).await?
     };
-    if !args.status && status.stage == SecurityStage::Audit.name() {
+    // Only `--force` can pass through the `audit` stage without stopping there.
+    if args.force || (!args.status && status.stage == SecurityStage::Audit.name()) {
         warn_about_existing_access(&connect(target, world).await?, console).await?;
     }
     console.print(&render(&status, target.output, format_status));

@@ -16,7 +16,7 @@ use crate::coordinator::{AppendError, LogRecord};
 use crate::record::{TransactionMarker, TxnOutcome};
 use crate::wire::{DecodeError, ErrorCode, Text, Writer};
 
-/// The delay before a failed append is retried.
+/// The delay before retrying a failed write to the `__transaction_state` log.
 const RETRY_BACKOFF_MS: u64 = 1_000;
 
 /// The transactional IDs of one `__transaction_state` partition, with their producers and transactions.
@@ -114,7 +114,8 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Aborts a transaction that timed out, or completes one whose outcome is decided. Schedules a retry on failure.
+    /// Aborts a transaction that timed out, or completes one in state PrepareCommit or PrepareAbort. Schedules a retry
+    /// on failure.
     fn abort_or_complete(&mut self, env: &mut Env<'_>, id: &Text) {
         let result = match self.by_id.get(id).map(|entry| entry.transaction.state) {
             Some(TxnState::Ongoing) => self.abort(env, id),
@@ -180,7 +181,8 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Starts the timeout of an ongoing transaction. If its outcome is decided, requests commit or abort markers.
+    /// Starts the timeout of a transaction in state Ongoing. For one in state PrepareCommit or PrepareAbort, requests
+    /// that commit or abort markers be written to its partitions.
     fn resume(&mut self, env: &mut Env<'_>, id: &Text) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
         entry.due = entry.transaction.timeout().map(|timeout_ms| {
@@ -204,7 +206,8 @@ impl TxnCoordinatorShard {
         self.reschedule(id, env.now);
     }
 
-    /// Marks `partitions` as done (marker written or partition deleted). Completes the transaction once all are done.
+    /// Records that `partitions` no longer need the commit or abort marker, because it was written or they were
+    /// deleted. Completes the transaction once no partition needs the marker.
     pub fn on_markers_written(
         &mut self,
         env: &mut Env<'_>,
@@ -251,7 +254,8 @@ impl TxnCoordinatorShard {
         let _ = write_in_chunks(&expired, delete); // a failed append is retried at the next check
     }
 
-    /// Updates the timer of a transactional ID after a change.
+    /// Updates the timer of a transactional ID to match its current state. The timer fires no earlier than
+    /// `not_before`.
     pub(super) fn reschedule(&mut self, id: &Text, not_before: Millis) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
         let next = entry.next_deadline().map(|at| at.max(not_before));

@@ -13,6 +13,7 @@ use crate::security::secret::ClusterSecret;
 const STATE_FILE: &str = "security.toml";
 const CA_FILE: &str = "ca.pem";
 const CLIENT_FILE: &str = "client.properties";
+const TRUST_KEY: &str = "ssl.truststore.certificates";
 
 /// What a node remembers in `security.toml`, so that a restart without its flags cannot open it. A node that has never
 /// been secured has no such file.
@@ -64,13 +65,44 @@ pub(super) fn read_secret(disk: &dyn Disk, path: &Path) -> io::Result<Option<Clu
     disk.read(path)?.map(|bytes| parse_secret(&bytes)).transpose()
 }
 
-/// Writes `ca.pem` and `client.properties`. The operator may have put a new password into the latter, so it is replaced
-/// only if the certificate authority has changed.
+/// Writes `ca.pem` and `client.properties`. The operator may have put a new password into the latter, so a new
+/// certificate authority changes only its trusted certificates.
 pub(super) fn write_client_files(disk: &dyn Disk, data_dir: &Path, secret: &ClusterSecret) -> io::Result<()> {
     let (ca_path, client_path, pem) = (data_dir.join(CA_FILE), data_dir.join(CLIENT_FILE), secret.ca_pem());
     let is_new_ca = disk.read(&ca_path)?.is_none_or(|old| old != pem.as_bytes());
-    if is_new_ca || disk.read(&client_path)?.is_none() {
-        disk.replace_private(&client_path, secret.client_properties().as_bytes())?;
+    match disk.read(&client_path)? {
+        None => disk.replace_private(&client_path, secret.client_properties().as_bytes())?,
+        Some(old) if is_new_ca => disk.replace_private(&client_path, &replace_certificates(&old, &pem))?,
+        Some(_) => {}
     }
     if is_new_ca { disk.replace(&ca_path, pem.as_bytes()) } else { Ok(()) }
+}
+
+/// Returns `properties` with `pem` as the value of its `ssl.truststore.certificates` entry, if it has one.
+fn replace_certificates(properties: &[u8], pem: &str) -> Vec<u8> {
+    let entry = format!("{TRUST_KEY}={}\n", pem.trim_end().replace('\n', "\\n"));
+    let (mut result, mut is_continuation) = (Vec::new(), false);
+    for line in properties.split_inclusive(|byte| *byte == b'\n') {
+        let starts_entry = line.trim_ascii_start().starts_with(TRUST_KEY.as_bytes());
+        if starts_entry {
+            result.extend_from_slice(entry.as_bytes());
+        } else if !is_continuation {
+            result.extend_from_slice(line);
+        }
+        is_continuation = (starts_entry || is_continuation) && line.trim_ascii_end().ends_with(b"\\");
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_authority_replaces_only_the_trusted_certificates() {
+        let old = b"password=changed\nssl.truststore.certificates = old \\\n  older\nclient.id=a\n";
+        let new = b"password=changed\nssl.truststore.certificates=one\\ntwo\nclient.id=a\n";
+        assert_eq!(replace_certificates(old, "one\ntwo\n"), new);
+        assert_eq!(replace_certificates(b"client.id=a\n", "one\n"), b"client.id=a\n");
+    }
 }

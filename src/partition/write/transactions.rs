@@ -109,19 +109,23 @@ impl PartitionInner {
     }
 
     /// Checks that each transactional batch belongs to an open or verified transaction, and that the producer of each
-    /// non-transactional batch has no open transaction.
+    /// non-transactional batch has no open transaction, including one that an earlier batch in `batches` opens.
     pub(crate) fn check_transactions(&self, batches: &[BatchInfo]) -> Result<(), PartitionError> {
         for (index, batch) in batches.iter().enumerate() {
             let Some(stamp) = batch.stamp else { continue };
             let open_epoch = self.producers.transaction_epoch(stamp.id);
             let is_open = open_epoch == Some(stamp.epoch);
             let is_first = || batches[..index].iter().all(|earlier| earlier.stamp.is_none_or(|it| it.id != stamp.id));
+            let opens =
+                |earlier: &BatchInfo| earlier.is_transactional && earlier.stamp.is_some_and(|it| it.id == stamp.id);
             match batch.is_transactional {
                 true if !is_open && !self.verifications.is_confirmed(stamp.id, stamp.epoch) => {
                     return Err(PartitionError::UnknownTransaction);
                 }
                 true if !is_open && is_first() => self.check_first_sequence(&stamp)?,
-                false if open_epoch.is_some() => return Err(PartitionError::OutsideTransaction),
+                false if open_epoch.is_some() || batches[..index].iter().any(opens) => {
+                    return Err(PartitionError::OutsideTransaction);
+                }
                 _ => {}
             }
         }

@@ -26,14 +26,12 @@ use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
 use crate::metadata::Image;
+use crate::metadata::security::LOCAL_OPERATOR;
 use crate::net::tls::{ServerTls, TlsError};
 use crate::net::token_tls::{self, TOKEN_FILE};
 use crate::security::Principal;
 use crate::server::security::NodeSecurity;
 use crate::telemetry::Exposition;
-
-/// The user name under which the metadata log records commands that were sent with the local token.
-const LOCAL_OPERATOR: &str = "local-operator";
 
 /// The credentials and certificates with which the admin port checks its callers.
 pub struct AdminGate {
@@ -115,10 +113,14 @@ impl AdminGate {
         self.metadata.get().map(|(images, _)| images)
     }
 
-    /// Returns the metadata, unless it is still being replayed and could contain a deleted user or lack a DENY.
+    /// Returns the metadata, unless it is outdated or was rolled back, and could contain a deleted user or lack a DENY.
     fn image(&self) -> Result<Arc<Image>, Status> {
         let image = self.metadata.get().and_then(|(images, broker)| {
-            Some(Arc::clone(&images.borrow())).filter(|image| has_loaded_metadata(image, broker.as_ref()))
+            // A controller starts with the metadata on its disk, which may be arbitrarily old.
+            let is_recent = broker.is_some() || *self.security.updates().is_caught_up.borrow();
+            let image = Arc::clone(&images.borrow());
+            let is_loaded = is_recent && has_loaded_metadata(&image, broker.as_ref());
+            (is_loaded && !self.security.is_rolled_back(&image)).then_some(image)
         });
         image.ok_or_else(|| Status::unavailable("this node has not loaded its users yet, and accepts only admin.token"))
     }

@@ -147,6 +147,20 @@ fn a_transaction_must_be_verified_before_its_first_append() {
 }
 
 #[test]
+fn a_plain_batch_cannot_follow_a_transactional_batch_in_the_same_append() {
+    let cluster = Cluster::new(1);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    let leader = cluster.broker(1).partition(0);
+    leader.mark_verified(leader.begin_verification(ONE, EPOCH, None).expect("not verified yet"));
+    let plain = BatchBuilder::idempotent(ONE, ProducerEpoch(1), 0).record(WallMillis(1), None, Some(b"x"), &[]).build();
+    let produced = leader.produce(vec![txn_batch(ONE, EPOCH, 0), plain], Acks::Leader);
+    assert_eq!(produced.err(), Some(PartitionError::OutsideTransaction));
+    assert_eq!(append(&leader, ONE, 0), Ok(Offset(0)));
+    assert_eq!(end_txn(&cluster, 1, &marker(ONE, true)), Offset(2), "the marker should not be fenced");
+}
+
+#[test]
 fn the_first_batch_of_a_transaction_is_not_overtaken_if_its_verification_fails() {
     let cluster = Cluster::new(1);
     cluster.create(0);

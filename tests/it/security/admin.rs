@@ -349,6 +349,13 @@ fn a_client_certificate_identifies_the_caller() {
 }
 
 #[test]
+fn explicit_tls_credentials_never_fall_back_to_plaintext() {
+    let (node, open) = (TestNode::start(&[SECURE]), TestNode::start(&[]));
+    let result = node.as_user("data/client", &format!("topic list --admin {}", open.admin));
+    assert_fails(result, "cannot verify the identity");
+}
+
+#[test]
 fn commands_reveal_no_credentials_to_another_server() {
     let (node, other) = (TestNode::start(&[SECURE]), TestNode::start(&[SECURE]));
     let failed_logins = || {

@@ -6,11 +6,15 @@ use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use dohle::wire::ErrorCode;
+use dohle::wire::messages::unregister_broker::UnregisterBrokerRequest;
+use dohle::wire::messages::update_features::UpdateFeaturesRequest;
 use serde_json::{Value, json};
 
 use super::commands::{kcat, run, shell};
 use crate::clients::tools::is_missing;
 use crate::cluster::Cluster;
+use crate::kafka_api::wire::WireClient;
 use crate::process::{Log, eventually, http_text, poll_until};
 
 const NODES: usize = 3;
@@ -116,6 +120,15 @@ fn distribute_secret(cluster: &Cluster) {
     shell(cluster, 2, "dohle cluster secure --timeout 0").assert_fails(1, "timed out at stage open");
     std::fs::write(file(3), &secret).unwrap();
     wait_until_confirmed(cluster, 1);
+}
+
+#[test]
+fn an_audit_rejects_anonymous_changes_to_features_and_brokers() {
+    let cluster = Cluster::start(1, &[]);
+    shell(&cluster, 1, "dohle cluster secure").ok();
+    let (mut wire, denied) = (WireClient::connect(cluster.kafka(1)), ErrorCode::ClusterAuthorizationFailed);
+    assert_eq!(wire.call_latest(&UpdateFeaturesRequest::default()).error_code, denied);
+    assert_eq!(wire.call_latest(&UnregisterBrokerRequest { broker_id: 1, ..Default::default() }).error_code, denied);
 }
 
 #[test]

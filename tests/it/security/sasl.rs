@@ -317,6 +317,22 @@ fn an_expired_session_ends_waiting_and_new_requests_but_can_be_renewed() {
 }
 
 #[test]
+fn an_illegal_sasl_request_closes_an_expired_session() {
+    let node = Node::start(&[ALL_PASSWORD_MECHANISMS, "connections.max.reauth.ms=2000"]);
+    let topic = node.create_topic();
+    let [mut stray, mut outdated, mut restarting, mut waiting] = [(); 4].map(|()| node.log_in("alice"));
+    assert_eq!(handshake(&mut restarting, 1, "PLAIN").error_code, ErrorCode::None);
+    waiting.send(17, &fetch(topic, 2 * TIMEOUT));
+    assert_closed(waiting); // the other sessions began earlier, so they have expired too
+    assert_eq!(authenticate(&mut stray, plain("alice", PASSWORD)).error_code, ErrorCode::IllegalSaslState);
+    assert_eq!(handshake(&mut outdated, 0, "PLAIN").error_code, ErrorCode::IllegalSaslState);
+    assert_eq!(handshake(&mut restarting, 1, "PLAIN").error_code, ErrorCode::IllegalSaslState);
+    for wire in [stray, outdated, restarting] {
+        assert_closed(wire);
+    }
+}
+
+#[test]
 fn a_failed_reauthentication_closes_the_connection() {
     let node = Node::start(&[ALL_PASSWORD_MECHANISMS, "connections.max.reauth.ms=600000"]);
     for attempt in [plain("bob", PASSWORD), plain("alice", "wrong")] {

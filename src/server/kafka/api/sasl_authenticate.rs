@@ -2,7 +2,7 @@
 //! here: `sasl/first_login.rs` handles it.
 //!
 //! Errors:
-//! - ILLEGAL_SASL_STATE if no re-authentication is in progress.
+//! - ILLEGAL_SASL_STATE if no re-authentication is in progress. If the session has expired, the connection is closed.
 //! - SASL_AUTHENTICATION_FAILED if the credentials are invalid, or if the principal or the mechanism has changed. The
 //!   connection is then closed.
 

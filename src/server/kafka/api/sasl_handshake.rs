@@ -3,7 +3,8 @@
 //!
 //! Errors:
 //! - ILLEGAL_SASL_STATE if the listener does not use SASL, if the session never expires, if the previous
-//!   re-authentication started less than a second ago, or for version 0.
+//!   re-authentication started less than a second ago, or for version 0. Once the session has expired, an unfinished
+//!   re-authentication is a cause too, and this error closes the connection.
 //! - UNSUPPORTED_SASL_MECHANISM if the mechanism is not enabled. The connection is then closed.
 
 use std::rc::Rc;
@@ -16,9 +17,9 @@ use crate::wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeR
 pub(crate) const NEEDS: Permission = Permission::Public;
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: SaslHandshakeRequest) -> SaslHandshakeResponse {
-    let client = &context.client;
-    let response = match client.sasl.as_ref().filter(|_| context.version() >= 1) {
-        Some(session) => session.handshake(&client.listener_context, client.address, &request.mechanism).await,
+    let (client, version) = (&context.client, context.version());
+    let response = match &client.sasl {
+        Some(session) => session.handshake(&client.listener_context, client.address, version, &request.mechanism).await,
         None => None,
     };
     response.unwrap_or_else(|| SaslHandshakeResponse { error_code: ErrorCode::IllegalSaslState, ..Default::default() })

@@ -21,7 +21,7 @@ pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: UnregisterBrokerRequest) -> UnregisterBrokerResponse {
     let command = Command::Remove { node: NodeId(request.broker_id) };
-    let outcome = match context.authorize_one(Resource::Cluster) {
+    let outcome = match context.authorize_strictly(Resource::Cluster) {
         Ok(authorized) => context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await,
         Err(error) => Err(error),
     };

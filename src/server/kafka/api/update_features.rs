@@ -29,7 +29,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: UpdateFeaturesR
 }
 
 async fn update(context: &RequestContext, request: &UpdateFeaturesRequest) -> Result<(), ApiError> {
-    let authorized = context.authorize_one(Resource::Cluster)?;
+    let authorized = context.authorize_strictly(Resource::Cluster)?;
     let updates = request.feature_updates.iter().map(|update| to_update(context.version(), update));
     let updates = updates.collect::<Result<_, _>>()?;
     let command = Command::UpdateFeatures(UpdateFeatures { updates, validate_only: request.validate_only });

@@ -38,7 +38,7 @@ pub struct FetchSession {
     pub(super) changes: Arc<WatchQueue>,
     /// Whether topics are identified by id instead of by name.
     pub(super) uses_ids: bool,
-    /// The permissions with which the watched partitions were last read.
+    /// The version of the client's permissions at the time when the session's partitions were last read.
     pub(super) access: Option<AccessVersion>,
 }
 
@@ -88,7 +88,8 @@ impl FetchSession {
         duplicates.into_iter().for_each(|tag| self.remove(tag));
     }
 
-    /// Indexes the partitions by key, so that the session can be cached for later requests.
+    /// Builds a lookup table from topic and partition number to the session's entry for that partition. Incremental
+    /// fetch requests need it to update or remove partitions.
     pub(crate) fn build_index(&mut self) {
         let mut name = Text::default();
         for tag in 0..self.entries.len() {

@@ -27,7 +27,8 @@ pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
     pub sequence_gaps: RefCell<SequenceGaps>,
-    /// The number of FindCoordinator requests received. Each one ends any waiting Fetch that would delay its response.
+    /// The number of FindCoordinator requests received on this connection. Responses are sent in request order, so a
+    /// Fetch that is waiting for records returns early when this number rises, to let FindCoordinator be answered.
     pub coordinator_lookups: Cell<u64>,
     pub(crate) throttle: Throttle,
     /// The client's SASL session, if it has logged in with SASL.
@@ -51,7 +52,7 @@ pub struct RequestContext {
     pub(super) acl_check: Cell<AclCheck>,
 }
 
-/// The state of the ACL version check for one request.
+/// Tracks whether the ACLs changed between the start of a request's handler and the controller's check of its command.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum AclCheck {
     #[default]
@@ -138,7 +139,8 @@ impl RequestContext {
         &self.client.access
     }
 
-    /// Returns the metadata that the client may see. If a broker may have failed, first waits briefly to find out.
+    /// Returns the metadata that the client may see. If a broker is suspected to be down, first waits briefly for the
+    /// suspicion to be confirmed or cleared.
     pub(crate) async fn settled_view(&self) -> MetadataView {
         let image = self.listener_context().raw_broker().stable_image().await;
         MetadataView::new(image, Rc::clone(&self.client.access), self.permission)

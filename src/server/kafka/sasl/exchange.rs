@@ -172,7 +172,7 @@ impl Exchange {
         let (exists, is_correct) = if listed.is_empty() {
             let image = self.context.raw_broker().image();
             let verified = self.context.security.logins.verify_password(&image, user, password).await;
-            (image.users().contains(user), verified.is_some())
+            (image.users().contains(user) && !self.context.security.is_rolled_back(&image), verified.is_some())
         } else {
             let expected = listed.get(user);
             (expected.is_some(), plain::is_same_password(expected.map_or("", String::as_str), password))
@@ -208,7 +208,9 @@ impl Exchange {
     fn lookup(&self, mechanism: ScramMechanism, user: &str) -> (ScramCredential, bool) {
         let image = self.context.raw_broker().image();
         let decoy = scram::decoy_credential(mechanism, &self.decoy_secret(&image), user);
-        image.users().credential(user, mechanism).map_or((decoy, false), |credential| (credential.clone(), true))
+        let is_trusted = !self.context.security.is_rolled_back(&image);
+        let credential = image.users().credential(user, mechanism).filter(|_| is_trusted);
+        credential.map_or((decoy, false), |credential| (credential.clone(), true))
     }
 
     /// Returns the secret from which decoy salts are derived. It is the same on all brokers and survives restarts.

@@ -53,14 +53,17 @@ impl SaslSession {
         self.has_failed.get()
     }
 
+    fn has_expired(&self) -> bool {
+        self.login.borrow().expires_at.is_some_and(|end| Instant::now() >= end)
+    }
+
     /// Returns an error if the connection must close instead of working on the requests in `responses`.
     pub fn check(&self, context: &ListenerContext, responses: &ResponseQueue) -> Result<(), DisconnectReason> {
         if self.has_failed() {
             return Err(DisconnectReason::LoginFailed);
         }
         let is_sasl = |api: i16| api == ApiKey::SaslHandshake.number() || api == ApiKey::SaslAuthenticate.number();
-        let has_expired = self.login.borrow().expires_at.is_some_and(|end| Instant::now() >= end);
-        if has_expired && !responses.apis().all(is_sasl) {
+        if self.has_expired() && !responses.apis().all(is_sasl) {
             context.metrics.logins.record(LoginEvent::Expired, &context.listener);
             return Err(DisconnectReason::SessionExpired(self.principal()));
         }
@@ -82,18 +85,21 @@ impl SaslSession {
         self.check(context, responses)
     }
 
-    /// Starts a re-authentication. Returns `None` if the session never expires, or if the previous one started a moment
-    /// ago.
+    /// Starts a re-authentication. Returns `None` for version 0, if the session never expires, if the previous one
+    /// started a moment ago, or if the session has expired and the previous one is unfinished.
     pub async fn handshake(
         &self,
         context: &Arc<ListenerContext>,
         from: SocketAddr,
+        version: i16,
         mechanism: &str,
     ) -> Option<SaslHandshakeResponse> {
         self.stop_if_failed().await;
         let login = self.login.borrow().clone();
         let is_too_soon = self.last_renewal_start.get().is_some_and(|at| at.elapsed() < MIN_REAUTHENTICATION_INTERVAL);
-        if login.expires_at.is_none() || is_too_soon {
+        let is_late_restart = self.has_expired() && self.exchange.take().is_some();
+        if version == 0 || login.expires_at.is_none() || is_too_soon || is_late_restart {
+            self.fail_if_expired().await;
             return None;
         }
         self.last_renewal_start.set(Some(Instant::now()));
@@ -108,7 +114,10 @@ impl SaslSession {
     /// Continues a re-authentication. Returns `None` if none is in progress.
     pub async fn authenticate(&self, message: &[u8]) -> Option<SaslAuthenticateResponse> {
         self.stop_if_failed().await;
-        let mut exchange = self.exchange.take()?;
+        let Some(mut exchange) = self.exchange.take() else {
+            self.fail_if_expired().await;
+            return None;
+        };
         let (response, step) = exchange.step(message).await;
         match step {
             Step::Continue => self.exchange.set(Some(exchange)),
@@ -120,6 +129,15 @@ impl SaslSession {
         }
         wake_task().await;
         Some(response)
+    }
+
+    /// Closes the connection after the current response if the session has expired. Otherwise a client could keep the
+    /// connection open forever with illegal SASL requests.
+    async fn fail_if_expired(&self) {
+        if self.has_expired() {
+            self.has_failed.set(true);
+            wake_task().await;
+        }
     }
 
     /// Never returns after a failure, so that a client cannot queue further attempts behind a wrong one.
