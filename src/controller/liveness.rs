@@ -47,7 +47,8 @@ pub struct FailureDetectorConfig {
     pub suspect_after: Duration,
     /// How long after a node's controller connection breaks it is fenced, if any peer also reports it unreachable.
     pub broken_stream: Duration,
-    /// How long a node may show no sign of life before it is fenced, if the controller and two peers cannot reach it.
+    /// How long a node may send no heartbeat and answer no reachability check before it is fenced. This applies only if
+    /// the controller and at least two other nodes have all failed to reach it.
     pub corroborated_silence: Duration,
     /// How long a node may be silent before it is fenced without other evidence (`broker.session.timeout.ms`).
     pub session_timeout: Duration,
@@ -123,7 +124,7 @@ impl fmt::Display for FenceReason {
     }
 }
 
-/// The failure detector of one controller, which tracks a session for each node.
+/// The failure detector of one controller. It tracks each node's heartbeats and decides which nodes to fence.
 #[derive(Clone, Debug)]
 pub(crate) struct Liveness {
     config: FailureDetectorConfig,
@@ -139,9 +140,9 @@ pub(crate) struct Liveness {
 struct NodeSession {
     last_heartbeat: Millis,
     stream: StreamState,
-    /// When the node last responded to a probe from this controller or from another node.
+    /// When the node last answered a reachability check from this controller or from another node.
     last_response: Millis,
-    /// When a probe from this controller last failed.
+    /// When the node last failed to answer a reachability check from this controller.
     failed_probe: Option<Millis>,
     /// The other nodes that reported this node as unreachable, with the time of each report.
     reports: BTreeMap<NodeId, Millis>,
@@ -201,7 +202,7 @@ impl Liveness {
         }
     }
 
-    /// Records that the node did not respond to a probe from this controller.
+    /// Records that the node did not answer a reachability check from this controller.
     pub fn on_probe_failed(&mut self, node: NodeId, now: Millis) {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.failed_probe = Some(now);
@@ -262,7 +263,8 @@ impl Liveness {
         (self.silence(session, now) >= config.session_timeout).then_some(FenceReason::SessionTimeout)
     }
 
-    /// Returns whether the node has been unresponsive too long, and neither this controller nor two peers can reach it.
+    /// Returns whether three conditions all hold: the node has been unresponsive for `corroborated_silence`, this
+    /// controller has failed to reach it, and at least two other nodes have reported it unreachable.
     fn is_corroborated(&self, session: &NodeSession, now: Millis) -> bool {
         let alive_at = self.alive_at(session);
         let elapsed = now.since(alive_at);
@@ -271,7 +273,8 @@ impl Liveness {
             && session.count_reports(now, self.config.report_ttl.min(elapsed)) >= MIN_PEER_REPORTS
     }
 
-    /// Returns when the node last showed a sign of life, or when this controller resumed from a stall if that is later.
+    /// Returns when the node last sent a heartbeat or answered a reachability check. If this controller has stalled
+    /// since then, returns when the controller resumed instead.
     fn alive_at(&self, session: &NodeSession) -> Millis {
         session.last_heartbeat.max(session.last_response).max(self.trusted_since)
     }
@@ -281,7 +284,8 @@ impl Liveness {
         now.since(session.last_heartbeat.max(self.trusted_since))
     }
 
-    /// Detects whether most nodes stopped sending heartbeats at once. If so, counts Raft leadership confirmations.
+    /// Detects whether most nodes stopped sending heartbeats at once, which suggests that this controller is cut off.
+    /// While that lasts, counts how often the Raft quorum confirms that this controller is still the leader.
     fn detect_outage(&mut self, now: Millis, confirmed: bool) {
         let silent = self.count_silent(now);
         let too_many = silent > 1 && silent * 2 > self.sessions.len();

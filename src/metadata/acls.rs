@@ -221,7 +221,7 @@ impl From<&Acl> for AclFilter {
 /// All ACLs of the cluster, in the order of [`Acl`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Acls {
-    /// The hash of `entries` alone.
+    /// The hash of all ACLs in `entries`. It covers no other metadata.
     pub(super) hash: StateHash,
     entries: OrdSet<Acl>,
 }
@@ -261,7 +261,8 @@ impl Acls {
         })
     }
 
-    /// Returns the ACLs that `filter` might select: those with its name if it is for one pattern, or else all of them.
+    /// Returns a superset of the ACLs that match `filter`. If the filter gives a resource type, a name and an exact
+    /// pattern type, the result is narrowed to ACLs with that name. Otherwise, it contains all ACLs.
     pub(crate) fn candidates<'a>(&'a self, filter: &AclFilter) -> impl Iterator<Item = &'a Acl> + use<'a> {
         let first = match (filter.resource_type, filter.pattern, filter.name.as_deref()) {
             (Some(resource_type), PatternFilter::Exact(pattern_type), Some(name)) => Some(Acl {

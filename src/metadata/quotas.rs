@@ -12,7 +12,8 @@ use super::acls::kafka_enum;
 use super::hash::{Digest, DigestKind};
 
 kafka_enum! {
-    /// What a quota limits. The names are Kafka's configuration keys. Kafka has no codes for them, so these are ours.
+    /// The quantity that a quota limits, named by its Kafka configuration key. The numeric codes are Dohle's own,
+    /// because Kafka defines none.
     QuotaKind {
         ProducerByteRate = 1 "producer_byte_rate",
         ConsumerByteRate = 2 "consumer_byte_rate",
@@ -50,7 +51,7 @@ impl QuotaName {
     }
 }
 
-/// The clients that a quota applies to. A stored entity has at least one of its two parts.
+/// The clients that a quota applies to. A stored entity has a user, a client id or both.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct QuotaEntity {
     pub user: Option<QuotaName>,
@@ -65,7 +66,7 @@ impl QuotaEntity {
     /// Kafka's entity type for connection rate quotas, which Dohle does not support.
     pub const IP: &str = "ip";
 
-    /// Returns the parts that are present, each with the name of its entity type.
+    /// Returns the entity's user and client id, if present, each paired with Kafka's name for its entity type.
     pub fn parts(&self) -> impl Iterator<Item = (&'static str, &QuotaName)> {
         let parts = [(Self::USER, &self.user), (Self::CLIENT_ID, &self.client_id)];
         parts.into_iter().filter_map(|(entity_type, name)| Some((entity_type, name.as_ref()?)))
@@ -111,7 +112,7 @@ pub struct Quotas {
 }
 
 impl Quotas {
-    /// Returns the number of values, counting each kind of each entity.
+    /// Returns the number of quota values. An entity counts once for each kind of quota that is set for it.
     pub fn len(&self) -> usize {
         self.values.len()
     }

@@ -1,21 +1,22 @@
-//! The cluster's security stage, which records how far `dohle cluster secure` has locked the cluster.
+//! The cluster's security stage. `dohle cluster secure` turns on TLS, authentication and ACLs step by step, and the
+//! stage records the step that it has reached.
 
 use std::fmt;
 
 use super::hash::{Digest, DigestKind};
 
-/// The user that is created when a cluster is locked. It is a super user from [`SecurityStage::Audit`] on.
+/// The user that is created when a cluster is secured. It is a super user in [`SecurityStage::Audit`] and later stages.
 pub const ADMIN_USER: &str = "admin";
 
-/// The user name under which the metadata log records commands that were sent with a node's local token.
+/// The user name that the metadata log records for commands that were authenticated with a node's `admin.token` file.
 pub(crate) const LOCAL_OPERATOR: &str = "local-operator";
 
-/// A step on the way from an open cluster to a locked one. The stage only increases. The discriminants are part of the
-/// metadata log format.
+/// A step in turning on TLS, authentication and ACL enforcement for a cluster. The stage only increases. The
+/// discriminants are part of the metadata log format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 #[repr(u8)]
 pub enum SecurityStage {
-    /// Only the nodes' own configuration protects the cluster.
+    /// No security is enforced cluster-wide. Each node applies only the security settings in its own configuration.
     #[default]
     Open = 0,
     /// Nodes connect to each other with TLS, but still accept plaintext.
@@ -58,7 +59,8 @@ impl SecurityStage {
         Self::VALUES.iter().copied().find(|stage| stage.name() == name)
     }
 
-    /// Mixes the stage into `digest`. An open cluster has the same hash as before stages existed.
+    /// Mixes the security stage into `digest`. `Open` leaves it unchanged, so that the hash matches that of releases
+    /// without security stages.
     pub(super) fn digest(self, digest: Digest) -> Digest {
         if self == Self::Open { digest } else { digest.word(DigestKind::SecurityStage as u64).word(self as u64) }
     }

@@ -29,7 +29,7 @@ impl ScramMechanism {
     }
 }
 
-/// What a server needs to verify a password.
+/// The salt, iteration count and derived keys that a server stores to verify a user's password with SCRAM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ScramCredential {
     pub salt: Vec<u8>,

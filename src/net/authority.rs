@@ -21,7 +21,7 @@ use crate::security::secret::{ClusterSecret, PeerSecret, generate_password};
 /// The subject of every cluster's CA. Certificates name their issuer, so changing this would invalidate existing files.
 const CA_NAME: &str = "Dohle cluster CA";
 
-/// Generates the contents of a new secret file.
+/// Generates the contents of a new cluster secret file, including the key and certificate of a new CA.
 pub(crate) fn generate_secret(world: &World) -> io::Result<ClusterSecret> {
     // Java clients and older OpenSSL versions all support P-256, but not Ed25519.
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;

@@ -1,4 +1,4 @@
-//! A gRPC channel to one peer, over the connections of `base::network`.
+//! A gRPC channel from this node to one other node, over the connections of `base::network`.
 //!
 //! This module does not retry, because the caller knows best when to do so. A failed call drops the connection unless
 //! the peer is merely slow, and the next call reconnects. Otherwise a connection that lost data in a network partition

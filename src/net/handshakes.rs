@@ -1,4 +1,5 @@
-//! A bounded set of handshakes in progress, which strangers cannot fill up.
+//! A bounded set of connection handshakes in progress. When it is full, a new handshake evicts an old one, so
+//! unauthenticated clients cannot block new connections.
 //!
 //! If a full set stopped accepting connections, a few silent ones would keep real nodes and liveness probes waiting.
 //! It drops the oldest handshake of the address that has the most instead, so a flood displaces only itself.
@@ -14,9 +15,10 @@ use crate::base::executor::BoxFuture;
 
 pub(crate) struct Handshakes<T> {
     capacity: usize,
-    /// The futures, each of which yields its address, its id and its result, unless it was dropped to make room.
+    /// The handshakes in progress. Each yields the remote address, its id and its result. The result is `None` if the
+    /// handshake was evicted.
     running: FuturesUnordered<BoxFuture<'static, (IpAddr, u64, Option<T>)>>,
-    /// The ids of each address's handshakes, oldest first.
+    /// The ids and abort handles of the handshakes from each remote address, oldest first.
     by_address: BTreeMap<IpAddr, VecDeque<(u64, AbortHandle)>>,
     next_id: u64,
 }
@@ -26,7 +28,8 @@ impl<T: 'static> Handshakes<T> {
         Self { capacity, running: FuturesUnordered::new(), by_address: BTreeMap::new(), next_id: 0 }
     }
 
-    /// Adds a handshake. An evicted one is released by the next call to [`Self::next`].
+    /// Adds a handshake. If the set is full, this aborts the oldest handshake of the address that has the most. The
+    /// next call to [`Self::next`] drops the aborted handshake.
     pub fn push(&mut self, from: IpAddr, handshake: impl Future<Output = T> + Send + 'static) {
         if self.running.len() >= self.capacity {
             let rank = |queue: &&mut VecDeque<(u64, AbortHandle)>| (queue.len(), queue.front().map(|(id, _)| !*id));

@@ -65,7 +65,8 @@ impl Lane {
         connection.write_u8(self.byte()).await
     }
 
-    /// Returns the traffic class that a connection's `first` byte names, or `None` after answering a liveness probe.
+    /// Returns the traffic class that the `first` byte of a connection selects. If the byte is a liveness probe
+    /// instead, echoes it and returns `None`.
     pub(crate) async fn read_handshake(first: u8, connection: &mut Connection) -> io::Result<Option<Self>> {
         match first {
             CONTROL => Ok(Some(Self::Control)),

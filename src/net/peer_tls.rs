@@ -40,9 +40,11 @@ use crate::security::secret::{Fingerprint, PeerSecret};
 use keys::PeerKey;
 use revocable::Revocable;
 
-/// The first byte of a connection that will use TLS. It follows the lane bytes in `lane.rs`.
+/// The first byte of a connection between nodes that will use TLS. The lower values 0xd0 to 0xd3 start plaintext
+/// connections (`lane.rs`).
 const GREETING: u8 = 0xd4;
-/// The replies to a greeting that name no secret.
+/// The reply to a node that offers TLS if this node has no secret. `OTHER_SECRET` is the reply if this node has
+/// secrets, but none that the connecting node offered.
 const NO_SECRET: u8 = 0xd5;
 const OTHER_SECRET: u8 = 0xd6;
 
@@ -50,7 +52,7 @@ const OTHER_SECRET: u8 = 0xd6;
 /// server always starts with a zero.
 const SECRET_REQUIRED: &[u8] = b"This Dohle node accepts only nodes that have the cluster's secret file.\n";
 
-/// A node's keys and policy for connections to and from other nodes. Clones share them.
+/// A node's TLS keys for connections to and from other nodes, and whether TLS is required. Clones share this state.
 #[derive(Clone, Default)]
 pub struct PeerTls(Arc<Mutex<State>>);
 
@@ -59,9 +61,10 @@ struct State {
     /// The keys that this node accepts, newest first.
     keys: Vec<Arc<PeerKey>>,
     is_required: bool,
-    /// The open connections, each with the secret that it used, if any, and the sender that closes it.
+    /// The open connections to and from other nodes. Each entry holds the fingerprint of the secret that authenticated
+    /// the connection (`None` for plaintext), and a sender that closes the connection.
     connections: Vec<(Option<Fingerprint>, oneshot::Sender<()>)>,
-    /// The number of failures of each kind, and when one was last logged.
+    /// For each kind of authentication failure, how often it has occurred and when it was last logged.
     failures: [(u64, Option<Instant>); Failure::ALL.len()],
 }
 
@@ -81,12 +84,13 @@ pub(crate) enum Failure {
     Handshake,
 }
 
-/// What a new connection on the peer port has asked for.
+/// The kind of a new connection on the peer port, as determined from its first bytes.
 pub(crate) enum Greeting {
-    /// A liveness probe, which has been answered.
+    /// The connection only checked that this node is alive. The reply has been sent, so nothing remains to be done.
     Probe,
     Plaintext(Lane, Connection),
-    /// The other side has named a secret of this node, but has yet to prove that it knows the secret.
+    /// The connecting node wants TLS, and claims to share a secret with this node. The TLS handshake, which verifies
+    /// that claim, has not run yet.
     Tls(PendingTls),
 }
 
@@ -98,7 +102,8 @@ pub(crate) struct PendingTls {
 }
 
 impl PeerTls {
-    /// Replaces the secrets. Closes the connections that used a secret that is no longer listed.
+    /// Replaces the secrets with which this node authenticates other nodes. Closes each connection whose secret is not
+    /// in `secrets`.
     pub(crate) fn set_secrets(&self, secrets: &[PeerSecret]) -> io::Result<()> {
         let keys = secrets.iter().map(|secret| PeerKey::derive(secret).map(Arc::new));
         let keys = keys.collect::<io::Result<_>>()?;
@@ -130,7 +135,7 @@ impl PeerTls {
         self.state().failures[reason as usize].0
     }
 
-    /// Returns a copy of `world` whose connections to other nodes follow this policy.
+    /// Returns a copy of `world` whose network uses this node's secrets to set up TLS on outgoing connections.
     pub(crate) fn secure_world(&self, world: &World) -> World {
         let network = SecureNetwork { inner: Arc::clone(&world.network), tls: self.clone() };
         World { network: Arc::new(network), ..world.clone() }
@@ -154,7 +159,8 @@ impl PeerTls {
         Err(error)
     }
 
-    /// Reads the fingerprints of the client's secrets, and replies with the first one that this node also has.
+    /// Chooses the secret for an incoming TLS connection, and returns its key. Reads the fingerprints of the connecting
+    /// node's secrets, and replies with the index of the first one that this node also has.
     async fn select_key(&self, connection: &mut Connection, from: IpAddr) -> io::Result<Arc<PeerKey>> {
         let mut offered = [[0; 8]; MAX_PEER_SECRETS];
         let count = usize::from(connection.read_u8().await?);
@@ -176,7 +182,8 @@ impl PeerTls {
         Err(self.report(Failure::Different, &from.to_string()))
     }
 
-    /// Runs the server side of the TLS handshake, and reads the lane. Returns `None` after answering a liveness probe.
+    /// Runs the server side of the TLS handshake, then reads the byte that selects the connection's traffic class. If
+    /// that byte is a liveness probe instead, echoes it and returns `None`.
     pub(crate) async fn accept(&self, pending: PendingTls) -> io::Result<Option<(Lane, Connection)>> {
         let PendingTls { connection, key, from } = pending;
         let accepted = timeout(PEER_TLS_TIMEOUT, Box::pin(tls::accept(connection, Arc::clone(&key.server)))).await;
@@ -224,8 +231,9 @@ impl PeerTls {
         Ok(Revocable::wrap(connection, closed, None))
     }
 
-    /// Records a new connection, and returns the signal to close it. Returns `None` if it is not allowed. One lock
-    /// covers both steps, so no connection can slip past a change of the policy.
+    /// Registers a new connection, and returns a receiver that fires when the connection must close. Returns `None` if
+    /// `secret` has been removed, or if the connection is plaintext and TLS is required. One lock covers the check and
+    /// the registration, so a concurrent change of these settings cannot miss the connection.
     fn register(&self, secret: Option<Fingerprint>) -> Option<oneshot::Receiver<()>> {
         let mut state = self.state();
         state.connections.retain(|(_, close)| !close.is_closed());
@@ -236,7 +244,7 @@ impl PeerTls {
         })
     }
 
-    /// Counts a failure, logs it at a limited rate, and returns it as an error.
+    /// Counts a failure to authenticate with another node, logs it at a limited rate, and returns it as an error.
     fn report(&self, reason: Failure, peer: &str) -> io::Error {
         let mut state = self.state();
         let (count, last_logged) = &mut state.failures[reason as usize];
@@ -274,7 +282,7 @@ impl State {
 impl Failure {
     pub const ALL: [Self; 4] = [Self::MissingHere, Self::MissingThere, Self::Different, Self::Handshake];
 
-    /// Returns the name of the failure in metrics.
+    /// Returns the metric label for this kind of authentication failure.
     pub fn label(self) -> &'static str {
         match self {
             Self::MissingHere => "local_secret_missing",
@@ -285,7 +293,7 @@ impl Failure {
     }
 }
 
-/// A network whose connections to peer ports follow a node's [`PeerTls`] policy.
+/// A network wrapper that sets up TLS on outgoing connections to other nodes, using the keys in [`PeerTls`].
 struct SecureNetwork {
     inner: Arc<dyn Network>,
     tls: PeerTls,

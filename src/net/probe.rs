@@ -32,7 +32,7 @@ pub enum LivenessResult {
     Alive,
     /// The process did not respond in time, or does not exist.
     Unresponsive,
-    /// The probe failed because of a local error.
+    /// The probe failed because of an error on the probing node, so the state of the probed process is unknown.
     Unknown,
 }
 

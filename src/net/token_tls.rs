@@ -1,4 +1,4 @@
-//! TLS between a node's admin port and a command that has read the node's `admin.token`.
+//! TLS between a node's admin port and a CLI command that has read the node's `admin.token` file.
 //!
 //! A loopback address does not prove who is listening: it may be a tunnel, or another user's process. Both sides
 //! therefore derive the same certificate from the token. Only the node has its key, so the command can verify the node
@@ -18,15 +18,17 @@ use super::tls;
 use crate::base::World;
 use crate::base::network::Connection;
 
-/// The name of the token's file in the data directory.
+/// The name of the file in the data directory that holds the token for the node's admin port.
 pub(crate) const TOKEN_FILE: &str = "admin.token";
 
-/// The byte that precedes the TLS handshake. It starts neither HTTP nor TLS, nor a connection between nodes.
+/// The byte that a CLI command sends before the TLS handshake, to ask for the certificate derived from the admin token.
+/// No HTTP, TLS or node-to-node connection starts with this byte.
 pub(crate) const FIRST_BYTE: u8 = 0xdf;
 
 const SERVER_NAME: &str = "admin-token.invalid";
 
-/// Returns the settings of a server that proves its knowledge of `token`.
+/// Returns a TLS server configuration whose certificate is derived from `token`. The handshake thus proves to a client
+/// that the server knows the token.
 pub(crate) fn server_config(world: &World, token: &str) -> io::Result<Arc<ServerConfig>> {
     let (certificate, key) = derive(token).map_err(io::Error::other)?;
     let config = tls::server_builder(world).with_no_client_auth().with_single_cert(vec![certificate], key.into());
@@ -43,7 +45,8 @@ pub(crate) async fn connect(world: &World, mut connection: Connection, token: &s
     tls::connect(connection, Arc::new(config), name).await
 }
 
-/// Derives a self-signed Ed25519 certificate and its key. It is valid from 1975 to 4096, which is rcgen's default.
+/// Derives a self-signed Ed25519 certificate and its key from the admin token. The certificate is valid from 1975 to
+/// 4096, which is rcgen's default.
 fn derive(token: &str) -> Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>), rcgen::Error> {
     let failed = |_| rcgen::Error::RingUnspecified;
     let mut seed = [0; 32];

@@ -347,7 +347,7 @@ mod tests {
     fn newer_or_corrupt_node_file_is_rejected() {
         let text = identity().to_toml().unwrap();
         let later = text.replace("format_version = 1", "format_version = 2");
-        assert!(NodeIdentity::parse(later.as_bytes()).unwrap_err().contains("format 2"));
+        assert!(NodeIdentity::parse(later.as_bytes()).unwrap_err().contains("format version 2"));
         for damaged in [text.replace("founding", "lost"), text.replace("cluster_id", "cluster"), String::new()] {
             assert!(NodeIdentity::parse(damaged.as_bytes()).is_err(), "{damaged}");
         }

@@ -90,7 +90,7 @@ pub struct RecoverySummary {
     pub topics: usize,
     /// Whether the data directory already has a metadata store, which the recovered metadata will replace.
     pub replaces_metadata: bool,
-    /// The former voters that are considered lost, so partitions do not wait for their replicas.
+    /// The former voters that the recovery treats as permanently lost. Partitions do not wait for the replicas on them.
     pub lost_nodes: Vec<i32>,
     /// The brokers that must start, or be removed, before any partition gets a leader.
     pub awaited_brokers: Vec<i32>,
@@ -221,7 +221,8 @@ impl RecoverySummary {
     }
 }
 
-/// Returns the default paths of the first log directory. Recovery does not read the configured `log.dirs`.
+/// Returns the two places where recovery looks for partition logs: `data_dir` itself and its `LOG_SUBDIR` subdirectory.
+/// Recovery does not read the `log.dirs` setting.
 fn log_dirs(world: &World, data_dir: &Path) -> [LogDir; 2] {
     [data_dir, &data_dir.join(LOG_SUBDIR)].map(|path| LogDir::new(world.disk.clone(), path))
 }
@@ -249,7 +250,8 @@ fn new_identity(
     Ok(NodeIdentity { stage: DirectoryStage::Formatted, node, directory: DirectoryId(world.entropy.uuid()), roster })
 }
 
-/// Fails if the nodes at `addresses` report an active controller. Otherwise returns the latest recovery id.
+/// Fails if the nodes at `addresses` report an active controller. Otherwise returns the id of the cluster's latest
+/// known disaster recovery.
 async fn check_quorum_is_lost(
     world: &World,
     mut cluster: ClusterIdentity,

@@ -48,7 +48,8 @@ pub(super) struct SecurityManager {
     world: World,
     data_dir: PathBuf,
     security: NodeSecurity,
-    /// The stage, and the settings in effect, which may come from an earlier run.
+    /// The security stage and settings in effect. A setting that was not given at startup may come from
+    /// `security.toml`.
     state: SavedState,
     /// The contents of `security.toml`.
     saved: SavedState,
@@ -62,7 +63,8 @@ pub(super) struct SecurityManager {
 }
 
 impl SecurityManager {
-    /// Loads or creates the secret, and applies the saved stage. Call this before any port is served.
+    /// Loads or creates the cluster secret, and applies the security stage saved in `security.toml`. Call this before
+    /// any port is served.
     pub fn load(world: &World, config: &NodeConfig, known: Option<&NodeIdentity>) -> Result<Self, StartError> {
         let (disk, data_dir) = (&*world.disk, &config.data_dir);
         let failed = |cause| StartError::DataDirectory { path: data_dir.clone(), cause };
@@ -141,12 +143,14 @@ impl SecurityManager {
         &self.security
     }
 
-    /// Returns the stage and the `admin` user with which this node would create a new cluster, unless that is `Open`.
+    /// Returns the command that makes a new cluster start fully secured, with an `admin` user. Returns `None` unless
+    /// this node runs with `--secure`.
     pub fn initial_stage(&self) -> Option<SetSecurityStage> {
         self.stage_request(SecurityStage::Locked).filter(|_| self.state.is_secure)
     }
 
-    /// Warns if anyone on the network can use the admin or peer port. Fails if that would bypass an authorizer.
+    /// Warns if the admin or peer port is reachable from the network without authentication. Fails instead if
+    /// `authorizer.class.name` is set, because such a port would bypass the ACLs.
     pub fn check_exposure(&self, config: &NodeConfig, admin: SocketAddr, peer: SocketAddr) -> Result<(), StartError> {
         let ports = [("admin", admin, self.needs_admin_lock()), ("peer", peer, self.security.peers.is_required())];
         let exposed = ports.iter().filter(|(_, bound, is_locked)| !is_locked && !bound.ip().is_loopback());
@@ -167,13 +171,13 @@ impl SecurityManager {
         Ok(())
     }
 
-    /// Returns a gate that opens once the node is settled.
+    /// Returns a gate that holds back Kafka connections until the node knows the cluster's security stage.
     pub fn gate(&self) -> Gate {
         Gate(self.settled.clone())
     }
 
-    /// Starts following the secret file and the metadata. `started` must be set to the node's broker, if it has one,
-    /// once the node has joined its cluster.
+    /// Spawns the task that applies changes to the secret file and to the cluster's security stage. Once the node has
+    /// joined its cluster, the caller must set `started` to the node's broker, if it has one.
     pub fn spawn(
         mut self,
         peer_address: &str,
@@ -221,7 +225,7 @@ impl SecurityManager {
         }
     }
 
-    /// Saves a higher stage, and then applies it.
+    /// Saves a higher security stage to `security.toml`, and then applies it to the node's ports.
     async fn raise_stage(&mut self, stage: SecurityStage) -> Result<(), StartError> {
         self.state.stage = stage;
         if stage >= SecurityStage::PeerTlsRequired && self.security.cluster_secret().is_none() {
@@ -237,7 +241,8 @@ impl SecurityManager {
         Ok(())
     }
 
-    /// Settles the node, or gets the stage that it needs into the metadata. Call this only once the node has caught up.
+    /// Lets the node start serving clients, and asks the controller to raise the security stage if the metadata is
+    /// below the stage that this node needs. Call this only once the node has caught up with the metadata.
     async fn reconcile(&mut self, controller: Option<&Controller>) -> Result<(), StartError> {
         if self.state.is_secure && self.state.stage == SecurityStage::Open {
             if let Some(controller) = controller.filter(|controller| is_only_node(controller)) {
@@ -260,7 +265,8 @@ impl SecurityManager {
         }
     }
 
-    /// Asks this node's controller to raise the stage. The next round retries unless the request is rejected.
+    /// Asks this node's controller to raise the cluster's security stage. Only a rejection is an error, because the
+    /// caller retries periodically after other failures.
     async fn submit_stage(&self, controller: &Controller, stage: SecurityStage) -> Result<(), StartError> {
         let Some(request) = self.stage_request(stage) else { return Ok(()) };
         match controller.submit(Command::SetSecurityStage(request), node_origin()).await {
@@ -269,8 +275,8 @@ impl SecurityManager {
         }
     }
 
-    /// Sends this node's stage to the active controller if the metadata has lost it. A controller that was restored
-    /// onto an empty disk does not know that its cluster was locked. The next round retries.
+    /// Sends this node's security stage to the active controller if the metadata has a lower one, as after a controller
+    /// was restored onto an empty disk. The caller retries periodically.
     async fn resubmit_stage(&self, broker: &Broker) {
         if !self.security.is_rolled_back(&broker.image()) {
             return;
@@ -291,8 +297,8 @@ impl SecurityManager {
         Some(SetSecurityStage { stage, admin_credentials })
     }
 
-    /// Applies the current state to the three ports. The stage comes last, because it tells `dohle cluster secure` that
-    /// the rest is done.
+    /// Applies the security settings and stage to the peer, admin and Kafka ports. The stage is published last, because
+    /// `dohle cluster secure` takes it as confirmation that this node is done.
     fn publish(&self) {
         let (updates, stage) = (self.security.updates(), self.state.stage);
         if self.state.locks_ports() || stage >= SecurityStage::PeerTlsRequired {
@@ -350,7 +356,8 @@ impl SecurityManager {
         Ok(())
     }
 
-    /// Issues a certificate for this node if it has none from the current authority, or if the last one is getting old.
+    /// Issues a TLS certificate for this node if it has none from the current certificate authority, or if the last one
+    /// has reached `CERTIFICATE_RENEWAL_AGE`.
     fn renew_certificate(&mut self) {
         let now = self.world.clock.now();
         let is_due = now < self.issued_at || now.abs_diff(self.issued_at) >= CERTIFICATE_RENEWAL_AGE;
@@ -370,7 +377,8 @@ impl SecurityManager {
         }
     }
 
-    /// Writes the files that clients need, once the cluster has an `admin` user. The node can run without them.
+    /// Writes `ca.pem` and `client.properties` for clients, once the cluster has an `admin` user. A failure is only
+    /// logged, because the node can run without them.
     async fn update_client_files(&self) {
         let has_admin = self.state.stage >= SecurityStage::Audit;
         let Some(secret) = self.security.cluster_secret().filter(|_| has_admin) else { return };
@@ -390,7 +398,8 @@ impl SecurityManager {
         Ok(())
     }
 
-    /// Runs `job` with the disk and the data directory on the worker, because this task shares its thread with Raft.
+    /// Runs `job` on a worker thread, passing it the disk and the data directory. Blocking on I/O here would stall
+    /// Raft, which shares this task's thread.
     async fn on_worker<T: Send + 'static>(&self, job: impl FnOnce(&dyn Disk, &Path) -> T + Send + 'static) -> T {
         let (disk, data_dir) = (Arc::clone(&self.world.disk), self.data_dir.clone());
         self.worker.call(move || job(&*disk, &data_dir)).await

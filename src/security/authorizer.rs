@@ -18,7 +18,7 @@ use super::Principal;
 use crate::config::{ResolvedConfig, key};
 use crate::metadata::acls::{Acl, Acls, Effect, Operation, PatternType, ResourceType, WILDCARD, WILDCARD_PRINCIPAL};
 
-/// The settings that decide about access in addition to the ACLs.
+/// The broker settings that affect authorization in addition to the ACLs.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Policy {
     /// The principals that may do everything, in the form `User:NAME` (`super.users`).
@@ -114,7 +114,8 @@ impl Policy {
         operation: Operation,
         resource_type: ResourceType,
     ) -> bool {
-        /// The name that Kafka tries first, which covers super users and `allow.everyone.if.no.acl.found`.
+        /// An arbitrary resource name that is checked first, as in Kafka. This check handles super users and
+        /// `allow.everyone.if.no.acl.found`.
         const SAMPLE_NAME: &str = "hardcode";
         if self.decide(acls, principal, address, operation, resource_type, SAMPLE_NAME).is_allowed() {
             return true;
@@ -140,7 +141,8 @@ fn is_overridden(allow: &Acl, denies: &Acls) -> bool {
     })
 }
 
-/// Returns the first ACL of each pattern that covers the resource.
+/// Finds the resource patterns (literal, wildcard or prefix) that match the resource called `name`. Returns one ACL for
+/// each such pattern.
 fn covering_patterns<'a>(acls: &'a Acls, resource_type: ResourceType, name: &str) -> Vec<&'a Acl> {
     let seek = |pattern_type, name| {
         let next = acls.range_from(&lower_bound(resource_type, pattern_type, name)).next();
@@ -173,7 +175,8 @@ fn acls_of<'a>(acls: &'a Acls, pattern: &Acl, principal: &str) -> impl Iterator<
     })
 }
 
-/// Returns a value that sorts before every ACL with this pattern, and after the ACLs of all smaller patterns.
+/// Returns a dummy ACL from which to start a range scan of the sorted ACLs. It sorts before every ACL with the given
+/// resource pattern, and after the ACLs of all earlier patterns.
 fn lower_bound(resource_type: ResourceType, pattern_type: PatternType, name: &str) -> Acl {
     let name = if name.is_empty() { Arc::default() } else { name.into() };
     let (principal, host) = (Arc::default(), Arc::default());

@@ -27,7 +27,7 @@ const KEYWORDS: &[(&str, &str)] = &[
 pub(crate) struct PrincipalMapper(Vec<Rule>);
 
 enum Rule {
-    /// Uses the whole subject.
+    /// The `DEFAULT` rule, which uses the certificate's whole subject as the user name.
     Default,
     Replace {
         pattern: Regex,
@@ -100,8 +100,8 @@ fn compile(pattern: &str) -> Result<Regex, String> {
     build(pattern).and_then(|_| build(&format!("^(?:{pattern})$"))).map_err(|error| error.to_string())
 }
 
-/// Expands a replacement by Java's rules: `$10` means group 1 followed by `0` unless there are ten groups. As in Kafka,
-/// a reference to a missing group is literal text.
+/// Substitutes regex capture groups into the replacement text of a mapping rule. As in Java, `$10` means group 1
+/// followed by `0` unless there are ten groups. As in Kafka, a reference to a missing group is literal text.
 fn expand(replacement: &str, groups: &Captures<'_>) -> Option<String> {
     let (mut name, mut rest) = (Vec::new(), replacement.as_bytes());
     while let [first, after @ ..] = rest {

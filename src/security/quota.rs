@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::base::limits::{MAX_QUOTA_BUCKETS, MAX_QUOTA_CLIENT_ID_BYTES, QUOTA_SWEEP_INTERVAL};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, Quotas};
 
-/// The longest debt that is reported. It is the largest value of a `throttle_time_ms` field, about 25 days.
+/// The longest time for which a client is throttled. It is the largest value of `throttle_time_ms`, about 25 days.
 const MAX_DEBT: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// The quota that applies to one client.
@@ -20,11 +20,13 @@ const MAX_DEBT: Duration = Duration::from_millis(i32::MAX as u64);
 pub(crate) struct AppliedQuota {
     pub value: f64,
     key: BucketKey,
-    /// Whether the quota is a default, so that clients can cause any number of buckets.
+    /// Whether the quota is set for the `<default>` user or client id. Each new name then gets its own token bucket, so
+    /// clients can cause any number of buckets to be created.
     is_default: bool,
 }
 
-/// Identifies the clients that share a bucket. A part that is `None` matches all of them.
+/// Identifies the clients that share a token bucket. If `user` or `client_id` is `None`, clients share the bucket
+/// regardless of that name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct BucketKey {
     kind: QuotaKind,
@@ -52,21 +54,22 @@ pub(crate) fn select(quotas: &Quotas, kind: QuotaKind, user: &str, client_id: &s
     Some(AppliedQuota { value, key, is_default: entity.parts().any(|(_, name)| *name == QuotaName::Default) })
 }
 
-/// Cuts a client id to the length that is stored and logged.
+/// Truncates a client id to at most `MAX_QUOTA_CLIENT_ID_BYTES`, for use in token bucket keys and log messages.
 pub(crate) fn shorten(client_id: &str) -> &str {
     &client_id[..client_id.floor_char_boundary(MAX_QUOTA_CLIENT_ID_BYTES)]
 }
 
-/// The size of a bucket and the speed at which it fills, in bytes, seconds of processing or partitions.
+/// The capacity and refill rate of a token bucket. Depending on the quota, a token is a byte, a second of request
+/// processing or a partition mutation.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Limit {
     per_second: f64,
-    /// The balance of a new bucket.
+    /// The number of tokens in a new bucket.
     pub initial: f64,
     capacity: f64,
 }
 
-/// The settings `quota.window.*`, or `controller.quota.window.*`.
+/// The number and length of the quota windows, from the settings `quota.window.*` or `controller.quota.window.*`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Windows {
     pub count: f64,
@@ -87,7 +90,7 @@ impl Limit {
     }
 }
 
-/// The use of one quota by all connections that share it, on any reactor.
+/// A token bucket that tracks the use of one quota. Connections on different threads can share it.
 #[derive(Debug)]
 pub(crate) struct TokenBucket(Mutex<Balance>);
 
@@ -111,8 +114,9 @@ impl TokenBucket {
         Self(Mutex::new(Balance { tokens: limit.initial, updated_at: now, limit }))
     }
 
-    /// Takes `amount` tokens, or returns them if it is negative, and reports the resulting debt. If `limit` differs
-    /// from the previous one, the balance is kept and the debt is paid at the new rate.
+    /// Takes `amount` tokens from the bucket, or refunds them if `amount` is negative. Returns the throttle time, which
+    /// is how long a negative balance needs to refill to zero. If `limit` has changed, the balance is kept and refills
+    /// at the new rate.
     pub fn charge(&self, limit: Limit, amount: f64, now: Duration) -> Duration {
         let mut balance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         balance.refill(now);
@@ -124,7 +128,8 @@ impl TokenBucket {
         Duration::try_from_secs_f64(-balance.tokens / limit.per_second).map_or(MAX_DEBT, |debt| debt.min(MAX_DEBT))
     }
 
-    /// Returns whether replacing this bucket with a new one would gain its clients nothing.
+    /// Returns whether the bucket holds at least as many tokens as a new one. Discarding it then gives its clients no
+    /// extra quota.
     fn is_replaceable(&self, now: Duration) -> bool {
         let mut balance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         balance.refill(now);
@@ -132,7 +137,8 @@ impl TokenBucket {
     }
 }
 
-/// The buckets of one broker. A bucket outlives its connections, so reconnecting does not clear a debt.
+/// The token buckets of one broker. A bucket outlives its connections, so a client cannot escape throttling by
+/// reconnecting.
 #[derive(Default)]
 pub(crate) struct Buckets {
     buckets: BTreeMap<BucketKey, Arc<TokenBucket>>,

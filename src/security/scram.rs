@@ -25,7 +25,7 @@ mod tests;
 
 /// The iteration count that Kafka's tools use by default. It is also the lowest that Kafka accepts.
 pub const DEFAULT_ITERATIONS: u32 = 4_096;
-/// The highest iteration count that a client computes for a server. Kafka stores no credential with more.
+/// The highest iteration count that the SCRAM client accepts from a server. Kafka stores no credential with more.
 const MAX_ITERATIONS: u32 = 16_384;
 
 /// The reason why a SCRAM exchange failed. It never contains a part of a message.
@@ -109,19 +109,20 @@ pub(crate) fn decoy_credential(mechanism: ScramMechanism, secret: &[u8], user: &
     }
 }
 
-/// The server's side of an exchange, between its first message and the client's proof.
+/// The state of a SCRAM server that has sent its challenge and is waiting for the client's proof.
 pub(crate) struct ScramServer {
     mechanism: ScramMechanism,
     user: String,
-    /// The start of the client's first message, which its final message must repeat.
+    /// The GS2 header of the client's first message. The client must repeat it in its final message.
     header: String,
     nonce: String,
-    /// The first two messages, which the proof signs.
+    /// The client's first message without its GS2 header, followed by the server's reply. The client's proof signs it.
     transcript: String,
 }
 
 impl ScramServer {
-    /// Handles the client's first message, and returns the reply. `lookup` returns a user's credential, or a decoy.
+    /// Handles the client's first message, and returns the server's state and its reply. `lookup` returns the
+    /// credential for a user name. For an unknown user, it returns a fake credential that no password matches.
     pub fn start(
         mechanism: ScramMechanism,
         message: &[u8],
@@ -182,9 +183,10 @@ pub struct ScramClient {
     mechanism: ScramMechanism,
     password: Vec<u8>,
     nonce: String,
-    /// The first message, without its header.
+    /// The client's first message without its GS2 header (`client-first-message-bare` in RFC 5802).
     bare: String,
-    /// The final message of a server that knows the credential.
+    /// The final message that the server must send to prove that it knows the user's credential. It is `None` until the
+    /// client has computed its own proof.
     expected: Option<Vec<u8>>,
 }
 
@@ -281,7 +283,7 @@ fn xor(left: &[u8], right: &[u8]) -> Vec<u8> {
     left.iter().zip(right).map(|(left, right)| left ^ right).collect()
 }
 
-/// Compares in constant time.
+/// Returns whether two byte strings are equal, comparing them in constant time.
 fn is_equal(left: &[u8], right: &[u8]) -> bool {
     verify_slices_are_equal(left, right).is_ok()
 }

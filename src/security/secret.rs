@@ -31,9 +31,9 @@ pub(crate) struct ClusterSecret {
     pub peer_secrets: Vec<PeerSecret>,
     /// The self-signed certificate of the authority that signs each node's certificate, in DER format.
     pub ca_certificate: Vec<u8>,
-    /// The private key of that authority, in PKCS#8 format.
+    /// The private key of the cluster's certificate authority, in PKCS#8 format.
     pub ca_key: Vec<u8>,
-    /// The password that the `admin` user gets when the cluster is locked.
+    /// The password that the `admin` user gets when the cluster is secured.
     pub admin_password: String,
 }
 
@@ -41,11 +41,11 @@ pub(crate) struct ClusterSecret {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct PeerSecret([u8; 32]);
 
-/// The public name of a `PeerSecret`. It reveals nothing about the secret.
+/// A short identifier of a `PeerSecret`. It reveals nothing about the secret, so it is safe to send and print.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Fingerprint(pub [u8; 8]);
 
-/// The reason why a text is not a secret file. It never quotes the text.
+/// The reason why a secret file could not be parsed. The message never quotes the file's contents.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SecretError {
     #[error("it is incomplete, or is not a Dohle secret file")]
@@ -114,15 +114,15 @@ impl ClusterSecret {
         [ScramMechanism::Sha256, ScramMechanism::Sha512].map(derive).into()
     }
 
-    /// Returns the certificate of the authority in PEM format.
+    /// Returns the certificate of the cluster's certificate authority in PEM format.
     pub fn ca_pem(&self) -> String {
         let encoded = BASE64.encode(&self.ca_certificate);
         let lines: Vec<_> = encoded.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
     }
 
-    /// Returns the settings with which Kafka's tools log in as `admin`. They name no other file, so they also work on
-    /// another machine.
+    /// Returns the text of a `client.properties` file with which Kafka's tools log in as `admin`. It refers to no other
+    /// file, so it also works on another machine.
     pub fn client_properties(&self) -> String {
         format!(
             "# Logs in to a Dohle cluster as a super user. Keep this file private.\n\
@@ -212,7 +212,8 @@ mod tests {
         assert_eq!(error("friend", ""), Some(SecretError::InvalidLine(6)));
     }
 
-    /// Nodes of different releases must derive the same values. The expected one was computed with Python's `hmac`.
+    /// Checks that key derivation from a peer secret does not change, because nodes of different releases must agree on
+    /// it. The expected value was computed with Python's `hmac`.
     #[test]
     fn derivation_is_stable_and_the_fingerprint_is_not_part_of_the_key() {
         let secret = PeerSecret([1; 32]);

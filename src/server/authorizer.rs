@@ -35,15 +35,15 @@ pub struct NodeAuthorizer(Arc<AuthorizerState>);
 struct AuthorizerState {
     /// Whether `authorizer.class.name` is set.
     is_configured: bool,
-    /// The policy from the node's settings.
+    /// The super users, and the default for resources without ACLs, as the node's settings define them.
     configured: Policy,
-    /// The policy from the `Audit` stage on, in which the `admin` user is a super user too.
+    /// The configured policy with the `admin` user added as a super user. It applies from security stage `Audit` on.
     secured: Policy,
     stage: watch::Receiver<SecurityStage>,
     denials: Mutex<Denials>,
 }
 
-/// What happens to an access that the ACLs do not allow.
+/// Whether a node ignores ACLs, only reports violations of them, or enforces them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AuthorizerMode {
     /// ACLs are not evaluated.
@@ -65,12 +65,12 @@ impl NodeAuthorizer {
         Self(Arc::new(AuthorizerState { is_configured, configured, secured, stage, denials: Mutex::default() }))
     }
 
-    /// Returns whether ACLs are evaluated, which includes an audit.
+    /// Returns whether ACLs are evaluated, either to enforce them or only to report violations.
     pub fn is_enabled(&self) -> bool {
         self.mode(self.stage()) != AuthorizerMode::Off
     }
 
-    /// Returns whether an access that the ACLs do not allow is rejected. This is false during an audit.
+    /// Returns whether operations that the ACLs do not allow are rejected, and not merely reported or ignored.
     pub fn is_enforced(&self) -> bool {
         self.mode(self.stage()) == AuthorizerMode::Enforced
     }
@@ -80,7 +80,8 @@ impl NodeAuthorizer {
         self.policy(self.stage()).super_users.contains(principal.as_str())
     }
 
-    /// Returns whether the access may proceed. A denial is logged and counted, even if an audit lets it proceed.
+    /// Returns whether `principal` may perform `operation` on the resource. A denial is logged and counted. In audit
+    /// mode, the operation is then allowed anyway.
     pub fn authorize(
         &self,
         image: &Image,
@@ -98,8 +99,8 @@ impl NodeAuthorizer {
         is_allowed || !is_enforced
     }
 
-    /// Like [`Self::authorize`], but also rejects the access during an audit. Changes to users, ACLs, quotas and broker
-    /// settings need this check, or any client could give itself access that outlasts the audit.
+    /// Like [`Self::authorize`], but enforces the ACLs even in audit mode, which normally only logs denials. Changes to
+    /// users, ACLs, quotas and broker settings need this check, or any client could grant itself lasting access.
     pub fn authorize_strictly(
         &self,
         image: &Image,
@@ -116,7 +117,8 @@ impl NodeAuthorizer {
         is_allowed
     }
 
-    /// Returns the rule that decides about the access, without reporting a denial. An audit does not affect the result.
+    /// Returns the ACL or other reason that allows or denies `operation` on the resource, without logging a denial. The
+    /// result is the same whether ACLs are enforced or only audited.
     pub fn explain(
         &self,
         image: &Image,
@@ -133,18 +135,19 @@ impl NodeAuthorizer {
         }
     }
 
-    /// Returns the accesses that this node has denied, or would have denied without an audit, in sorted order.
-    /// Call [`Self::forget_granted`] first to omit those that the ACLs allow by now.
+    /// Returns a sorted list of the operations that clients attempted on this node and the ACLs did not allow. Call
+    /// [`Self::forget_granted`] first to omit those that the ACLs now allow.
     pub fn missing(&self) -> Vec<MissingAccess> {
         self.denials().missing()
     }
 
-    /// Returns how many denials were left out of [`Self::missing`] since it last had room, because it is bounded.
+    /// Returns how many denials did not fit in the bounded list of denied operations. Removing an entry from the list
+    /// resets this count.
     pub fn unlisted_denials(&self) -> u64 {
         self.denials().unlisted()
     }
 
-    /// Removes the accesses that the ACLs in `image` allow from [`Self::missing`], which makes room for others.
+    /// Removes the entries that the ACLs in `image` now allow from this node's list of denied operations.
     pub fn forget_granted(&self, image: &Image) {
         let policy = self.policy(self.stage());
         let granted = self.missing().into_iter().filter(|missing| is_granted(policy, image.acls(), missing));
@@ -152,7 +155,7 @@ impl NodeAuthorizer {
         self.denials().forget(&granted);
     }
 
-    /// Removes the accesses of clients that have not logged in from [`Self::missing`].
+    /// Removes the entries of `User:ANONYMOUS` from this node's list of denied operations.
     pub(crate) fn forget_anonymous(&self) {
         let accesses = self.missing().into_iter().map(|missing| missing.access);
         let anonymous: Vec<Access> = accesses.filter(|access| access.principal == Principal::anonymous()).collect();
@@ -216,7 +219,7 @@ impl NodeAuthorizer {
         if stage >= SecurityStage::Audit { &self.0.secured } else { &self.0.configured }
     }
 
-    /// Logs, counts and lists a denial.
+    /// Counts a denial, adds it to the list that `dohle acl missing` shows, and logs it if the rate limit allows.
     pub(crate) fn report_denial(
         &self,
         principal: &Principal,

@@ -33,7 +33,8 @@ struct Shared {
     world: World,
     /// The worker that hashes passwords. It starts with the first check.
     worker: OnceLock<Arc<dyn Worker>>,
-    /// Limits the jobs in the worker's queue. The other checks wait here, where they can still be cancelled.
+    /// Limits how many password checks are queued on the hashing thread. Further checks wait for a permit, and can
+    /// still be cancelled while they do.
     queue_slots: Arc<Semaphore>,
     listeners: BTreeMap<String, Arc<ListenerLogins>>,
 }
@@ -107,7 +108,7 @@ impl Logins {
 }
 
 impl ListenerLogins {
-    /// Checks an OAuth token. Waits for as long as the key set has never been loaded.
+    /// Checks an OAuth token. If the issuer's signing keys have never been loaded, waits for them without a timeout.
     pub async fn verify_token(&self, token: &str) -> Result<VerifiedToken, TokenError> {
         let (Some(keys), Some((_, rules))) = (&self.keys, &self.config.oauth) else {
             return Err(TokenError::UnknownKey);

@@ -21,7 +21,8 @@ use crate::telemetry::Exposition;
 /// A node's security state. Clones share it.
 #[derive(Clone)]
 pub struct NodeSecurity {
-    /// The effective stage for clients. It never decreases, and it is on disk before it is published here.
+    /// The security stage that this node applies to clients. It never decreases, and is saved to disk before it appears
+    /// here.
     pub stage: watch::Receiver<SecurityStage>,
     /// The certificate that the node issued to itself. `None` until the node has a secret file.
     pub certificate: watch::Receiver<Option<Arc<CertifiedKey>>>,
@@ -30,7 +31,7 @@ pub struct NodeSecurity {
     pub(crate) secret: watch::Receiver<Option<Arc<ClusterSecret>>>,
     /// The path at which the node looks for its secret file.
     pub secret_file: PathBuf,
-    /// The keys and the policy of the peer port.
+    /// The TLS keys for connections between nodes, and whether those connections must use TLS.
     pub peers: PeerTls,
     pub authorizer: NodeAuthorizer,
     pub logins: Logins,
@@ -49,7 +50,7 @@ pub(crate) struct SecurityUpdates {
 }
 
 impl NodeSecurity {
-    /// Creates the state of a node without a secret file, at the `Open` stage.
+    /// Creates the security state of an unsecured node, which has no secret file and is at stage `Open`.
     pub fn open(world: &World, settings: &ResolvedConfig) -> Self {
         let updates = Arc::new(SecurityUpdates::default());
         Self {
@@ -74,13 +75,13 @@ impl NodeSecurity {
         self.updates.is_admin_locked.subscribe()
     }
 
-    /// Returns the stage that this node has saved in its data directory and applied to its peer port.
+    /// Returns the security stage that this node has saved in its data directory and applied to its peer port.
     pub(crate) fn applied_stage(&self) -> SecurityStage {
         *self.stage.borrow()
     }
 
-    /// Returns whether `image` is from before this node's stage, as after a restore. Anyone may have written the users
-    /// in such an image, so they must not log in.
+    /// Returns whether `image` has a lower security stage than this secured node, as after restoring an old backup.
+    /// Anyone may have created the users in such metadata, so they must not log in.
     pub(crate) fn is_rolled_back(&self, image: &Image) -> bool {
         let stage = self.applied_stage();
         stage >= SecurityStage::Audit && image.security_stage() < stage
@@ -91,7 +92,7 @@ impl NodeSecurity {
         self.secret.borrow().clone()
     }
 
-    /// Writes the metrics of the stage and the peer port.
+    /// Writes the metrics for this node's security stage and its connections to other nodes.
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
         let help = "The security stage that this node applies, from 0 (open) to 5 (locked).";
         out.gauge("dohle_security_stage", help).value(self.applied_stage().code());

@@ -47,14 +47,15 @@ impl Service<Request<Body>> for AdminChannel {
     }
 }
 
-/// An open connection, and what is known about its credentials.
+/// An open connection to a node's admin port, with the credentials that were found and advice in case they fail.
 pub(super) struct Login {
     pub channel: AdminChannel,
     /// The credentials to try for Kafka listeners.
     pub properties: Vec<ClientProperties>,
-    /// What to tell the operator if the server asks for credentials or rejects them. It ends with a hint.
+    /// The text to show the operator if the server asks for credentials or rejects them. It ends with a hint.
     pub advice: String,
-    /// Whether the server could not be verified, and either is on another machine or `--command-config` was given.
+    /// Whether the connection fell back to plaintext without credentials because the server could not be verified. For
+    /// a server on the same machine, this is set only if `--command-config` was given.
     pub is_downgraded: bool,
 }
 

@@ -184,7 +184,8 @@ fn is_unreachable(error: &ClientError) -> bool {
     }
 }
 
-/// Returns whether an error is typical for missing or wrong credentials. A secured listener disconnects other clients.
+/// Returns whether an error suggests missing or wrong credentials. This includes a disconnect, because a TLS or SASL
+/// listener closes the connection of a client that does not use its protocol.
 fn needs_credentials(error: &ClientError) -> bool {
     match error {
         ClientError::Authentication { .. } | ClientError::Disconnected { .. } => true,
@@ -264,7 +265,7 @@ impl Bench<'_> {
         Ok(BenchReport { plan: self.plan(), produced, consumed, committed })
     }
 
-    /// Runs the offset commit phase. Each connection uses its own group, which is deleted afterwards.
+    /// Benchmarks offset commits. Each connection commits for its own consumer group, which is deleted afterwards.
     async fn run_commit_phase(
         &self,
         cluster: &KafkaCluster,
@@ -349,7 +350,8 @@ impl Bench<'_> {
         Ok(workloads)
     }
 
-    /// Runs all workloads concurrently, and measures from the end of the warm-up to the end of the phase.
+    /// Runs each workload on its own connection, all at once. Measures them for `seconds`, after a warm-up of `warm_up`
+    /// seconds.
     async fn run_phase<W: Workload + Send + 'static>(
         &self,
         assignments: &[ConnectionPlan],
@@ -414,7 +416,8 @@ struct CpuTimes {
 }
 
 impl CpuTimes {
-    /// Returns the CPU time used since `before`. Kernel write-back threads start and exit, so it subtracts per thread.
+    /// Returns the CPU time that the brokers and each kernel write-back thread have used since the sample `before`. A
+    /// thread that started after that sample counts in full, and one that has exited is left out.
     fn since(mut self, before: &Self) -> Self {
         self.server = self.server.saturating_sub(before.server);
         for (thread, time) in &mut self.write_back {

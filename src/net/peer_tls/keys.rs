@@ -1,4 +1,5 @@
-//! The TLS configurations for one peer secret. Both sides present the derived key, and accept no other.
+//! The TLS client and server configurations for connections between nodes that share a secret. Both nodes derive the
+//! same key from the secret, and accept no other key.
 
 use std::io;
 use std::sync::Arc;

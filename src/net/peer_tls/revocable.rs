@@ -1,4 +1,5 @@
-//! A connection between nodes that is closed when its secret is retired, or when plaintext is no longer allowed.
+//! A connection between nodes that this node can revoke. It is closed when the shared secret that authenticated it is
+//! removed, or if it is plaintext and TLS becomes required.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,10 +16,12 @@ use crate::base::network::{ByteStream, Connection, DetachedStream};
 /// A function that can reject a connection because of the first byte that it receives.
 type FirstByteCheck = Box<dyn FnOnce(u8) -> io::Result<()> + Send>;
 
-/// A stream whose reads fail once it is signalled. HTTP/2 always has a read pending, so it then drops the stream.
+/// A stream that can be closed through a oneshot channel, after which all its reads fail. HTTP/2 always has a read
+/// pending, so it notices the failure and drops the stream.
 pub(super) struct Revocable<S> {
     stream: S,
-    /// The signal to close, or `None` once it has arrived. Dropping the sender does not close the stream.
+    /// Receives the request to close the stream, and is `None` once that request has arrived. Dropping the sender does
+    /// not close the stream.
     closed: Option<Fuse<oneshot::Receiver<()>>>,
     check: Option<FirstByteCheck>,
 }

@@ -31,7 +31,7 @@ type GeneratedCertificate = watch::Receiver<Option<Arc<CertifiedKey>>>;
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// A warning is logged when a certificate has this many days left.
+/// The numbers of days before a certificate expires at which the broker logs a message about it.
 const WARNING_DAYS: [i64; 4] = [0, 1, 7, 30];
 
 /// A handle to a listener's current TLS configuration. Reloading stops when the last clone is dropped.
@@ -42,7 +42,7 @@ pub struct ServerTls {
     current: watch::Receiver<Loaded>,
 }
 
-/// Everything that is needed to build a configuration, except the contents of the files.
+/// The inputs for building a listener's TLS configuration, except the contents of its key store and trust store.
 struct Source {
     world: World,
     listener: String,
@@ -55,13 +55,13 @@ struct Source {
 struct Loaded {
     files: StoreFiles,
     config: Arc<ServerConfig>,
-    /// The start and end of the configured certificate's validity, or `None` if the generated one is used.
+    /// The start and end of the validity of the key store's certificate, or `None` if the listener has no key store.
     validity: Option<(WallMillis, WallMillis)>,
 }
 
 impl ServerTls {
-    /// Loads the `ssl.*` settings of a listener, and starts watching their files. Uses the `generated` certificate if
-    /// no key store is configured.
+    /// Loads the `ssl.*` settings of a listener, and starts watching its key store and trust store for changes. Without
+    /// a key store, the listener presents `generated`, the certificate that the node issues to itself.
     ///
     /// As in Kafka (KIP-684), `ssl.client.auth` without a listener prefix applies only if the protocol is `SSL`.
     pub(crate) fn new(
@@ -95,7 +95,8 @@ impl ServerTls {
         self.current.borrow().config.clone()
     }
 
-    /// Returns whether the listener has its own certificate, instead of the generated one.
+    /// Returns whether the listener's certificate comes from a configured key store. Otherwise, the node issues the
+    /// certificate to itself with the cluster's CA.
     pub(crate) fn has_key_store(&self) -> bool {
         self.current.borrow().validity.is_some()
     }
@@ -111,7 +112,7 @@ impl ServerTls {
         configured.or_else(|| validity(self.source.generated.borrow().as_ref()?)).map(|(_, end)| end)
     }
 
-    /// Returns how often changed files could not be used.
+    /// Returns the number of failed attempts to reload the key store or trust store.
     pub(crate) fn failed_reloads(&self) -> u64 {
         self.source.failed_reloads.load(Ordering::Relaxed)
     }
@@ -132,7 +133,8 @@ fn listener_settings(config: &ResolvedConfig, listener: &str, protocol: Protocol
 }
 
 impl Source {
-    /// Builds a configuration. Each has its own session cache, because a resumed session skips certificate checks.
+    /// Builds a TLS server configuration from the contents of the key store and trust store. Configurations never share
+    /// a session cache, because a resumed session skips certificate checks.
     fn load(&self, files: StoreFiles) -> Result<Loaded, TlsError> {
         let builder = self.settings.algorithms()?.server_builder(&self.world);
         let client_auth = self.settings.get("ssl.client.auth");
@@ -160,7 +162,8 @@ impl Source {
         Ok(Loaded { files, config: Arc::new(config), validity })
     }
 
-    /// Loads changed files. Unlike at startup, there is a working certificate, so an unusable one is rejected.
+    /// Builds a TLS configuration after the key store or trust store has changed. Rejects a new key store whose
+    /// certificate has expired or is not valid yet, so that the listener keeps its current certificate.
     fn load_replacement(&self, files: StoreFiles, previous: &StoreFiles) -> Result<Loaded, TlsError> {
         let is_new_key = files.key_store != previous.key_store;
         let (loaded, now) = (self.load(files)?, self.world.clock.now());
@@ -170,7 +173,7 @@ impl Source {
         Ok(loaded)
     }
 
-    /// Logs an approaching expiry, once for each of the `WARNING_DAYS`.
+    /// Logs that the listener's certificate expires soon or has expired, once for each threshold in `WARNING_DAYS`.
     fn warn_about_expiry(&self, expiry: WallMillis, last_warning: &mut Option<(WallMillis, i64)>) {
         let (listener, remaining_ms) = (&self.listener, expiry.0.saturating_sub(self.world.clock.now().0));
         let Some(days) = WARNING_DAYS.into_iter().find(|days| remaining_ms <= days * DAY_MS) else { return };
@@ -236,7 +239,7 @@ fn validity(key: &CertifiedKey) -> Option<(WallMillis, WallMillis)> {
     Some((WallMillis(validity.not_before.timestamp() * 1000), WallMillis(validity.not_after.timestamp() * 1000)))
 }
 
-/// Presents the latest generated certificate. Handshakes fail while there is none.
+/// Presents the latest certificate that the node has issued to itself. Handshakes fail until it has issued one.
 #[derive(Debug)]
 struct GeneratedResolver(GeneratedCertificate);
 

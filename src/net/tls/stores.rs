@@ -29,7 +29,7 @@ const JAVA_MAGICS: [[u8; 4]; 2] = [[0xfe, 0xed, 0xfe, 0xed], [0xce; 4]];
 /// The `ssl.*` settings of a listener or a client. It does not implement `Debug`, because it holds passwords.
 pub(super) struct TlsSettings(pub BTreeMap<String, String>);
 
-/// The contents of the files that the settings name.
+/// The contents of the key store file and the trust store file, if they are configured.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct StoreFiles {
     pub key_store: Option<Vec<u8>>,
@@ -86,7 +86,7 @@ impl TlsSettings {
         certificates.and_then(trust).map(Some).map_err(|error| self.locate(key, error))
     }
 
-    /// Adds the setting, and its path if it has one, to an error.
+    /// Prefixes `error` with the name of the setting `key`. If the setting is a store's location, adds the path too.
     fn locate(&self, key: &str, error: TlsError) -> TlsError {
         let path = self.get(key).filter(|_| [KEY_STORE, TRUST_STORE].contains(&key));
         let path = path.map(|path| format!(" ({path})")).unwrap_or_default();
@@ -118,7 +118,8 @@ fn read_store(disk: &dyn Disk, key: &str, path: &str) -> Result<Vec<u8>, TlsErro
 
 type KeyPair = (PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
 
-/// Checks that the key belongs to the first certificate. rustls has such a check, but it rejects X.509 version 1.
+/// Checks that a private key belongs to the first certificate of its chain. rustls has such a check, but it rejects
+/// X.509 version 1 certificates.
 fn certify((key, chain): KeyPair) -> Result<Arc<CertifiedKey>, TlsError> {
     let key = provider().key_provider.load_private_key(key).map_err(|_| {
         TlsError::new("the private key is invalid or unsupported", "use RSA with 2048 bits or more, ECDSA or Ed25519")
@@ -211,7 +212,8 @@ fn pkcs12_key_pair(file: &[u8], password: Option<&str>) -> Result<KeyPair, TlsEr
     Ok((PrivateKeyDer::Pkcs8(entry.key().as_der().to_vec().into()), chain))
 }
 
-/// Returns the certificates that Java would trust: those marked as trusted, and those of the store's own keys.
+/// Returns the certificates in a PKCS#12 file that Java would trust: those marked as trusted, and those that belong to
+/// the file's private keys.
 fn pkcs12_certificates(file: &[u8], password: Option<&str>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let archive = Pkcs12Archive::from_pkcs12(file, password.unwrap_or_default());
     let bags = archive.map_err(|_| unreadable_pkcs12("ssl.truststore.password"))?.certs;

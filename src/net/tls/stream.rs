@@ -1,4 +1,4 @@
-//! A [`ByteStream`] that encrypts another one.
+//! A [`ByteStream`] that adds TLS to an underlying connection.
 //!
 //! ```text
 //! TlsStream ─► tokio-rustls ─► Transport ─► socket
@@ -57,7 +57,7 @@ pub async fn connect(
     Ok(Box::new(TlsStream(stream.into())))
 }
 
-/// Waits for the first byte. Returns it with a connection from which it can be read again.
+/// Peeks at the first byte from `socket`. Returns the byte, and a connection that still yields it on the next read.
 pub(crate) async fn peek(mut socket: Connection) -> io::Result<(u8, Connection)> {
     let first = socket.read_u8().await?;
     Ok((first, Box::new(Transport { unread: BytesMut::from(&[first][..]), ..Transport::new(socket) })))
@@ -66,7 +66,7 @@ pub(crate) async fn peek(mut socket: Connection) -> io::Result<(u8, Connection)>
 struct TlsStream(tokio_rustls::TlsStream<Transport>);
 
 impl TlsStream {
-    /// Waits until earlier data has reached the socket. The next write then accepts a whole buffer.
+    /// Flushes any encrypted data that rustls still buffers, so that the next write can accept a whole buffer.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.0.get_ref().1.wants_write() { Pin::new(&mut self.0).poll_flush(cx) } else { Poll::Ready(Ok(())) }
     }
@@ -143,15 +143,18 @@ impl AsyncWrite for TlsStream {
     }
 }
 
-/// A caller that reads at most this much at a time does not benefit from reading ahead.
+/// The size of the reads that rustls makes. Reading ahead from the socket helps only if the caller of the TLS stream
+/// asks for more bytes than this at a time.
 const MIN_READ_AHEAD_REQUEST_BYTES: usize = 4096;
 
-/// A socket that can be removed and replaced, with the bytes that were read from it ahead of time.
+/// The socket underneath a TLS stream, with a read-ahead buffer. The socket can be taken out and put back, in order to
+/// move the connection to another Tokio runtime.
 struct Transport {
-    /// `None` while the stream is detached.
+    /// The socket, or `None` while the connection is moving to another Tokio runtime.
     socket: Option<Connection>,
     unread: BytesMut,
-    /// Whether large reads may replace small ones. rustls asks for only 4 KiB at a time, which wastes system calls.
+    /// Whether to read more from the socket than rustls asks for, and buffer the rest. rustls asks for only 4 KiB at a
+    /// time, which wastes system calls.
     may_read_ahead: bool,
     /// Whether the last read filled its buffer, so that the socket probably has more data.
     has_backlog: bool,
@@ -256,7 +259,7 @@ impl AsyncWrite for Transport {
 struct Detached<S> {
     stream: Box<S>,
     socket: Box<dyn DetachedStream>,
-    /// Finds the transport in the stream.
+    /// Returns the `Transport` inside `stream`, into which the socket is put back after the move.
     transport: fn(&mut S) -> &mut Transport,
 }
 

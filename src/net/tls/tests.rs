@@ -38,7 +38,7 @@ fn settings(pairs: &[(&str, &str)]) -> TlsSettings {
     TlsSettings(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
 }
 
-/// Loads `file` as a key store and as a trust store. Returns the first certificate.
+/// Loads `file` as a key store and as a trust store. Returns the first certificate of the key store's chain.
 fn load(file: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let settings = settings(&["ssl.key.password", "ssl.truststore.password"].map(|key| (key, password)));
     let files = StoreFiles { key_store: Some(file.to_vec()), trust_store: Some(file.to_vec()) };

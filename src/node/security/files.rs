@@ -1,4 +1,4 @@
-//! The security files of a node: the secret file, the saved state, and the files that clients need.
+//! Reads and writes a node's security files: the cluster secret, `security.toml`, `ca.pem` and `client.properties`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,12 +15,12 @@ const CA_FILE: &str = "ca.pem";
 const CLIENT_FILE: &str = "client.properties";
 const TRUST_KEY: &str = "ssl.truststore.certificates";
 
-/// What a node remembers in `security.toml`, so that a restart without its flags cannot open it. A node that has never
-/// been secured has no such file.
+/// The security stage and settings that a node saves in `security.toml`, so that it stays secured when restarted
+/// without its security flags. A node that has never been secured has no such file.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SavedState {
-    /// The highest stage that the node has seen in the metadata.
+    /// The highest security stage that the node has seen in the metadata.
     #[serde(with = "stage_name")]
     pub stage: SecurityStage,
     /// The value of `dohle.secure`.
@@ -39,7 +39,8 @@ impl SavedState {
         disk.replace(&data_dir.join(STATE_FILE), toml::to_string(self).map_err(io::Error::other)?.as_bytes())
     }
 
-    /// Returns whether the node's own settings lock its peer and admin ports, whatever the stage.
+    /// Returns whether the node's own settings require authentication on its peer and admin ports, regardless of the
+    /// cluster's security stage.
     pub fn locks_ports(&self) -> bool {
         self.is_secure || self.secret_file.is_some()
     }
@@ -65,8 +66,8 @@ pub(super) fn read_secret(disk: &dyn Disk, path: &Path) -> io::Result<Option<Clu
     disk.read(path)?.map(|bytes| parse_secret(&bytes)).transpose()
 }
 
-/// Writes `ca.pem` and `client.properties`. The operator may have put a new password into the latter, so a new
-/// certificate authority changes only its trusted certificates.
+/// Writes `ca.pem` and `client.properties`. If `client.properties` exists, only its trusted certificates are updated,
+/// because the operator may have changed the password in it.
 pub(super) fn write_client_files(disk: &dyn Disk, data_dir: &Path, secret: &ClusterSecret) -> io::Result<()> {
     let (ca_path, client_path, pem) = (data_dir.join(CA_FILE), data_dir.join(CLIENT_FILE), secret.ca_pem());
     let is_new_ca = disk.read(&ca_path)?.is_none_or(|old| old != pem.as_bytes());

@@ -11,11 +11,11 @@ use crate::base::network::{Connection, Listener};
 use crate::node::ports::Port;
 use crate::quorum::SetOnce;
 
-/// A gate that opens when its value is set.
+/// Holds back Kafka connections at startup. It opens once the node knows the cluster's security stage.
 pub(in crate::node) struct Gate(pub(super) SetOnce<()>);
 
 impl Gate {
-    /// Returns the ports, changed so that they accept no client until the gate opens.
+    /// Wraps the listeners of `ports`, so that they accept no client until the node knows the cluster's security stage.
     pub fn guard(&self, ports: Vec<Port>) -> Vec<Port> {
         if self.0.get().is_ok() {
             return ports;

@@ -106,7 +106,7 @@ fn allows_any_needs_an_allow_that_no_deny_covers() {
     assert!(!allows_any(&elsewhere), "ACLs for other operations, principals, hosts and types should not count");
 }
 
-/// Evaluates the rules by looking at every ACL.
+/// Decides whether `operation` is allowed by scanning every ACL. Tests compare the authorizer with this result.
 fn allows_by_scan(acls: &Acls, operation: Operation, name: &str) -> bool {
     let covering: Vec<&Acl> =
         acls.iter().filter(|acl| acl.resource_type == ResourceType::Topic && acl.covers(name)).collect();

@@ -136,7 +136,8 @@ fn parses_the_example_of_rfc_7628() {
     }
 }
 
-/// To fuzz for longer, run `DOHLE_FUZZ_SECONDS=600 cargo test --lib mutated_tokens`.
+/// Fuzzes token validation with randomly damaged tokens. To fuzz for longer, run
+/// `DOHLE_FUZZ_SECONDS=600 cargo test --lib mutated_tokens`.
 #[test]
 fn mutated_tokens_and_key_sets_never_panic_or_log_in() {
     let (document, valid) = (document(), signed(&header(), &claims()));

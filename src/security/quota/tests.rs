@@ -6,7 +6,7 @@ const KIND: QuotaKind = QuotaKind::ProducerByteRate;
 const WINDOWS: Windows = Windows { count: 11.0, seconds: 1.0 };
 const START: Duration = Duration::ZERO;
 
-/// Builds an entity in which `-` is an absent part and `*` is the default.
+/// Builds a quota entity from a user and a client id. For either argument, `-` means absent and `*` means `<default>`.
 pub(crate) fn entity(user: &str, client_id: &str) -> QuotaEntity {
     let part = |name: &str| (name != "-").then(|| QuotaName::new((name != "*").then_some(name)));
     QuotaEntity { user: part(user), client_id: part(client_id) }
@@ -21,7 +21,8 @@ fn bucket(buckets: &mut Buckets, quotas: &Quotas, (user, id): (&str, &str), now:
     buckets.get(&quota, Limit::new(KIND, quota.value, WINDOWS), now)
 }
 
-/// Kafka's precedence levels, and whether each is shared with another client id and with another user.
+/// Kafka's eight quota levels, from the highest precedence to the lowest. Each row holds the user, the client id,
+/// whether other client ids share the quota, and whether other users share it.
 const LEVELS: [(&str, &str, bool, bool); 8] = [
     ("alice", "app", false, false),
     ("alice", "*", false, false),

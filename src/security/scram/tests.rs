@@ -17,7 +17,7 @@ fn stored(mechanism: ScramMechanism, password: &str) -> ScramCredential {
     credential(mechanism, &salt_password(mechanism, password, &salt, 4096), &salt, 4096)
 }
 
-/// Returns the server of the RFC's example, after its first message.
+/// Returns the SCRAM server from the example in RFC 7677, after it has answered the client's first message.
 fn example_server() -> ScramServer {
     let transcript = format!("n=user,r=rOprNGfwEbeRWgbNEkqO,r={NONCE},s={SALT},i=4096");
     ScramServer { mechanism: Sha256, user: "user".into(), header: "n,,".into(), nonce: NONCE.into(), transcript }
@@ -101,7 +101,8 @@ fn a_decoy_salt_depends_on_the_secret_the_user_and_the_mechanism() {
     assert_eq!(new_salt([0xff; 32]), b"1omfro7zwmumr3umxudzyj6scf", "this is 2^130 - 1 in base 36");
 }
 
-/// To fuzz for longer, run `DOHLE_FUZZ_SECONDS=600 cargo test --lib mutated_sasl`.
+/// Fuzzes the handling of SASL messages with randomly damaged input. To fuzz for longer, run
+/// `DOHLE_FUZZ_SECONDS=600 cargo test --lib mutated_sasl`.
 #[test]
 fn mutated_sasl_messages_never_panic_or_log_in() {
     let (stored, server) = (stored(Sha256, "pencil"), example_server());

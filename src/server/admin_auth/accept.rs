@@ -41,7 +41,7 @@ use crate::net::{tls, token_tls};
 struct Server {
     gate: Arc<AdminGate>,
     routes: Router,
-    /// Started by the first TLS connection.
+    /// The thread that performs TLS handshakes. The first TLS connection starts it.
     handshakes: OnceLock<Arc<dyn Reactor>>,
 }
 
@@ -81,7 +81,8 @@ impl Server {
         info.transport.get().is_none() || (self.gate.security.is_admin_locked() && !info.has_authenticated())
     }
 
-    /// If too many connections are on probation, closes the oldest one from the address that has the most.
+    /// Closes one connection if too many have yet to finish their handshake or a required login. It picks the oldest
+    /// such connection from the IP address that has the most of them.
     fn make_room(&self, on_probation: &mut VecDeque<Weak<ConnectionInfo>>) {
         let live = on_probation.drain(..).filter_map(|info| info.upgrade());
         let mut live: Vec<_> = live.filter(|info| self.is_on_probation(info)).collect();
@@ -105,7 +106,8 @@ impl Server {
         self.gate.dropped_connections.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns once the connection has been on probation for too long. Locking the port starts a new probation.
+    /// Returns if the connection does not finish its handshake, or a required login, within `ADMIN_LOGIN_TIMEOUT`. The
+    /// timeout starts again when the admin port begins to require credentials.
     async fn wait_for_failed_probation(&self, info: &ConnectionInfo) {
         let mut lock = self.gate.security.watch_admin_lock();
         while !info.has_authenticated() {

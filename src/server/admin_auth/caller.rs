@@ -17,9 +17,10 @@ pub(crate) struct Caller {
     pub address: SocketAddr,
     /// Whether the caller has this node's `admin.token`, which makes it a super user.
     pub is_local_operator: bool,
-    /// The ACLs that admitted the request, or `None` if they do not matter for this caller.
+    /// The version of the ACLs against which the request was authorized, or `None` if ACLs do not apply to the caller.
     pub acl_version: Option<AclVersion>,
-    /// `None` if the caller may do everything, because it is the local operator or the port is not locked.
+    /// The authorizer that checks the caller's permissions. `None` if the caller may do everything, because it has this
+    /// node's `admin.token` or the admin port requires no credentials.
     pub(super) authorizer: Option<NodeAuthorizer>,
 }
 
@@ -57,7 +58,8 @@ impl Caller {
         self.may(image, operation, ResourceType::Cluster, CLUSTER_NAME)
     }
 
-    /// Fails with PERMISSION_DENIED, and logs the denial, unless the caller has a permission. An audit changes nothing.
+    /// Fails with PERMISSION_DENIED, and logs the denial, unless the caller may perform `operation` on the resource.
+    /// This applies even in audit mode, in which Kafka clients' denials are only logged.
     pub(crate) fn require(
         &self,
         image: &Image,

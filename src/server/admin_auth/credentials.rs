@@ -1,4 +1,4 @@
-//! What a connection and a request claim about their sender, and the cache of passwords that have been verified.
+//! Reads the credentials of an admin request from its headers or TLS certificate, and caches verified passwords.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,12 +21,12 @@ use crate::security::Principal;
 /// The state of one connection to the admin port.
 pub(super) struct ConnectionInfo {
     pub address: SocketAddr,
-    /// Set when the handshake has finished.
+    /// Whether the connection uses plaintext or TLS. Set when the handshake has finished.
     pub transport: OnceLock<Transport>,
     has_authenticated: AtomicBool,
-    /// Closes the connection, to make room for a newer one.
+    /// Notified to close this connection when the admin port has too many unauthenticated ones.
     pub evicted: Notify,
-    /// Limits the requests that wait for `login_turn`.
+    /// Limits how many requests may wait for a credential check while the connection is still unauthenticated.
     pub waiting_logins: Semaphore,
     /// Held while a password or token is checked, so that one connection cannot delay the others by much.
     pub login_turn: tokio::sync::Mutex<()>,
@@ -50,7 +50,8 @@ impl ConnectionInfo {
         }
     }
 
-    /// Returns whether any request had valid credentials. This lifts the connection's limits, and grants nothing else.
+    /// Returns whether any request on this connection had valid credentials. If so, the limits on unauthenticated
+    /// connections no longer apply, but each later request is still checked.
     pub fn has_authenticated(&self) -> bool {
         self.has_authenticated.load(Ordering::Relaxed)
     }
@@ -115,7 +116,7 @@ pub(super) struct PasswordCache {
 
 struct CachedPassword {
     hash: hmac::Tag,
-    /// The user's credentials at the time of the check. The entry is void as soon as they differ.
+    /// The user's SCRAM credentials when the password was verified. The cached password is ignored once they change.
     credentials: Vec<ScramCredential>,
     expires_at: Instant,
 }

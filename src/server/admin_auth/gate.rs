@@ -1,4 +1,4 @@
-//! Decides who the sender of an admin request is, and whether the permission table admits them.
+//! Authenticates the sender of an admin request, and checks that they have the permission that its path needs.
 
 use std::fmt::Display;
 use std::io;
@@ -52,7 +52,8 @@ pub struct AdminGate {
 }
 
 impl AdminGate {
-    /// Loads the port's certificate and creates a new local token. Fails if the TLS settings are invalid.
+    /// Loads the admin port's certificate and generates the token with which commands on this machine authenticate.
+    /// Fails if the TLS settings are invalid.
     pub fn new(world: &World, config: &NodeConfig, security: NodeSecurity) -> Result<Self, TlsError> {
         let settings = &config.settings;
         // The port inherits `ssl.client.auth` only where that setting already identifies Kafka clients.
@@ -81,7 +82,8 @@ impl AdminGate {
         })
     }
 
-    /// Writes the local token to the data directory. A failure is only logged, so that a node starts on a full disk.
+    /// Writes `admin.token`, with which commands on this machine authenticate, to the data directory. A failure is only
+    /// logged, so that a node can start on a full disk.
     ///
     /// Each start replaces the token. While the node was down, another process may have listened on its port and
     /// received the old token from a tool that does not verify the server.
@@ -95,7 +97,7 @@ impl AdminGate {
         }
     }
 
-    /// Returns the TLS settings with which the node proves that it knows its token.
+    /// Returns the TLS settings with which the node proves to a client that it knows the token in `admin.token`.
     pub(super) fn token_tls(&self) -> io::Result<Arc<ServerConfig>> {
         if let Some(config) = self.token_tls.get() {
             return Ok(Arc::clone(config));
@@ -104,7 +106,8 @@ impl AdminGate {
         Ok(Arc::clone(self.token_tls.get_or_init(|| config)))
     }
 
-    /// Makes the users and ACLs available. Until then, a locked port accepts only the local token.
+    /// Supplies the metadata in which users and ACLs are looked up. Until this is called, the token in `admin.token` is
+    /// the only credential that the admin port accepts.
     pub(in crate::server) fn attach(&self, images: watch::Receiver<Arc<Image>>, broker: Option<Broker>) {
         self.metadata.get_or_init(|| (images, broker));
     }
@@ -113,7 +116,8 @@ impl AdminGate {
         self.metadata.get().map(|(images, _)| images)
     }
 
-    /// Returns the metadata, unless it is outdated or was rolled back, and could contain a deleted user or lack a DENY.
+    /// Returns the metadata for checking users and ACLs. Fails if it is outdated or was rolled back, because it could
+    /// then contain a deleted user or lack a DENY rule.
     fn image(&self) -> Result<Arc<Image>, Status> {
         let image = self.metadata.get().and_then(|(images, broker)| {
             // A controller starts with the metadata on its disk, which may be arbitrarily old.
@@ -125,7 +129,7 @@ impl AdminGate {
         image.ok_or_else(|| Status::unavailable("this node has not loaded its users yet, and accepts only admin.token"))
     }
 
-    /// Authenticates a request, and checks the permission that the table requires for it.
+    /// Authenticates the sender of a request, and checks that they have the permission `access`.
     pub(super) async fn admit(&self, claim: &Claim, access: Access) -> Result<Caller, Status> {
         let Claim { connection, credentials } = claim;
         let is_local_operator = matches!(credentials, Credentials::Token(token)
@@ -236,7 +240,8 @@ impl AdminGate {
     }
 }
 
-/// Returns whether the image is recent. A starting broker's is not until it includes the broker's own registration.
+/// Returns whether the node has loaded its cluster's metadata. On a broker, `image` must also include the broker's own
+/// current registration.
 pub(in crate::server) fn has_loaded_metadata(image: &Image, broker: Option<&Broker>) -> bool {
     let has_replayed = |broker: &Broker| broker.epoch().is_some_and(|it| image.applied().0.cast_signed() >= it.0);
     image.cluster().id.is_some() && broker.is_none_or(has_replayed)

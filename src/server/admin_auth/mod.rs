@@ -35,7 +35,8 @@ use credentials::{Claim, ConnectionInfo};
 use permissions::Access;
 use recheck::Recheck;
 
-/// The layer that every request of the admin port passes through.
+/// Authenticates and authorizes a request before its handler runs. Every request to the admin port passes through this
+/// middleware.
 pub(super) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: Request, next: Next) -> Response {
     let content_type = request.headers().get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));

@@ -1,4 +1,5 @@
-//! The permission that each path of a locked admin port requires. A path that is not listed is rejected.
+//! Lists the permission that each HTTP path and gRPC method of the admin port needs when authentication is on. A path
+//! that is not listed is rejected.
 //!
 //! `Describe` on the cluster reveals the names of all topics and groups. It does so in Kafka too, through
 //! DescribeLogDirs and ListGroups.
@@ -7,19 +8,21 @@ use Access::{Cluster, Open, PerResource, SuperUser};
 
 use crate::metadata::acls::Operation::{self, Alter, AlterConfigs, Describe, DescribeConfigs};
 
-/// What a caller needs to use a path.
+/// The credentials or permission that a caller needs for an HTTP path or gRPC method of the admin port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Access {
-    /// No credentials. The response must not reveal anything about topics, groups or users.
+    /// Needs no credentials. The response must not reveal anything about topics, groups or users.
     Open,
-    /// Any valid credentials. The handler checks each resource through the `Caller`, and hides the others.
+    /// Needs any valid credentials. The handler checks the ACLs of each resource, and hides the resources that the
+    /// caller may not access.
     PerResource,
-    /// An operation on the cluster resource.
+    /// Needs permission for this operation on the cluster resource.
     Cluster(Operation),
     SuperUser,
 }
 
-/// The paths, without the leading slash. For gRPC, a path is the service and the method.
+/// The required permission for each request path, which is listed without its leading slash. For gRPC, a path is the
+/// service and the method.
 const PERMISSIONS: &[(&str, Access)] = &[
     ("livez", Open),
     ("readyz", Open),
@@ -66,7 +69,7 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Quotas/Alter", Cluster(AlterConfigs)),
 ];
 
-/// Returns what a request for `path` requires, or `None` if the path is not listed.
+/// Returns the permission that a request for `path` needs, or `None` if `PERMISSIONS` does not list the path.
 pub(super) fn required(path: &str) -> Option<Access> {
     let path = path.strip_prefix('/')?;
     PERMISSIONS.iter().find(|(listed, _)| *listed == path).map(|(_, access)| *access)

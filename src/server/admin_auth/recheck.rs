@@ -1,4 +1,4 @@
-//! Ends an open admin request as soon as its sender would no longer be admitted.
+//! Aborts a running admin request as soon as its sender loses the credentials or permission that it needs.
 //!
 //! The request body is guarded too. Otherwise a sender could start a request, wait until the port is locked or the
 //! permission is revoked, and only then send the body.
@@ -25,7 +25,7 @@ use crate::base::executor::BoxFuture;
 use crate::base::limits::ADMIN_STREAM_RECHECK;
 use crate::metadata::Image;
 
-/// Everything that is needed to check a request again.
+/// The state needed to authenticate and authorize an admin request again while it is running.
 #[derive(Clone)]
 pub(super) struct Recheck {
     gate: Arc<AdminGate>,
@@ -33,7 +33,7 @@ pub(super) struct Recheck {
     access: Access,
     lock: watch::Receiver<bool>,
     images: Option<watch::Receiver<Arc<Image>>>,
-    /// Whether the handler was told to check permissions. `None` before the first check.
+    /// Whether the first check of the request found its sender to be subject to ACLs. `None` before that check.
     is_restricted: Option<bool>,
 }
 
@@ -62,7 +62,8 @@ impl Recheck {
         Body::new(GuardedBody { body, is_response: false, is_checking: false, step: Some(self.wait_for_change()) })
     }
 
-    /// Guards a response. A request that has revoked its own sender's access still reports its success.
+    /// Wraps a response body so that it ends with an error if the caller loses access while it is being sent. Earlier
+    /// changes trigger no check, so a request that revokes its own caller's access still reports success.
     pub fn guard_response(mut self, body: Body) -> Body {
         self.ignore_past_changes();
         Body::new(GuardedBody { body, is_response: true, is_checking: false, step: Some(self.wait_for_change()) })
@@ -98,12 +99,13 @@ impl Recheck {
 
 type Step = BoxFuture<'static, Result<Recheck, Status>>;
 
-/// A body that alternates between waiting for a change and checking the sender. It passes nothing on during a check.
+/// An HTTP body that checks the caller's access again periodically, and whenever the security state changes. It yields
+/// no data during a check, and ends with an error if the check fails.
 struct GuardedBody {
     body: Body,
     is_response: bool,
     is_checking: bool,
-    /// `None` once a check has failed.
+    /// The running access check, or the wait for the next one. `None` once a check has failed.
     step: Option<Step>,
 }
 

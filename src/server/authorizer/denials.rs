@@ -24,7 +24,7 @@ pub struct Access {
     pub operation: Operation,
 }
 
-/// An access that the ACLs did not allow.
+/// An operation on a resource that a principal attempted and the ACLs did not allow.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MissingAccess {
     pub access: Access,
@@ -37,12 +37,12 @@ pub struct MissingAccess {
 /// The number of denials by resource type, operation and whether they were enforced.
 type DenialCounts = BTreeMap<(ResourceType, Operation, bool), u64>;
 
-/// The denials of one node.
+/// The counters, the bounded list and the log rate limit for the ACL denials on one node.
 #[derive(Default)]
 pub(super) struct Denials {
     counts: DenialCounts,
     listed: BTreeMap<Access, Attempts>,
-    /// The number of denials that did not fit in `listed`.
+    /// The number of denials that were left out of `listed`, because it was full or their names were too long.
     unlisted: u64,
     /// The start of the current logging interval, and the number of lines logged in it.
     interval: Option<(Instant, usize)>,
@@ -50,7 +50,7 @@ pub(super) struct Denials {
     suppressed: u64,
 }
 
-/// The denied attempts of one access.
+/// Tracks one principal's denied attempts to perform one operation on one resource.
 struct Attempts {
     address: IpAddr,
     count: u64,
@@ -58,7 +58,8 @@ struct Attempts {
 }
 
 impl Denials {
-    /// Records a denial. If it should be logged, returns the number of denials that were not logged since the last one.
+    /// Records a denial. Returns `None` if the rate limit forbids logging it, and otherwise the number of denials that
+    /// went unlogged since the previous log line.
     pub(super) fn record(&mut self, access: &Access, address: IpAddr, is_enforced: bool, now: Instant) -> Option<u64> {
         *self.counts.entry((access.resource_type, access.operation, is_enforced)).or_default() += 1;
         let is_small = access.name.len() + access.principal.as_str().len() <= MAX_MISSING_ACCESS_BYTES;
@@ -95,7 +96,8 @@ impl Denials {
         self.unlisted
     }
 
-    /// Removes accesses from the list. Unlisted accesses then get another chance, so their count starts over.
+    /// Removes `accesses` from the list of denied accesses. If any are given, also resets the count of denials that did
+    /// not fit in the list.
     pub(super) fn forget(&mut self, accesses: &[Access]) {
         for access in accesses {
             self.listed.remove(access);

@@ -101,7 +101,8 @@ impl ClientAccess {
         resource.authorize_if(permission.operation().is_some_and(|operation| self.check(operation, resource)))
     }
 
-    /// Like `authorize_one`, but also rejects the request during an audit.
+    /// Authorizes a request for a single resource. Enforces a denial even in audit mode, where denials are normally
+    /// only reported.
     pub(crate) fn authorize_strictly(
         &self,
         permission: Permission,
@@ -138,7 +139,7 @@ impl MetadataView {
         Self { image, access, permission }
     }
 
-    /// Looks up a topic that a request names, and reports it if the client may not access it.
+    /// Looks up a topic that a request names. If the ACLs deny access to it, reports the denial to the operator.
     ///
     /// A lookup by name never reveals whether an unauthorized topic exists, but a
     /// lookup by id does, because ids are not secret. Unknown names and unknown ids have different error codes.
@@ -153,12 +154,12 @@ impl MetadataView {
         }
     }
 
-    /// Returns the topic if it exists and the client may see it. Unlike [`Self::topic`], this reports no denial.
+    /// Returns the topic if it exists and the client may see it. A denial by the ACLs is not reported to the operator.
     pub(crate) fn topic_by_name(&self, name: &Text) -> Option<&Topic> {
         self.image.topics().named(name).filter(|topic| self.is_visible(&topic.name))
     }
 
-    /// Like [`Self::topic_by_name`], for a topic id.
+    /// Returns the topic with this id if it exists and the client may see it. A denial is not reported to the operator.
     pub(crate) fn topic_by_id(&self, id: TopicId) -> Option<&Topic> {
         self.image.topics().get(id).filter(|topic| self.is_visible(&topic.name))
     }
@@ -181,7 +182,8 @@ impl MetadataView {
         self.permission.operation().is_some_and(|operation| self.access.check(operation, self.resource(topic)))
     }
 
-    /// Returns the resource that guards a topic. For an API that needs a cluster permission, that permission decides.
+    /// Returns the resource whose ACLs decide access to a topic. This is the cluster if the request's API needs a
+    /// cluster permission, and the topic itself otherwise.
     fn resource<'a>(&self, topic: &'a str) -> Resource<'a> {
         let is_cluster_api = matches!(self.permission, Permission::Required(_, ResourceType::Cluster));
         if is_cluster_api { Resource::Cluster } else { Resource::Topic(topic) }

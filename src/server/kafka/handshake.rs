@@ -19,7 +19,7 @@ use crate::metadata::security::SecurityStage;
 use crate::net::tls::{self, ServerTls};
 use crate::security::Principal;
 
-/// What a handshake has established about a client.
+/// A client's identity, as established by the TLS or SASL handshake of its connection.
 pub(super) enum Identity {
     /// A client without TLS or SASL, on a `PLAINTEXT` listener.
     Plaintext,
@@ -28,7 +28,8 @@ pub(super) enum Identity {
     Sasl(SaslSession),
 }
 
-/// Returns the stage that applies to clients. The node's saved stage can lag the metadata for a moment.
+/// Returns the `SecurityStage` to enforce on clients. This is the later of the stage saved on this node and the stage
+/// in the cluster metadata, because the saved one can lag for a moment.
 pub(super) fn current_stage(context: &ListenerContext) -> SecurityStage {
     let saved = *context.security.stage.borrow();
     saved.max(context.raw_broker().image().security_stage())
@@ -40,8 +41,9 @@ pub(super) async fn wait_for_metadata(context: &ListenerContext) -> Result<(), D
     caught_up.map_err(|_| DisconnectReason::NoMetadata)
 }
 
-/// Authenticates a client as its listener requires. A `PLAINTEXT` listener gets here only in a secured cluster, where
-/// it speaks `SASL_SSL` and, during an audit, also plaintext.
+/// Runs the TLS and SASL handshakes that the client's listener requires.
+///
+/// In a secured cluster, a `PLAINTEXT` listener speaks `SASL_SSL`, and also plaintext until clients must use TLS.
 pub(super) async fn negotiate(
     stream: Connection,
     from: SocketAddr,

@@ -17,7 +17,8 @@ use crate::wire::RequestHeader;
 /// How long a client is still listed after it has disconnected. Some clients connect only briefly.
 const RETENTION: Duration = Duration::from_secs(60);
 
-/// The client id under which clients are counted when the list is full.
+/// The placeholder client id under which further plaintext clients are counted once the broker lists
+/// `MAX_PLAINTEXT_CLIENTS` of them.
 const OVERFLOW_ID: &str = "(others)";
 
 /// A client that uses plaintext now, or did so within the last minute.
@@ -41,7 +42,8 @@ struct Usage {
     last_seen: Instant,
 }
 
-/// A connection's share of the list. Dropping it records that the connection has closed.
+/// A guard that counts one open connection in the broker's list of plaintext clients. Dropping it records that the
+/// connection has closed.
 pub(crate) struct PlaintextConnection {
     clients: PlaintextClients,
     address: IpAddr,
@@ -64,7 +66,8 @@ impl PlaintextClients {
         clients.iter().map(describe).collect()
     }
 
-    /// Counts a connection, and returns the key under which it was counted.
+    /// Counts a plaintext connection, and returns the client id and address under which it was counted. These are
+    /// placeholders if the list of clients is full.
     fn add(&self, mut key: ClientKey) -> ClientKey {
         let mut clients = self.lock();
         if clients.len() >= MAX_PLAINTEXT_CLIENTS && !clients.contains_key(&key) {
@@ -83,7 +86,7 @@ impl PlaintextClients {
 }
 
 impl PlaintextConnection {
-    /// Records the client if this is its first request.
+    /// Adds the client to the broker's list of plaintext clients if `frame` is the connection's first request.
     pub fn on_request(&mut self, frame: &Bytes) {
         if self.key.is_none() {
             let client_id = RequestHeader::decode(frame.clone()).ok().and_then(|(header, _)| header.client_id);

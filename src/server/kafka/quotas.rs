@@ -39,7 +39,8 @@ use crate::security::Principal;
 use crate::security::quota::{self, Buckets, Limit, TokenBucket, Windows};
 use crate::wire::{ApiKey, ErrorCode, RequestHeader, Text};
 
-/// Smaller debts cannot be reported in `throttle_time_ms`, so they are carried over to the next request.
+/// The shortest time for which a client is throttled. `throttle_time_ms` cannot express a shorter delay, so such a
+/// delay is carried over to the next request.
 const MIN_THROTTLE: Duration = Duration::from_millis(1);
 
 /// The client quotas of one broker. Clones share their state.
@@ -52,7 +53,7 @@ struct Shared {
     quotas: watch::Sender<Arc<Quotas>>,
     windows: Windows,
     mutation_windows: Windows,
-    /// The origin of the buckets' times.
+    /// The instant from which the quotas' token buckets measure time.
     started_at: Instant,
     buckets: Mutex<Buckets>,
     throttling: Mutex<Vec<Throttling>>,
@@ -156,8 +157,8 @@ impl Throttle {
         Self { quotas, meter: RefCell::default() }
     }
 
-    /// Charges a request that has arrived, and returns whether it may be handled now. If not, the connection is muted,
-    /// and must offer the same request again afterwards.
+    /// Charges a new request to the client's quotas, and returns whether it may be handled now. If not, the connection
+    /// is throttled, and must pass the same request again when the throttling ends.
     #[inline]
     pub fn admit(&self, principal: &Principal, frame: &Bytes) -> Result<bool, DisconnectReason> {
         let mut meter = self.meter.borrow_mut();
@@ -173,13 +174,15 @@ impl Throttle {
         self.meter.borrow().as_ref().is_some_and(|meter| meter.muted_until.is_some())
     }
 
-    /// Starts measuring reactor time. Called whenever the connection's task wakes up.
+    /// Starts measuring the connection's processing time for the `request_percentage` quota. Called whenever the
+    /// connection's task wakes up.
     #[inline]
     pub fn resume(&self) {
         self.with_meter(Meter::start_clock);
     }
 
-    /// Stops measuring reactor time. If the connection is muted, arranges for its task to wake up when that ends.
+    /// Stops measuring the connection's processing time for the `request_percentage` quota. If the connection is
+    /// throttled, arranges for its task to wake up when the throttling ends.
     #[inline]
     pub fn suspend(&self, cx: &mut Context<'_>) {
         if let Some(meter) = &mut *self.meter.borrow_mut() {
@@ -200,7 +203,8 @@ impl Throttle {
         limit.flatten().map_or(usize::MAX, |limit| limit.initial as usize)
     }
 
-    /// Mutes the connection if earlier fetches have exceeded the quota. If so, the response must contain no data.
+    /// Throttles the connection if earlier fetches have exceeded the `consumer_byte_rate` quota. Returns `true` in that
+    /// case, and the Fetch response must then contain no records.
     #[inline]
     pub fn throttle_fetch(&self) -> bool {
         self.with_meter(|meter| meter.mute(ConsumerByteRate, meter.charge(ConsumerByteRate, 0.0))).unwrap_or(false)
@@ -211,8 +215,8 @@ impl Throttle {
         self.with_meter(|meter| meter.charge(ConsumerByteRate, bytes as f64));
     }
 
-    /// Charges the partitions that each item creates or deletes. Once the quota is exceeded, replaces the remaining
-    /// items with errors, unless the request's version is too old for that.
+    /// Charges the partitions that a request creates or deletes to the `controller_mutation_rate` quota. Once the quota
+    /// is exceeded, the remaining `items` fail with THROTTLING_QUOTA_EXCEEDED, if the request's version supports it.
     pub fn admit_mutations<T>(
         &self,
         header: &RequestHeader,
@@ -239,8 +243,9 @@ impl Throttle {
         mutations
     }
 
-    /// Refunds the mutations that the controller has rejected, and mutes the connection if the quota is still exceeded.
-    /// `decided` has one result for each admitted item.
+    /// Refunds the `controller_mutation_rate` quota for partition creations and deletions that the controller rejected.
+    /// May throttle the connection if the quota is still exceeded. `decided` has the controller's result for each item
+    /// that `admit_mutations` accepted.
     pub fn settle_mutations<D>(
         &self,
         mutations: Mutations,
@@ -270,7 +275,8 @@ impl Throttle {
     }
 }
 
-/// The mutations of one request that were charged before the controller decided on them.
+/// The partition creations or deletions that one request has charged to the `controller_mutation_rate` quota. They are
+/// kept so that those which the controller rejects can be refunded.
 #[must_use]
 pub(crate) struct Mutations {
     charged: Vec<f64>,
@@ -287,14 +293,14 @@ fn is_permissive_mutation(header: &RequestHeader) -> bool {
     }
 }
 
-/// A quota that applies to a connection, and the bucket that it is charged to.
+/// A quota that applies to a connection, and the token bucket that tracks its usage.
 struct Account {
     kind: QuotaKind,
     bucket: Arc<TokenBucket>,
     limit: Limit,
 }
 
-/// The state of a connection in a cluster that has quotas.
+/// The quotas that apply to one connection, and its throttling state. It exists only while the cluster has quotas.
 struct Meter {
     quotas: ClientQuotas,
     changes: watch::Receiver<Arc<Quotas>>,
@@ -302,14 +308,15 @@ struct Meter {
     /// The client id of the latest request, or `None` before the first one.
     client_id: Option<Text>,
     accounts: Vec<Account>,
-    /// The kinds of quota for which this connection has already had its first request.
+    /// The kinds of quota that this connection has already used. Only the first request for each kind has to wait for
+    /// usage that other connections have run up.
     used: Vec<QuotaKind>,
-    /// Whether the next request was charged already, and has been held since.
+    /// Whether a request is waiting for the throttling to end. It is already charged, and must not be charged again.
     is_holding: bool,
-    /// The start of the reactor time that has not been charged yet.
+    /// The start of the processing time that has not yet been charged to the `request_percentage` quota.
     running_since: Option<Instant>,
     muted_until: Option<Instant>,
-    /// Completes when the muting ends or the quotas change.
+    /// Completes when the connection's throttling ends or the quotas change.
     alarm: Option<LocalBoxFuture<'static, ()>>,
 }
 
@@ -359,7 +366,8 @@ impl Meter {
         Ok(!self.is_holding)
     }
 
-    /// Holds the request if it is the connection's first for this kind of quota, and other connections left a debt.
+    /// Delays the connection's first request under this kind of quota if other connections have already exceeded the
+    /// quota. Returns an error if the delay would be longer than `MAX_QUOTA_HOLD`.
     fn hold_if_first(&mut self, kind: QuotaKind) -> Result<(), DisconnectReason> {
         if self.used.contains(&kind) {
             return Ok(());
@@ -378,8 +386,9 @@ impl Meter {
         self.start_clock();
     }
 
-    /// Switches to the current quotas. Unmutes the connection if its own have changed, because the muting was
-    /// calculated from the old ones. Any remaining debt throttles its next request.
+    /// Applies any change of the cluster's quotas to this connection. If its own limits have changed, its throttling
+    /// ends, because the delay was calculated from the old limits. Any remaining excess usage throttles its next
+    /// request.
     fn apply_changes(&mut self) {
         if !self.changes.has_changed().unwrap_or(false) {
             return;
@@ -396,14 +405,15 @@ impl Meter {
         self.accounts.iter().find(|account| account.kind == kind)
     }
 
-    /// Charges a quota, and returns its debt if that is large enough to throttle.
+    /// Charges `amount` to a quota, and returns how long the client must wait to be within the quota again. Returns
+    /// zero if that is less than a millisecond.
     fn charge(&self, kind: QuotaKind, amount: f64) -> Duration {
         let Some(account) = self.account(kind) else { return Duration::ZERO };
         let debt = account.bucket.charge(account.limit, amount, self.quotas.0.started_at.elapsed());
         if debt < MIN_THROTTLE { Duration::ZERO } else { debt }
     }
 
-    /// Mutes the connection for at least `debt`. Returns whether there is a debt.
+    /// Stops taking requests from the connection for at least the duration `debt`. Returns `false` if `debt` is zero.
     fn mute(&mut self, kind: QuotaKind, debt: Duration) -> bool {
         if debt.is_zero() {
             return false;
@@ -423,13 +433,13 @@ impl Meter {
         }
     }
 
-    /// Charges the reactor time used so far, and returns the debt.
+    /// Charges the connection's processing time to the `request_percentage` quota, and returns how long to throttle it.
     fn stop_clock(&mut self) -> Duration {
         let elapsed = self.running_since.take().map(|since| since.elapsed().as_secs_f64());
         elapsed.map_or(Duration::ZERO, |seconds| self.charge(RequestPercentage, seconds))
     }
 
-    /// Mutes the connection if it has used too much reactor time.
+    /// Throttles the connection if its processing time has exceeded the `request_percentage` quota.
     fn throttle_reactor_time(&mut self) {
         let debt = self.stop_clock();
         self.mute(RequestPercentage, debt);

@@ -33,7 +33,8 @@ pub(super) struct KeyCache {
     /// The keys, once they have been loaded. Receivers are notified after every attempt, even a failed one.
     keys: watch::Receiver<Option<Arc<KeySet>>>,
     reload: Arc<Notify>,
-    /// When an unknown key last caused a reload. The lock is held during the reload, so that other logins wait for it.
+    /// When a token signed with an unknown key last caused a reload of the keys. The lock is held during the reload, so
+    /// that other logins wait for it.
     last_early_reload: Mutex<Option<Instant>>,
     clock: Arc<dyn WallClock>,
     _task: Task,

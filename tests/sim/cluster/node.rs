@@ -1,4 +1,4 @@
-//! Runs a node on a simulated host as `dohle server` would, and exposes the process to the checks and faults.
+//! Runs a node on a simulated host as `dohle server` would. Lets the test inspect the node and stop its process.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -48,7 +48,7 @@ pub struct ProcessState {
     admin_ops: Option<mpsc::Sender<AdminOp>>,
 }
 
-/// A handle through which the checks inspect a running node.
+/// A handle through which the simulation's invariant checks inspect a running node.
 #[derive(Clone)]
 pub struct NodeHandle {
     pub incarnation: u64,
@@ -60,9 +60,11 @@ pub struct NodeHandle {
 /// An administrative operation, as an operator would request it.
 #[derive(Clone, Debug)]
 pub enum AdminOp {
-    /// Moves all partition leadership off a node, or lets the node lead its preferred partitions again.
+    /// Sets whether a node is drained. If `draining` is true, all partition leadership moves off the node. If it is
+    /// false, the node may lead again, and a preferred leader election runs.
     Drain { node: NodeId, draining: bool },
-    /// Removes a node from the quorum voters, or lets it vote again if the quorum needs another voter.
+    /// Sets whether a node may be a voter in the controller quorum. If `votes` is false, the node is removed from the
+    /// voters. If it is true, the node may be added again when the quorum needs another voter.
     Vote { node: NodeId, votes: bool },
     /// Reassigns a partition of the test topic `TOPIC` to these replicas. `None` cancels its reassignment.
     Reassign { partition: PartitionIndex, replicas: Option<Vec<NodeId>> },

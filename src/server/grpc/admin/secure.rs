@@ -1,4 +1,4 @@
-//! Locks a running cluster, one [`SecurityStage`] at a time.
+//! Turns on TLS, authentication and ACL enforcement in a running cluster, one [`SecurityStage`] at a time.
 //!
 //! Before each step, the node that serves the request asks every broker and controller for its state over the peer
 //! port. The cluster advances only if all of them have the same secret and have applied the current stage, so no two
@@ -32,7 +32,7 @@ use crate::rpc::controller::security_server::Security;
 use crate::security::authorizer::Decision;
 use crate::server::authorizer::MissingAccess;
 
-/// Each node's state, or the reason why it is unknown.
+/// The security status that each node reported, or the reason why it could not be obtained.
 type Survey = BTreeMap<NodeId, Result<NodeSecurityStatus, String>>;
 
 #[tonic::async_trait]
@@ -80,7 +80,7 @@ impl AdminServices {
         })
     }
 
-    /// Asks all brokers and controllers for their state at the same time.
+    /// Asks all brokers and controllers for their security status concurrently.
     pub(super) async fn survey_security(&self) -> Result<Survey, Status> {
         let AdminState { services, network, .. } = self.state()?;
         let mut nodes: BTreeMap<_, _> = services.voters().into_iter().map(|it| (it.node, it.address)).collect();
@@ -127,7 +127,8 @@ impl AdminServices {
         })
     }
 
-    /// Takes one step towards the requested stage if every node is ready for it, and returns the resulting status.
+    /// Raises the cluster's security stage by one towards the requested stage, if every node is ready. Returns the
+    /// resulting status.
     pub(super) async fn advance_security(
         &self,
         SecureRequest { stage: goal, force }: SecureRequest,
@@ -202,7 +203,8 @@ fn has_applied(node: &NodeSecurityStatus, stage: SecurityStage) -> bool {
     SecurityStage::from_name(&node.stage).is_some_and(|applied| applied >= stage)
 }
 
-/// Finds the nodes that keep the cluster at `stage` from advancing, or from counting as locked.
+/// Builds the cluster's security status from the nodes' reports. It lists as awaited each node that is unreachable,
+/// lacks the cluster secret, or has not applied `stage` yet.
 fn assess(stage: SecurityStage, responder: NodeId, survey: Survey) -> SecurityStatus {
     let holders = survey.values().flatten().filter(|node| node.secret_fingerprint.is_some());
     let source = holders.min_by_key(|node| node.node_id != responder.0);
@@ -234,7 +236,8 @@ fn assess(stage: SecurityStage, responder: NodeId, survey: Survey) -> SecuritySt
     }
 }
 
-/// Refuses to pass through a stage in which the nodes observe clients, because they would have seen nothing yet.
+/// Fails if going to `goal` would pass straight through `Audit` or `ClientTlsRequired`. The cluster must pause at those
+/// security stages, so that the nodes can detect clients that the next stage would cut off.
 fn check_order(next: SecurityStage, goal: SecurityStage) -> Result<(), String> {
     let first = match next {
         _ if goal == next || goal <= SecurityStage::Audit => return Ok(()),
@@ -244,7 +247,8 @@ fn check_order(next: SecurityStage, goal: SecurityStage) -> Result<(), String> {
     Err(format!("the cluster has not completed the previous step\nhint: run `{first}` first, or add --force"))
 }
 
-/// Refuses a stage that would cut off clients that the nodes have seen.
+/// Fails if security stage `next` would cut off clients that the nodes have seen connecting without TLS, or attempting
+/// operations that no ACL allows.
 fn check_clients(next: SecurityStage, nodes: &[NodeSecurityStatus]) -> Result<(), String> {
     let clients = nodes.iter().flat_map(|node| &node.plaintext_clients);
     let clients: BTreeSet<_> = clients.map(|client| (&client.client_id, &client.host)).collect();
@@ -268,7 +272,8 @@ mod tests {
 
     use super::*;
 
-    /// Assesses nodes 1, 2 and so on from node 2. Each has a stage and a secret, or is unreachable.
+    /// Returns whether node 2 considers the cluster fully secured, and the ids of the nodes that it still waits for.
+    /// `nodes` gives the security stage and secret of nodes 1, 2 and so on, with `None` for an unreachable node.
     fn awaited(stage: SecurityStage, nodes: &[Option<(SecurityStage, Option<&str>)>]) -> (bool, Vec<i32>) {
         let report = |(node_id, node): (i32, &Option<(SecurityStage, Option<&str>)>)| {
             let status = node.map(|(stage, secret)| NodeSecurityStatus {

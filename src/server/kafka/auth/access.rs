@@ -18,7 +18,7 @@ use crate::metadata::security::SecurityStage;
 use crate::security::Principal;
 use crate::server::authorizer::{AuthorizerMode, NodeAuthorizer};
 
-/// The approximate memory that a cache entry needs in addition to its name.
+/// The approximate memory that a cached authorization decision needs in addition to the resource's name.
 const CACHE_ENTRY_BYTES: usize = 64;
 
 /// A resource that a request names. ACLs refer to topics by name, so an id must be resolved with a `MetadataView`.
@@ -35,12 +35,13 @@ pub struct ClientAccess {
     authorizer: NodeAuthorizer,
     principal: Principal,
     address: IpAddr,
-    /// The mode at the last [`Self::refresh`].
+    /// Whether ACLs are ignored, only audited or enforced, as of the last [`Self::refresh`].
     mode: Cell<AuthorizerMode>,
     cache: RefCell<DecisionCache>,
 }
 
-/// The decisions for one principal, with the stage and the ACLs that they are based on.
+/// The cached authorization decisions of one connection. They are valid until the ACLs or the cluster's `SecurityStage`
+/// change.
 struct DecisionCache {
     stages: watch::Receiver<SecurityStage>,
     images: watch::Receiver<Arc<Image>>,
@@ -51,14 +52,16 @@ struct DecisionCache {
     can_write_any_topic: Option<bool>,
 }
 
-/// The decisions for the resources of one name, as sets with a bit for each pair of resource type and operation.
+/// The cached authorization decisions for one resource name. Each pair of resource type and operation has one bit,
+/// which is set in `known` once it is decided, and in `allowed` if it is permitted.
 #[derive(Default)]
 struct Decisions {
     known: u128,
     allowed: u128,
 }
 
-/// Identifies the stage and the ACLs that decisions are based on. Versions of different connections can be compared.
+/// Identifies the ACLs and the `SecurityStage` under which a client was authorized. Values from different connections
+/// can be compared.
 pub(crate) struct AccessVersion(SecurityStage, Weak<Acls>);
 
 impl PartialEq for AccessVersion {
@@ -104,7 +107,8 @@ impl ClientAccess {
         &self.principal
     }
 
-    /// Picks up a new security stage, which may have enabled the authorizer. Every request calls this first.
+    /// Applies any change of the cluster's `SecurityStage`, which may turn ACL checks on. Call this at the start of
+    /// every request.
     pub(crate) fn refresh(&self) {
         let cache = &mut *self.cache.borrow_mut();
         if cache.stages.has_changed().unwrap_or(true) {
@@ -117,7 +121,8 @@ impl ClientAccess {
         }
     }
 
-    /// Returns whether ACLs are evaluated, which includes an audit.
+    /// Returns whether ACLs are evaluated. This is also true in audit mode, where denials are reported but not
+    /// enforced.
     pub(crate) fn is_enabled(&self) -> bool {
         self.mode.get() != AuthorizerMode::Off
     }
@@ -126,27 +131,30 @@ impl ClientAccess {
         self.mode.get() == AuthorizerMode::Enforced
     }
 
-    /// Returns whether an access that the client has asked for may proceed, and reports it if the ACLs deny it.
+    /// Returns whether the client may perform `operation` on `resource`. Reports any denial by the ACLs to the
+    /// operator.
     pub(super) fn check(&self, operation: Operation, resource: Resource<'_>) -> bool {
         // Broker settings and quotas outlast an audit, so they are protected during it.
         let is_strict = || operation == Operation::AlterConfigs && resource == Resource::Cluster;
         !self.is_enabled() || self.check_and_report(operation, resource, is_strict())
     }
 
-    /// Like [`Self::check`], but also rejects the access during an audit.
+    /// Like [`Self::check`], but enforces a denial even in audit mode, where denials are normally only reported.
     pub(super) fn check_strictly(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.refresh();
         !self.is_enabled() || self.check_and_report(operation, resource, true)
     }
 
-    /// Like [`Self::check`], but reports nothing. This is for filtering what the client has not asked for by name.
+    /// Like [`Self::check`], but does not report a denial to the operator. Use it to filter listings of resources that
+    /// the client has not asked for by name.
     pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         // A listing visits every resource once, so it would only flush the cache.
         !self.is_enabled() || self.decide(operation, resource, false) || !self.is_enforced()
     }
 
-    /// Returns what the ACLs say, even during an audit, and reports nothing. If either of two permissions is enough,
-    /// test the first one with this function and check the second one, so that an audit lists the second as missing.
+    /// Returns whether the ACLs grant the operation, even if they are not enforced yet. Does not log a denial. If
+    /// either of two permissions is enough, test the first with this function and the second with `check`, so that only
+    /// the second is reported as missing.
     pub(crate) fn is_granted(&self, operation: Operation, resource: Resource<'_>) -> bool {
         !self.is_enabled() || self.decide(operation, resource, true)
     }
@@ -168,7 +176,8 @@ impl ClientAccess {
         Some(AccessVersion(cache.stage, Arc::downgrade(&cache.acls)))
     }
 
-    /// Returns the filter for the topics that a pattern subscription of this client may match, if it needs one.
+    /// Returns a filter that limits a regex subscription to the topics that this client may describe. Returns `None` if
+    /// ACLs are not enforced.
     pub(crate) fn topic_filter(&self) -> Option<TopicFilter> {
         self.is_enforced().then(|| -> TopicFilter {
             let (authorizer, principal, address) = (self.authorizer.clone(), self.principal.clone(), self.address);
@@ -205,7 +214,7 @@ impl ClientAccess {
         decision.is_allowed()
     }
 
-    /// Returns the cache, after emptying it if the stage or the ACLs have changed.
+    /// Returns the cached authorization decisions. Clears them first if the ACLs or the `SecurityStage` have changed.
     fn current(&self) -> RefMut<'_, DecisionCache> {
         self.refresh();
         let mut cache = self.cache.borrow_mut();

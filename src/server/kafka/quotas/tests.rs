@@ -1,4 +1,4 @@
-//! Tests of muting, holding and mutation quotas, with a paused clock.
+//! Tests how client quotas delay requests and limit the creation and deletion of partitions. The clock is paused.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -45,7 +45,7 @@ async fn unmuted(throttle: &Throttle) {
     .await;
 }
 
-/// Offers a request as a connection does, and returns once it is admitted.
+/// Submits a request to the quota check as a connection does, and waits until the quotas allow it to be handled.
 async fn send(throttle: &Throttle, frame: &Bytes) {
     unmuted(throttle).await;
     while !throttle.admit(&Principal::user("alice"), frame).unwrap() {

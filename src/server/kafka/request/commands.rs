@@ -23,8 +23,8 @@ use crate::metadata::record::RecordOrigin;
 use crate::server::kafka::auth::Authorized;
 
 impl RequestContext {
-    /// Runs a handler that submits a command, and runs it again if the ACLs changed in the meantime. The handler must
-    /// have no effect before its command that would be harmful to repeat.
+    /// Runs a request handler that sends a metadata change to the controller, and runs it again if the ACLs changed in
+    /// the meantime. Everything that the handler does before it sends the change must be safe to repeat.
     pub(crate) async fn run_with_current_acls<R: Clone, F: Future>(
         self: &Rc<Self>,
         request: R,
@@ -43,7 +43,8 @@ impl RequestContext {
         }
     }
 
-    /// Records the version of the ACLs for [`Self::submit`]. Call this before authorizing the request.
+    /// Records the current version of the ACLs, so that the controller can reject this request's metadata change if the
+    /// ACLs change first. Call this before authorizing the request.
     pub(crate) fn record_acl_version(&self) {
         self.acl_check.set(AclCheck::Started(self.listener_context().raw_broker().image().acl_version()));
     }

@@ -59,7 +59,7 @@ pub(super) struct Login {
     pub expires_at: Option<Instant>,
 }
 
-/// The state of one exchange, from the handshake to the last message.
+/// The state of one SASL login attempt, from the SaslHandshake request to the last authentication message.
 pub(super) struct Exchange {
     context: Arc<ListenerContext>,
     logins: Arc<ListenerLogins>,
@@ -71,14 +71,15 @@ pub(super) struct Exchange {
     scram: Option<ScramServer>,
 }
 
-/// The outcome of one message.
+/// The outcome of handling one SASL message from the client.
 pub(super) enum Step {
     Continue,
     Done(Login),
     Failed,
 }
 
-/// A mechanism's reply and, if the exchange is complete, the user and the remaining lifetime of their credential.
+/// The result of checking one SASL message. It holds the reply to the client. After a successful login, it also holds
+/// the user and, if their credential expires, its remaining lifetime.
 type Evaluation = (Vec<u8>, Option<(Principal, Option<Duration>)>);
 
 impl Exchange {
@@ -121,8 +122,8 @@ impl Exchange {
         }
     }
 
-    /// Counts and logs a failure, and waits out the failure delay. The delay starts when the request was received, so
-    /// it hides how long the check took.
+    /// Counts and logs a failed login, then waits until `connection.failed.authentication.delay.ms` has passed since
+    /// `received_at`. This hides from the client how long the credential check took.
     pub async fn fail(&self, error: LoginError, received_at: Instant) {
         let (listener, counts) = (&self.context.listener, &self.context.metrics.logins);
         counts.record(if self.previous.is_some() { LoginEvent::RenewalFailed } else { LoginEvent::Failed }, listener);
@@ -203,8 +204,8 @@ impl Exchange {
         }
     }
 
-    /// Returns a user's credential and `true`, or a decoy and `false`. The decoy is built in both cases, so that they
-    /// take the same time.
+    /// Returns a user's SCRAM credential and `true`. For an unknown user, returns a fake credential and `false`. The
+    /// fake is built in both cases, so that timing does not reveal whether the user exists.
     fn lookup(&self, mechanism: ScramMechanism, user: &str) -> (ScramCredential, bool) {
         let image = self.context.raw_broker().image();
         let decoy = scram::decoy_credential(mechanism, &self.decoy_secret(&image), user);
@@ -213,7 +214,8 @@ impl Exchange {
         credential.map_or((decoy, false), |credential| (credential.clone(), true))
     }
 
-    /// Returns the secret from which decoy salts are derived. It is the same on all brokers and survives restarts.
+    /// Returns the secret from which the fake SCRAM salts for unknown users are derived. It is the same on all brokers
+    /// and survives restarts.
     ///
     /// A cluster without a secret file uses the random directory id of its first node. Clients can read that id only
     /// with the permission that also lets them list the users.

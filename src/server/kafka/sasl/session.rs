@@ -70,7 +70,8 @@ impl SaslSession {
         Ok(())
     }
 
-    /// Like [`Self::check`], and also wakes the task when the session expires.
+    /// Returns an error if the connection must close because a re-authentication failed or its session has expired.
+    /// While requests are in flight, also arranges for the task to wake up when the session expires.
     pub fn poll_check(
         &self,
         context: &ListenerContext,
@@ -85,8 +86,9 @@ impl SaslSession {
         self.check(context, responses)
     }
 
-    /// Starts a re-authentication. Returns `None` for version 0, if the session never expires, if the previous one
-    /// started a moment ago, or if the session has expired and the previous one is unfinished.
+    /// Starts a re-authentication. Refuses with `None` if the SaslHandshake request has version 0, if the session never
+    /// expires, or if the previous re-authentication started a moment ago. Also refuses if the session has expired
+    /// while the previous re-authentication is unfinished.
     pub async fn handshake(
         &self,
         context: &Arc<ListenerContext>,
@@ -140,7 +142,8 @@ impl SaslSession {
         }
     }
 
-    /// Never returns after a failure, so that a client cannot queue further attempts behind a wrong one.
+    /// Waits forever if a re-authentication has failed, so that a client cannot pipeline further login attempts behind
+    /// a wrong one.
     async fn stop_if_failed(&self) {
         if self.has_failed() {
             pending::<()>().await;
@@ -148,7 +151,8 @@ impl SaslSession {
     }
 }
 
-/// Makes the connection check the changed session again, once it has written the current response.
+/// Wakes the connection's task, so that it checks the state of the SASL session again after writing the current
+/// response.
 async fn wake_task() {
     poll_fn(|cx| {
         cx.waker().wake_by_ref();

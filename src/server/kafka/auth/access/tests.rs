@@ -1,4 +1,4 @@
-//! Tests that cached decisions follow the ACLs and the security stage.
+//! Tests that a connection's cached authorization decisions change when the ACLs change or the cluster is secured.
 
 use Operation::{AlterConfigs, Read, Write};
 
