@@ -91,6 +91,14 @@ pub fn with_timeout(program: &str) -> Command {
     command
 }
 
+/// Returns a command that runs kcat with the system's librdkafka. Cargo's library path would select the copy that is
+/// built for these tests, which supports neither TLS nor SCRAM.
+pub fn system_kcat() -> Command {
+    let mut command = with_timeout("kcat");
+    command.env_remove("LD_LIBRARY_PATH");
+    command
+}
+
 /// A server process, which may have exited, and its log.
 pub struct Server {
     name: String,

@@ -11,7 +11,7 @@ use super::languages::lacks_toolchain;
 use super::tools::{install_client, is_missing, run};
 use crate::cluster::{free_address, loopback_host};
 use crate::harness;
-use crate::process::{DOHLE, Server, http_get, with_timeout};
+use crate::process::{DOHLE, Server, http_get, system_kcat, with_timeout};
 use crate::security::certificates::TestCa;
 
 const PASSWORD: &str = "correct-horse-battery";
@@ -126,7 +126,7 @@ impl Node {
         let config = format!("security.protocol={protocol}\nssl.ca.location={}\n{identity}\n", self.path("ca.pem"));
         let config = self.write("kcat.properties", &config);
         let command = |arguments: &[&str]| {
-            let mut command = with_timeout("kcat");
+            let mut command = system_kcat();
             command.args(["-F", &config, "-b", self.address(protocol), "-t", topic]).args(arguments);
             command
         };

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::clients::tools::is_missing;
 use crate::cluster::Cluster;
-use crate::process::{DOHLE, with_timeout};
+use crate::process::{DOHLE, system_kcat, with_timeout};
 
 /// The result of a finished program.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ pub(super) fn shell(cluster: &Cluster, node: usize, script: &str) -> Outcome {
 
 /// Returns a kcat command that logs in to a node with a user name and a password, or else uses plaintext.
 pub(super) fn kcat(cluster: &Cluster, node: usize, login: Option<(&str, &str)>) -> Command {
-    let mut command = with_timeout("kcat");
+    let mut command = system_kcat();
     command.args(["-b", cluster.kafka(node)]);
     if let Some((user, password)) = login {
         command.args(["-X", "security.protocol=SASL_SSL", "-X", "sasl.mechanism=SCRAM-SHA-512"]);

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dohle::wire::ErrorCode;
+use dohle::wire::messages::metadata::MetadataRequest;
 use rdkafka::ClientContext;
-use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::DeliveryResult;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};
 use serde_json::Value;
@@ -246,10 +246,13 @@ fn the_secret_rotates_under_load_and_a_retired_one_is_cut_off() {
     assert_eq!(producer.context().failed.load(Ordering::Relaxed), 0);
 
     // Node 3 is expelled. Its open connections must end, or it would stay in the cluster.
-    let client: BaseConsumer = cluster.client().set("bootstrap.servers", cluster.kafka(1)).create().unwrap();
+    // Only node 1 is queried, because node 3 keeps its old metadata once it is cut off.
+    let address = cluster.kafka(1).to_owned();
     let in_sync = || {
-        let metadata = client.fetch_metadata(Some("load"), Duration::from_secs(1)).ok()?;
-        Some(metadata.topics()[0].partitions().iter().map(|partition| partition.isr().len()).collect::<Vec<_>>())
+        let request = MetadataRequest { topics: None, ..Default::default() };
+        let topics = WireClient::connect(&address).call_latest(&request).topics;
+        let load = topics.into_iter().find(|topic| topic.name.as_deref() == Some("load"))?;
+        Some(load.partitions.iter().map(|partition| partition.isr_nodes.len()).collect::<Vec<_>>())
     };
     poll_until("all replicas are in sync", in_sync, |sizes| *sizes == Some(vec![3; 3]));
     for command in ["rotate", "retire"] {

@@ -281,12 +281,13 @@ fn renewed_certificate_is_used_and_a_half_written_one_is_not() {
     let expiry = now + Duration::from_secs(5 * 86_400);
     let renewed = setup.ca.issue_with("broker", |params| params.not_after = expiry);
     std::fs::write(setup.path("broker.pem"), renewed.key_pem.clone() + &renewed.certificate_pem[..200]).unwrap();
-    node.server.wait_for_event("tls.reload_failed");
+    // The admin port uses the same key store, and logs the same events.
+    while node.server.wait_for_event("tls.reload_failed")["listener"] != "SSL" {}
     assert_eq!(presented(), original);
     assert!(node.metric(r#"dohle_tls_reload_failures_total{listener="SSL"}"#) >= Some(1));
 
     renewed.write(Path::new(&setup.path("broker.pem")));
-    node.server.wait_for_event("tls.reloaded");
+    while node.server.wait_for_event("tls.reloaded")["listener"] != "SSL" {}
     assert_eq!(presented(), renewed.certificate_der);
     assert!(established.is_served());
     assert_eq!(node.server.wait_for_event("tls.certificate_expiring")["days_left"], 4);
