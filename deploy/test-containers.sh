@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests the container images: a single node, a three-node cluster in which one node is killed and one is disconnected
-# from the network, and containers that Testcontainers starts in place of Kafka.
+# from the network, the secure variants of the Compose cluster and the Kubernetes manifest, and containers that
+# Testcontainers starts in place of Kafka.
 #
 #   deploy/test-containers.sh [BINARY]    Run as root.
 #
@@ -12,14 +13,16 @@ cd "$(dirname "$0")/.."
 
 nodes=(node-1 node-2 node-3)
 bootstrap=localhost:9092,localhost:9192,localhost:9292
+# The arguments with which kcat logs in to a secure cluster.
+login=()
 
 run_in_namespaces() {
     local binary=${1:-${CARGO_TARGET_DIR:-target}/debug/dohle} program
     [ "$(id -u)" -eq 0 ] || { echo "this test must run as root" >&2 && exit 2; }
     [ -x "$binary" ] || { echo "$binary is missing: cargo build --bins --tests" >&2 && exit 2; }
-    for program in dockerd docker-compose ip kcat java mvn; do
+    for program in curl dockerd docker-compose ip jq kcat java mvn; do
         command -v $program >/dev/null && continue
-        echo "$program is missing: apt-get install docker.io docker-compose iproute2 kcat maven" >&2
+        echo "$program is missing: apt-get install curl docker.io docker-compose iproute2 jq kcat maven" >&2
         exit 2
     done
     # The namespaces have no network access, so the clients are installed first.
@@ -118,14 +121,14 @@ other_node() {
 }
 
 produce() {
-    seq "$1" "$2" | kcat -b "$bootstrap" -P -t orders -X acks=all -X enable.idempotence=true 2>>"$workdir/log" ||
-        fail "failed to produce all records"
+    seq "$1" "$2" | kcat -b "$bootstrap" "${login[@]}" -P -t orders -X acks=all -X enable.idempotence=true \
+        2>>"$workdir/log" || fail "failed to produce all records"
 }
 
 # Checks that the topic contains each record from 1 to the given number exactly once.
 check_records() {
     local found
-    found=$(timeout 300 kcat -b "$bootstrap" -C -t orders -e -q 2>>"$workdir/log" | sort -n | cksum) ||
+    found=$(timeout 300 kcat -b "$bootstrap" "${login[@]}" -C -t orders -e -q 2>>"$workdir/log" | sort -n | cksum) ||
         fail "failed to read the records"
     [ "$found" = "$(seq 1 "$1" | cksum)" ] || fail "some of the $1 records are missing or duplicated"
     echo "  Read back all $1 acknowledged records"
@@ -189,6 +192,117 @@ is_healthy() {
     [ "$(docker inspect -f '{{.State.Health.Status}}' "$(container "$1")")" = healthy ]
 }
 
+# Checks that anonymous clients are rejected, and that `admin` can produce and consume. Takes the address of an admin
+# port, and the name of a function that runs a `dohle secret` command on the cluster's secret file.
+check_secure_cluster() {
+    local admin=$1 run_secret=$2 login password
+    [ "$(curl -s -o /dev/null -w '%{http_code}' "http://$admin/metrics")" = 401 ] || fail "the admin port is open"
+    ! kcat -b "$bootstrap" -L -m 1 &>/dev/null || fail "a client without TLS was served"
+    "$run_secret" ca >"$workdir/ca.pem"
+    "$run_secret" client-properties >"$workdir/client.properties"
+    login=(-X "ssl.ca.location=$workdir/ca.pem" -X ssl.endpoint.identification.algorithm=https)
+    ! kcat -b "$bootstrap" "${login[@]}" -X security.protocol=SSL -L -m 1 &>/dev/null ||
+        fail "a client without a login was served"
+    echo "  Anonymous clients are rejected"
+
+    "$workdir/dohle" topic create orders --admin "$admin" --command-config "$workdir/client.properties" >/dev/null ||
+        fail "failed to create a topic with client.properties"
+    password=$(sed -n 's/.*password="\(.*\)";/\1/p' "$workdir/client.properties")
+    login+=(-X security.protocol=SASL_SSL -X sasl.mechanism=SCRAM-SHA-512 -X sasl.username=admin)
+    login+=(-X "sasl.password=$password")
+    produce 1 100
+    check_records 100
+}
+
+# Succeeds if a container has loaded a secret file with two secrets.
+has_rotated_secret() {
+    docker logs "$1" 2>&1 | grep 'security.secret_loaded.* fingerprints="[0-9a-f]*,'
+}
+
+secure_compose() {
+    docker-compose -f deploy/compose-cluster.yaml -f deploy/compose-secure.yaml "$@" 2>>"$workdir/log"
+}
+
+compose_secret() {
+    secure_compose run --rm -T secret "$1" cluster.secret </dev/null || fail "\`dohle secret $1\` failed"
+}
+
+secure_three_nodes() {
+    echo "Starting the secure Compose cluster"
+    secure_compose up -d || fail "docker-compose failed"
+    wait_until "the three nodes have formed a cluster" is_cluster_healthy node-1
+    for node in "${nodes[@]}"; do
+        wait_until "$node is healthy" is_healthy "$node"
+    done
+    # The second `up` runs the service that creates the secret again.
+    secure_compose up -d || fail "docker-compose failed with an existing secret"
+    compose_secret rotate >/dev/null
+    check_secure_cluster localhost:9194 compose_secret
+    wait_until "node-3 has loaded the new secret" has_rotated_secret "$(container node-3)"
+    check_for_crashes
+    secure_compose down -v --timeout 0
+}
+
+# Prints a field of the pod template of the secure StatefulSet.
+pod_field() {
+    jq -r "select(.kind == \"StatefulSet\") | .spec.template.spec | $1" "$workdir/manifest.json"
+}
+
+kubernetes_secret() {
+    "$workdir/dohle" secret "$1" "$workdir/cluster.secret"
+}
+
+# Writes the Secret's volume as the kubelet does: the file is behind two symbolic links, one of which is replaced.
+publish_secret() {
+    local volume=$workdir/secret version=..$1
+    install -D -g "$(pod_field .securityContext.fsGroup)" "$workdir/cluster.secret" "$volume/$version/cluster.secret" \
+        -m "$(printf %o "$(pod_field '.volumes[0].secret.defaultMode')")"
+    ln -s "$version" "$volume/..next"
+    mv -T "$volume/..next" "$volume/..data"
+    ln -sf ..data/cluster.secret "$volume/cluster.secret"
+}
+
+# Starts a container with the pod's user, variables and mounts, and gives it the names of the pod's Services.
+start_pod() {
+    local pod=$1 address
+    pod_field '.containers[0].env[] | select(.value) | "\(.name)=\(.value)"' |
+        sed "s/\$(POD)/$pod/g; s/\$(NAMESPACE)/default/g" >"$workdir/$pod.env"
+    install -d -m 2775 -g "$(pod_field .securityContext.fsGroup)" "$workdir/$pod"
+    docker run -d --name "$pod" --hostname "$pod" --network pods --read-only --cap-drop ALL --no-healthcheck \
+        --user "$(pod_field '.securityContext | "\(.runAsUser):\(.runAsGroup)"')" --env-file "$workdir/$pod.env" \
+        -v "$workdir/$pod:$(pod_field '.containers[0].volumeMounts[0].mountPath')" \
+        -v "$workdir/secret:$(pod_field '.containers[0].volumeMounts[1].mountPath'):ro" dohle &>>"$workdir/log" ||
+        fail "failed to start $pod"
+    address=$(docker inspect -f '{{.NetworkSettings.Networks.pods.IPAddress}}' "$pod")
+    echo "$address $pod $pod.default.svc dohle" >>/etc/hosts
+}
+
+# Runs the pods of the secure manifest in Docker. Nothing here applies its Services or its NetworkPolicy. This needs a
+# recent kubectl, which Debian does not have, so it runs only with TEST_CLIENTS=all.
+secure_pods() {
+    local bootstrap=dohle:9092 pod probe pre_stop
+    command -v kubectl >/dev/null || fail "kubectl is missing"
+    echo "Starting the pods of the secure Kubernetes manifest"
+    kubectl kustomize deploy | kubectl patch --local -f - --type merge -p '{}' -o json >"$workdir/manifest.json"
+    kubernetes_secret create >/dev/null
+    publish_secret 1
+    docker network create pods >/dev/null
+    for pod in dohle-{0,1,2}; do start_pod "$pod"; done
+    for pod in dohle-{0,1,2}; do
+        for probe in $(pod_field '.containers[0] | (.livenessProbe, .readinessProbe).httpGet.path'); do
+            wait_until "$probe succeeds on $pod" curl -f "http://$pod:9094$probe"
+        done
+    done
+    kubernetes_secret rotate >/dev/null
+    publish_secret 2
+    check_secure_cluster dohle:9094 kubernetes_secret
+    mapfile -t pre_stop < <(pod_field '.containers[0].lifecycle.preStop.exec.command[]')
+    docker exec dohle-2 "${pre_stop[@]}" >/dev/null || fail "the preStop hook failed"
+    wait_until "dohle-2 has loaded the new secret" has_rotated_secret dohle-2
+    check_for_crashes
+    docker rm -f dohle-{0,1,2} >/dev/null
+}
+
 testcontainers() {
     echo "Starting the image with the Kafka modules of Testcontainers"
     KAFKA_TOOLS_LOG=error TESTCONTAINERS_RYUK_DISABLED=true TESTCONTAINERS_HOST_OVERRIDE=localhost \
@@ -203,11 +317,14 @@ workdir=$2
 # tests/runner.sh repeats this script once if it fails before the first node is started.
 trap 'echo "setup failed: start Docker and build the images" >&2' EXIT
 ip link set lo up
+export no_proxy='*'
 isolate_mounts
 start_docker
 build_images
 trap - EXIT
 one_node
 three_nodes
+secure_three_nodes
+[ "${TEST_CLIENTS:-}" != all ] || secure_pods
 testcontainers
 echo "All container tests passed in $SECONDS s."

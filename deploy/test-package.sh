@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests the output of package.sh on a clean Debian system: installation, start, upgrade, removal and purge.
+# Tests the output of package.sh on a clean Debian system: installation, start, upgrade, removal, purge, and a
+# secure node.
 #
 #   deploy/test-package.sh [DIR]    Run as root. DIR defaults to the output directory of package.sh.
 #
@@ -91,6 +92,7 @@ test_tarball() {
     tar -C "$root/opt" --strip-components 1 -xf "$artifacts/$tarball"
     guest /opt/dohle --version
     grep -q '^-* rocksdb/LICENSE.Apache' "$root/opt/THIRD-PARTY-LICENSES.txt" || fail "RocksDB's licence is missing"
+    grep -q '^-* aws-lc/LICENSE' "$root/opt/THIRD-PARTY-LICENSES.txt" || fail "AWS-LC's licence is missing"
 }
 
 test_install() {
@@ -134,6 +136,25 @@ test_purge() {
     guest dohle topic describe orders
 }
 
+# Follows the steps in docs/deploy.md for a secure node.
+test_secure() {
+    echo "Testing a secure node"
+    guest systemctl stop dohle
+    rm -r "$root/var/lib/dohle" "$root/var/lib/private/dohle"
+    guest dohle secret create /opt/cluster.secret
+    guest install -D -m 600 /opt/cluster.secret /var/lib/dohle/data/cluster.secret
+    echo 'dohle.secure=true' >>"$root/etc/dohle/server.properties"
+    guest systemctl start dohle
+    guest dohle topic create orders
+    guest dohle group list
+    ! guest setpriv --reuid=1000 dohle topic list 2>"$work/log" || fail "another user could list the topics"
+    grep -q 'requires credentials' "$work/log" || fail "the other user was not asked for credentials"
+
+    guest dohle secret rotate /var/lib/dohle/data/cluster.secret
+    guest systemctl restart dohle
+    guest dohle topic describe orders
+}
+
 artifacts=${1:+$(realpath -m "$1")}
 cd "$(dirname "$0")/.."
 artifacts=${artifacts:-${CARGO_TARGET_DIR:-target}/artifacts}
@@ -155,4 +176,5 @@ test_tarball
 test_install
 test_upgrade
 test_purge
+test_secure
 echo "All package tests passed."

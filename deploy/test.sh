@@ -25,7 +25,7 @@ run_all() {
     packages=(kcat default-jre-headless maven python3-venv) # unmodified clients: kcat, Kafka's tools, Python libraries
     command -v go >/dev/null || packages+=(golang-go) # builds grpcurl and the franz-go clients
     if can_run_containers; then
-        packages+=(iproute2)
+        packages+=(curl iproute2 jq)
         command -v dockerd >/dev/null || packages+=(docker.io)
         command -v docker-compose >/dev/null || packages+=(docker-compose)
     fi

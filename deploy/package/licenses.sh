@@ -34,7 +34,7 @@ print_crate() {
             printf '\n-------- %s --------\n' "$file"
             cat "$directory/$file"
         done <<<"$files"
-    elif [[ $license =~ ^(MIT OR )?Apache-2.0( OR MIT)?$ ]]; then
+    elif [[ $license =~ ^(MIT( OR |/))?Apache-2.0( OR MIT)?$ ]]; then
         echo "Used under the Apache License 2.0, which is also the licence of Dohle and is distributed with it."
     else
         echo "error: found no licence text for $name $version in $directory" >&2
