@@ -58,6 +58,11 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Returns an id that changes when the machine reboots. Unsynced writes survive as long as the id is unchanged.
     fn boot_id(&self) -> io::Result<BootId>;
+
+    /// Returns how many files and sockets the process may have open, or `None` if there is no limit.
+    fn max_open_files(&self) -> Option<usize> {
+        None
+    }
 }
 
 /// A guard that releases a file lock when dropped.

@@ -58,6 +58,22 @@ number! {
     /// The id of an idempotent or transactional producer.
     ProducerId(i64)
 }
+
+impl ProducerId {
+    /// The bit that is set in the ids of transactional producers. It is the highest that JSON tools do not round.
+    const TRANSACTIONAL_BIT: i64 = 1 << 52;
+
+    /// Marks a newly allocated id as that of a producer with or without a transactional id.
+    pub(crate) fn with_transactional_bit(self, is_set: bool) -> Self {
+        Self(if is_set { self.0 | Self::TRANSACTIONAL_BIT } else { self.0 & !Self::TRANSACTIONAL_BIT })
+    }
+
+    /// Returns whether this id is reserved for producers that have a transactional id.
+    pub(crate) fn is_transactional(self) -> bool {
+        self.0 >= 0 && self.0 & Self::TRANSACTIONAL_BIT != 0
+    }
+}
+
 number! {
     /// A counter of a producer's incarnations. Older epochs are fenced.
     ProducerEpoch(i16)

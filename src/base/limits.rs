@@ -607,8 +607,8 @@ pub(crate) const ADMIN_CONNECTION_WINDOW_BYTES: u32 = 128 * 1024;
 pub(crate) const MAX_ADMIN_STREAMS: u32 = 100;
 /// Requests on one admin connection that wait for a password or token check. The checks run one after another.
 pub(crate) const MAX_WAITING_ADMIN_LOGINS: usize = 8;
-/// Password and token checks of the admin port that run at once, so that Kafka clients can still log in.
-pub(crate) const MAX_CONCURRENT_ADMIN_LOGINS: usize = 2;
+/// Token checks of the admin port that run at once, so that Kafka clients can still log in.
+pub(crate) const MAX_CONCURRENT_ADMIN_TOKEN_CHECKS: usize = 2;
 /// How long the admin port remembers a correct password, so that it need not hash it for every request.
 pub(crate) const ADMIN_PASSWORD_CACHE_TIME: Duration = Duration::from_secs(60);
 /// Passwords in that cache. Only correct ones are stored, so an attacker cannot fill it.
@@ -616,6 +616,15 @@ pub(crate) const MAX_CACHED_ADMIN_PASSWORDS: usize = 1_024;
 /// How often an open admin stream is authenticated again, which ends it once its token has expired. A change to the
 /// metadata triggers a check immediately.
 pub(crate) const ADMIN_STREAM_RECHECK: Duration = Duration::from_secs(1);
+/// How long the admin port keeps authorizing a request again because the ACLs change before the controller receives it.
+/// It is well below `ADMIN_REQUEST_TIMEOUT`, so that the caller learns the reason for a failure.
+pub(crate) const ADMIN_REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The size of an admin request that is kept in memory for such a retry. tonic has the same limit for each message.
+pub(crate) const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
+/// Request bodies that one user may send to a locked admin port at once. Further ones wait.
+pub(crate) const MAX_ADMIN_BODIES_PER_USER: usize = 4;
+/// The size of a gRPC health or reflection request, which names one service or symbol. Health checks need no login.
+pub(crate) const MAX_ADMIN_LOOKUP_BYTES: usize = 1024;
 /// The minimum time between two log lines about failed admin logins, so that an attacker cannot flood the log.
 pub(crate) const ADMIN_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a SASL response that the client accepts. SCRAM messages have a few hundred bytes.
@@ -633,6 +642,8 @@ pub(crate) const MAX_API_VERSIONS_BEFORE_LOGIN: usize = 4;
 pub(crate) const MIN_REAUTHENTICATION_INTERVAL: Duration = Duration::from_secs(1);
 /// Password checks that are handed to the worker at once. A queued check runs even if its client has gone.
 pub(crate) const MAX_QUEUED_PASSWORD_CHECKS: usize = 4;
+/// Password checks of one client address that may be ahead of another address's check. Two keep the worker busy.
+pub(crate) const MAX_PASSWORD_CHECKS_PER_ADDRESS: usize = 2;
 /// Failed logins that are logged per second, so that an attacker cannot flood the log. The metrics count all of them.
 pub(crate) const MAX_LOGIN_FAILURE_LOGS_PER_SECOND: u64 = 10;
 /// The size and the download time of an OAuth key set. A real one has a few KiB.
@@ -669,6 +680,9 @@ pub(crate) const MAX_MISSING_ACCESS_BYTES: usize = 1_024;
 pub(crate) const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(9_500);
 /// Kafka clients that may be in a TLS or SASL handshake at once. Each can occupy about 50 KiB, so 100 MiB in total.
 pub(crate) const MAX_CLIENT_HANDSHAKES: usize = 2048;
+/// The open-file limit below which the handshake slots of all three ports shrink in proportion. Connections without
+/// credentials can then hold about 40 % of the file descriptors, which leaves the rest for logs and real clients.
+pub(crate) const OPEN_FILES_FOR_ALL_HANDSHAKES: usize = 8192;
 /// Bytes that a client may send during a TLS handshake. Java has the same limit for one handshake message.
 pub(crate) const MAX_TLS_HANDSHAKE_BYTES: usize = 32 * 1024;
 /// Ciphertext that a busy TLS connection buffers in each direction. Four full records share one system call.

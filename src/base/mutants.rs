@@ -108,10 +108,20 @@ pub enum Mutant {
     StaleLeaderOutOfRange,
     /// Planted bug: a broker deletes a replica because metadata restored from a backup assigns it to another broker.
     RolledBackMoveDeleted,
+    /// Planted bug: access to a topic is authorized if a request names it, but not if the request uses its id.
+    TopicIdNotAuthorized,
+    /// Planted bug: the authorizer ignores ACLs that deny access.
+    DenyIgnored,
+    /// Planted bug: a client can continue another principal's fetch session.
+    FetchSessionOwnerIgnored,
+    /// Planted bug: a broker omits the client's principal when it forwards a command to the controller.
+    PrincipalNotForwarded,
+    /// Planted bug: a connection is still served after its login has expired.
+    ExpiredLoginAccepted,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 54] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -161,6 +171,11 @@ impl Mutant {
         Self::FixedRaftTimeouts,
         Self::StaleLeaderOutOfRange,
         Self::RolledBackMoveDeleted,
+        Self::TopicIdNotAuthorized,
+        Self::DenyIgnored,
+        Self::FetchSessionOwnerIgnored,
+        Self::PrincipalNotForwarded,
+        Self::ExpiredLoginAccepted,
     ];
 
     /// Returns whether this mutant is enabled.

@@ -4,7 +4,7 @@
 //! [`ByteStream::detach`] and [`DetachedStream::attach`].
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -73,6 +73,15 @@ pub type Connection = Box<dyn ByteStream>;
 pub trait DetachedStream: Send + 'static {
     /// Registers the stream with the current runtime.
     fn attach(self: Box<Self>) -> io::Result<Connection>;
+}
+
+/// Returns the address under which a client's share of a limited resource is counted. One IPv6 host usually controls a
+/// whole /64 network, so all addresses of that network count as one.
+pub(crate) fn client_network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+        address => address,
+    }
 }
 
 /// Sends data from a file range by copying it through a buffer.

@@ -6,6 +6,7 @@ use super::clock::WallClock;
 use super::disk::Disk;
 use super::entropy::Entropy;
 use super::executor::Executor;
+use super::limits::OPEN_FILES_FOR_ALL_HANDSHAKES;
 use super::network::Network;
 use super::store::StoreFactory;
 
@@ -18,4 +19,12 @@ pub struct World {
     pub executor: Arc<dyn Executor>,
     pub clock: Arc<dyn WallClock>,
     pub entropy: Arc<dyn Entropy>,
+}
+
+impl World {
+    /// Returns how many unauthenticated connections a port may hold. This is `max`, unless the open-file limit is low.
+    pub(crate) fn handshake_capacity(&self, max: usize) -> usize {
+        let files = self.disk.max_open_files().unwrap_or(usize::MAX).min(OPEN_FILES_FOR_ALL_HANDSHAKES);
+        (max * files).div_ceil(OPEN_FILES_FOR_ALL_HANDSHAKES)
+    }
 }

@@ -24,7 +24,13 @@ pub(super) struct SecretArgs {
 #[derive(Subcommand)]
 enum SecretCommand {
     /// Create a secret file for a cluster
-    Create(FileArg),
+    Create {
+        #[command(flatten)]
+        file: FileArg,
+        /// Succeed without a change if the file already exists and is valid
+        #[arg(long)]
+        if_not_exists: bool,
+    },
     /// Show the fingerprints of the peer secrets in a file
     Show(FileArg),
     /// Add a new peer secret to a file, and keep the old one valid
@@ -39,6 +45,8 @@ enum SecretCommand {
     Retire(FileArg),
     /// Print the certificate that clients must trust, in PEM format
     Ca(FileArg),
+    /// Print the client settings that log in as `admin` with its first password
+    ClientProperties(FileArg),
 }
 
 #[derive(Args)]
@@ -49,12 +57,19 @@ struct FileArg {
 
 pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Exit {
     let (result, next_step) = match &args.command {
-        SecretCommand::Create(FileArg { file }) => {
-            (create(world, file), "Copy the file to every node, and keep it private.")
+        SecretCommand::Create { file: FileArg { file }, if_not_exists } => {
+            (create(world, file, *if_not_exists), "Copy the file to every node, and keep it private.")
         }
-        SecretCommand::Show(FileArg { file }) | SecretCommand::Ca(FileArg { file }) => (read(world, file), ""),
-        SecretCommand::Rotate { file: FileArg { file }, new_ca } => (
-            rotate(world, file, *new_ca),
+        SecretCommand::Show(arg) | SecretCommand::Ca(arg) | SecretCommand::ClientProperties(arg) => {
+            (read(world, &arg.file), "")
+        }
+        SecretCommand::Rotate { file: FileArg { file }, new_ca: true } => (
+            rotate(world, file, true),
+            "First make every client trust the certificate from `dohle secret ca` as well as the old one.\nThen copy \
+             the file to every node. Once all of them have loaded it, run `dohle secret retire`.",
+        ),
+        SecretCommand::Rotate { file: FileArg { file }, new_ca: false } => (
+            rotate(world, file, false),
             "Copy the file to every node. Once all of them have loaded it, run `dohle secret retire`.",
         ),
         SecretCommand::Retire(FileArg { file }) => (retire(world, file), "Copy the file to every node."),
@@ -68,6 +83,10 @@ pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Ex
     };
     let fingerprints: Vec<_> = secret.fingerprints().iter().map(ToString::to_string).collect();
     console.print(&match (args.output, &args.command) {
+        (Output::Json, SecretCommand::ClientProperties(_)) => {
+            format!("{}\n", json!({ "client_properties": secret.client_properties() }))
+        }
+        (Output::Table, SecretCommand::ClientProperties(_)) => secret.client_properties(),
         (Output::Json, _) => format!("{}\n", json!({ "fingerprints": fingerprints, "ca_pem": secret.ca_pem() })),
         (Output::Table, SecretCommand::Ca(_)) => secret.ca_pem(),
         (Output::Table, _) => {
@@ -81,11 +100,14 @@ pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Ex
     Exit::Success
 }
 
-fn create(world: &World, path: &Path) -> Result<ClusterSecret, String> {
-    if read_bytes(world, path)?.is_some() {
-        return Err(format!("{} already exists\nhint: use another path, or run `dohle secret rotate`", path.display()));
+fn create(world: &World, path: &Path, if_not_exists: bool) -> Result<ClusterSecret, String> {
+    match read_bytes(world, path)? {
+        None => write(world, path, generate(world)?),
+        Some(_) if if_not_exists => read(world, path),
+        Some(_) => {
+            Err(format!("{} already exists\nhint: use another path, or run `dohle secret rotate`", path.display()))
+        }
     }
-    write(world, path, generate(world)?)
 }
 
 fn rotate(world: &World, path: &Path, new_ca: bool) -> Result<ClusterSecret, String> {

@@ -47,7 +47,8 @@ pub(super) struct ServerArgs {
     /// Address that Kafka clients should connect to, if it differs from --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Require TLS, a login and ACLs; creates a secret file, an admin user and client.properties in the data directory
+    /// Require TLS, a SCRAM login and ACLs; creates a secret file, an admin user and client.properties in the data
+    /// directory
     #[arg(long)]
     secure: bool,
     /// Secret file of the cluster, from its first node or from `dohle secret create`; implies --secure unless

@@ -128,8 +128,18 @@ impl Loader {
         let name: Arc<str> = file.name.into();
         let origin_at = |line| Origin::File { name: name.clone(), line };
         self.problems.extend(malformed.into_iter().map(|line| Problem::error(origin_at(line.line), line.reason)));
-        for entry in entries {
-            self.apply(RawSetting { key: entry.key, value: entry.value, origin: origin_at(entry.line) });
+        let mut entries = entries.into_iter();
+        let contains = |entry: &properties::Entry, text: &str| entry.key.contains(text) || entry.value.contains(text);
+        while let Some(entry) = entries.next() {
+            let origin = origin_at(entry.line);
+            if contains(&entry, "-----BEGIN") && !contains(&entry, "-----END") {
+                // The following lines may be a private key, so they must not be quoted as unknown keys.
+                entries.find(|entry| contains(entry, "-----END"));
+                let text = "this PEM text is incomplete; end each of its lines except the last with a backslash";
+                self.problems.push(Problem::error(origin, text));
+            } else {
+                self.apply(RawSetting { key: entry.key, value: entry.value, origin });
+            }
         }
     }
 

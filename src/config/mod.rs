@@ -46,7 +46,7 @@ pub mod problem;
 mod cluster_settings;
 pub mod listener;
 pub mod node_config;
-pub(crate) mod sasl;
+pub mod sasl;
 
 pub mod report;
 

@@ -10,6 +10,10 @@ use super::listener::{Address, PEER_PORT};
 const ADDRESS: Constraint =
     Constraint::Format("HOST:PORT, :PORT or HOST", |text| Address::parse(text, PEER_PORT).is_some());
 const CONNECTABLE: Constraint = Constraint::Format("HOST:PORT or HOST", is_connectable);
+const HOST: Constraint = Constraint::Format("a host name or an IP address, without a port", |text| {
+    let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte));
+    is_name || text.parse::<std::net::IpAddr>().is_ok()
+});
 const SERVER: Constraint = Constraint::Format("HOST:PORT", is_connectable);
 const VOTER: Constraint =
     Constraint::Format("ID@HOST:PORT", |text| text.split_once('@').is_some_and(|(_, address)| is_connectable(address)));
@@ -152,6 +156,10 @@ pub(super) const STATIC: &[Key] = &scoped(
         unset("dohle.secret.file", ValueType::Text).allow(Constraint::NotEmpty).flag("--secret-file").doc(
             "Path of the cluster's secret file. If set, other nodes must have the same secret, and the admin port \
              requires a login. If not set, cluster.secret in the data directory is used if it exists.",
+        ),
+        list("dohle.certificate.hosts", "").allow(HOST).doc(
+            "Additional host names and IP addresses for the node's generated certificate, such as those of a load \
+             balancer that clients bootstrap from.",
         ),
         list("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512")
             .one_of(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"])

@@ -66,7 +66,7 @@ pub(crate) enum KeyLocation {
 
 /// The requirements for the claims of a token.
 #[derive(Clone, Debug)]
-pub(crate) struct TokenRules {
+pub struct TokenRules {
     pub issuer: Option<String>,
     pub audiences: Vec<String>,
     /// The claim that holds the user name.

@@ -205,6 +205,18 @@ fn misspelled_key_is_not_treated_as_ignored() {
 }
 
 #[test]
+fn private_key_without_line_continuations_is_not_quoted() {
+    let pem = "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMG\nAQQg==\n-----END PRIVATE KEY-----";
+    for separator in ["", "\n"] {
+        let output = check_text(&format!("ssl.keystore.key={separator}{pem}\nfrobnicate=1\n"));
+        assert!(!output.contains("MIGH") && !output.contains("AQQg"), "{output}");
+        assert!(output.contains("PEM text is incomplete") && output.contains("frobnicate"), "{output}");
+    }
+    let output = check_text(&format!("ssl.keystore.key={}\n", pem.replace('\n', " \\\n")));
+    assert!(!output.contains("incomplete"), "{output}");
+}
+
+#[test]
 fn accepts_per_listener_security_keys() {
     assert_eq!(
         check_text(

@@ -61,6 +61,7 @@ pub(crate) use elections::{awaited_brokers, find_imbalanced};
 pub(crate) use features::supported_levels;
 pub use features::{FeatureUpdate, UpdateFeatures};
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, TakeOffline};
+pub(crate) use nodes::describe_duplicate_id;
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportFull, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
 pub(crate) use planner::{plan, plan_replication, plan_with_sizes};

@@ -130,14 +130,18 @@ fn validate(draft: &Draft<'_>, request: &Register) -> Result<(), Rejection> {
     let Some(before) = image.nodes().get(*node) else { return Ok(()) };
     let same_disk = before.registration.directories.iter().any(|directory| distinct.contains(directory));
     if is_alive(draft, before) && !same_disk {
-        let address = &before.registration.peer_address;
-        let reason = format!(
-            "Another broker is registered with that broker id: node {node} is running at {address} with a different \
-             disk; give this node a different id"
-        );
-        return Err(RejectionCode::DuplicateBrokerRegistration.because(reason));
+        return Err(RejectionCode::DuplicateBrokerRegistration.because(describe_duplicate_id(before)));
     }
     Ok(())
+}
+
+/// Returns the error message for a process whose node id belongs to `holder`. Depending on timing, the controller
+/// rejects that process, or the process stops because `holder` has replaced its registration.
+pub(crate) fn describe_duplicate_id(holder: &Node) -> String {
+    format!(
+        "Another broker is registered with that broker id: node {} is running at {}; give this node a different id",
+        holder.id, holder.registration.peer_address
+    )
 }
 
 /// Fails if the process that last registered with this node id is still connected. This prevents a delayed request from

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::{Errno, ReadWriteFlags};
+use rustix::process::{Resource, getrlimit};
 use tracing::info;
 
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
@@ -109,6 +110,10 @@ impl Disk for SystemDisk {
             || io::Error::new(io::ErrorKind::InvalidData, format!("{BOOT_ID} contains an invalid boot id: {text:?}"));
         let bits = u128::from_str_radix(&text.trim().replace('-', ""), 16).map_err(|_| invalid())?;
         Ok(BootId(Uuid(bits.to_be_bytes())))
+    }
+
+    fn max_open_files(&self) -> Option<usize> {
+        getrlimit(Resource::Nofile).current?.try_into().ok()
     }
 }
 

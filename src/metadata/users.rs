@@ -56,6 +56,8 @@ impl fmt::Debug for ScramCredential {
 pub struct Users {
     /// Each user's credentials, sorted by mechanism.
     users: OrdMap<Arc<str>, Arc<[(ScramMechanism, ScramCredential)]>>,
+    /// The number of credentials that have each mechanism and iteration count.
+    iteration_counts: OrdMap<(ScramMechanism, u32), usize>,
 }
 
 impl Users {
@@ -95,6 +97,12 @@ impl Users {
         self.users.iter().flat_map(|(name, all)| all.iter().map(move |(mechanism, it)| (&**name, *mechanism, it)))
     }
 
+    /// Returns the iteration count that most credentials of a mechanism have. In a tie, returns the highest.
+    pub(crate) fn usual_iterations(&self, mechanism: ScramMechanism) -> Option<u32> {
+        let counts = self.iteration_counts.range((mechanism, 0)..=(mechanism, u32::MAX));
+        counts.max_by_key(|(_, count)| **count).map(|((_, iterations), _)| *iterations)
+    }
+
     /// Returns the names of the users that were created, changed or deleted since `old`.
     pub(crate) fn changes_since<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a str> {
         old.users.diff(&self.users).map(|item| match item {
@@ -111,6 +119,14 @@ impl Users {
     ) -> Option<ScramCredential> {
         let mut all = self.users.get(name).map(|all| all.to_vec()).unwrap_or_default();
         let before = all.iter().position(|(found, _)| *found == mechanism).map(|index| all.remove(index).1);
+        if let Some(key) = before.as_ref().map(|it| (mechanism, it.iterations))
+            && let Some(count @ 2..) = self.iteration_counts.remove(&key)
+        {
+            self.iteration_counts.insert(key, count - 1);
+        }
+        if let Some(credential) = &credential {
+            *self.iteration_counts.entry((mechanism, credential.iterations)).or_default() += 1;
+        }
         all.extend(credential.map(|credential| (mechanism, credential)));
         all.sort_by_key(|(mechanism, _)| *mechanism);
         if all.is_empty() {

@@ -35,7 +35,7 @@ pub(crate) fn generate_secret(world: &World) -> io::Result<ClusterSecret> {
 }
 
 /// Parses a secret file, and checks that its CA key belongs to its CA certificate.
-pub(crate) fn parse_secret(bytes: &[u8]) -> io::Result<ClusterSecret> {
+pub fn parse_secret(bytes: &[u8]) -> io::Result<ClusterSecret> {
     let secret = ClusterSecret::parse(bytes).map_err(io::Error::other)?;
     certified_key(secret.ca_certificate.clone(), secret.ca_key.clone())
         .map_err(|_| io::Error::other("its ca.key does not belong to its ca.certificate"))?;

@@ -12,6 +12,7 @@ use futures_util::future::{AbortHandle, abortable};
 use futures_util::stream::FuturesUnordered;
 
 use crate::base::executor::BoxFuture;
+use crate::base::network::client_network;
 
 pub(crate) struct Handshakes<T> {
     capacity: usize,
@@ -31,6 +32,7 @@ impl<T: 'static> Handshakes<T> {
     /// Adds a handshake. If the set is full, this aborts the oldest handshake of the address that has the most. The
     /// next call to [`Self::next`] drops the aborted handshake.
     pub fn push(&mut self, from: IpAddr, handshake: impl Future<Output = T> + Send + 'static) {
+        let from = client_network(from);
         if self.running.len() >= self.capacity {
             let rank = |queue: &&mut VecDeque<(u64, AbortHandle)>| (queue.len(), queue.front().map(|(id, _)| !*id));
             if let Some((_, oldest)) = self.by_address.values_mut().max_by_key(rank).and_then(VecDeque::pop_front) {

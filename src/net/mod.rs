@@ -4,7 +4,7 @@
 //! to the right runtime before parsing anything, and send a readable error to a Kafka client or browser that connects
 //! by mistake. Nodes that have a secret file first set up TLS (`peer_tls.rs`), and send that byte inside it.
 
-pub(crate) mod authority;
+pub mod authority;
 mod channel;
 mod handshakes;
 mod lane;

@@ -102,7 +102,8 @@ pub enum StartError {
 pub enum SecurityError {
     #[error(
         "this node needs the cluster's secret, but {} does not exist\nhint: copy the secret file from another node, \
-         and name it with --secret-file. If no copy is left, run `dohle secret create` and give that file to all nodes",
+         and name it with --secret-file. If no copy is left, run `dohle secret create` and give that file to all \
+         nodes; clients must then trust its new CA",
         .path.display()
     )]
     MissingSecret { path: PathBuf },
@@ -116,6 +117,11 @@ pub enum SecurityError {
          clients\nhint: start the node without --secure and --secret-file, then run `dohle cluster secure`"
     )]
     OpenCluster,
+    #[error(
+        "this node has users or ACLs, which anyone could have created while it was open\nhint: start the node without \
+         --secure and --secret-file, then run `dohle cluster secure`, which lists them"
+    )]
+    UnverifiedAccess,
     #[error(
         "an authorizer is configured, but anyone on the network could bypass it through {ports}\nhint: create a secret \
          with `dohle secret create FILE` and start every node with --secret-file FILE, or bind these ports to \

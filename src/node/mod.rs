@@ -87,8 +87,8 @@ impl RunningNode {
         let manager = SecurityManager::load(world, config, known.as_ref())?;
         manager.check_exposure(config, admin_address, peer_bound)?;
         let security = manager.security().clone();
-        load_tls(world, config, &security, &mut kafka)?;
-        let admin_gate = AdminGate::new(world, config, security.clone())?;
+        let kafka_tls = load_tls(world, config, &security, &mut kafka)?;
+        let admin_gate = AdminGate::new(world, config, security.clone(), &kafka_tls)?;
         admin_gate.save_token(&config.data_dir);
         let mut admin = AdminPort::open(world, admin.listener, health.clone(), admin_gate);
 

@@ -73,32 +73,32 @@ impl Port {
 }
 
 /// Loads the certificates of the Kafka ports. `PLAINTEXT` listeners get one too, because securing the cluster makes
-/// them use TLS.
+/// them use TLS. Returns the configurations, which the admin port may share.
 pub(super) fn load_tls(
     world: &World,
     config: &NodeConfig,
     security: &NodeSecurity,
     ports: &mut [Port],
-) -> Result<(), TlsError> {
-    let has_secret = security.cluster_secret().is_some();
+) -> Result<Vec<ServerTls>, TlsError> {
+    let (has_secret, mut loaded) = (security.cluster_secret().is_some(), Vec::new());
     for (ListenerConfig { name, protocol, .. }, port) in config.listeners.iter().zip(ports) {
         if *protocol == Protocol::SaslPlaintext {
             continue;
         }
         let needs_tls = *protocol != Protocol::Plaintext || has_secret;
-        match ServerTls::new(world, &config.settings, name, *protocol, security.certificate.clone()) {
+        match ServerTls::new(world, &config.settings, name, *protocol, security.certificate.clone(), &loaded) {
             Ok(tls) if needs_tls && !has_secret && !tls.has_key_store() => {
                 let hint = "set ssl.keystore.location, or start the node with --secure to generate a certificate";
                 return Err(TlsError::new(format!("listener {name} uses {protocol}, but has no certificate"), hint));
             }
-            Ok(tls) => port.tls = Some(tls),
+            Ok(tls) => loaded.push(port.tls.insert(tls).clone()),
             Err(error) if needs_tls => return Err(error),
             Err(TlsError { problem, .. }) => {
                 warn!(event = "tls.settings_unusable", problem, "ignored invalid TLS settings of a plaintext listener");
             }
         }
     }
-    Ok(())
+    Ok(loaded)
 }
 
 /// Leaves clients waiting briefly during startup. If startup takes longer, disconnects them so they try other nodes.

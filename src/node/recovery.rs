@@ -19,6 +19,7 @@ use super::control::ControlServices;
 use super::error::StartError;
 use super::identity::{DirectoryStage, IdentityError, NodeIdentity};
 use super::lock_data_directory;
+use super::security::SavedState;
 use crate::base::World;
 use crate::base::disk::FileLock;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, RecoveryId};
@@ -29,6 +30,7 @@ use crate::controller::awaited_brokers;
 use crate::log::LogDir;
 use crate::metadata::Image;
 use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
+use crate::metadata::security::SecurityStage;
 pub use crate::quorum::Backup;
 use crate::quorum::{Bootstrap, Controller, Member, Roster, StoredMetadata, create_store, find_recovery};
 use crate::telemetry::{Condition, Health};
@@ -74,6 +76,10 @@ pub struct PreparedRecovery {
     identity: NodeIdentity,
     image: Image,
     pub summary: RecoverySummary,
+    /// Whether the cluster may have been locked after the backup was taken, without a trace in the data directory.
+    pub(crate) is_stage_unknown: bool,
+    /// Whether the node must start locked, whatever security stage the metadata has.
+    pub(crate) starts_locked: bool,
     _lock: Box<dyn FileLock>,
 }
 
@@ -138,16 +144,19 @@ impl PreparedRecovery {
         // A mistyped path must not become a new data directory.
         world.disk.list(data_dir).map_err(io_error(data_dir))?;
         let lock = lock(world, data_dir)?;
-        let identity = match NodeIdentity::read(&*world.disk, data_dir, node) {
-            Ok(Some(identity)) => identity,
-            Ok(None) | Err(IdentityError::Missing { .. }) => new_identity(world, data_dir, backup, node)?,
+        let (identity, is_new) = match NodeIdentity::read(&*world.disk, data_dir, node) {
+            Ok(Some(identity)) => (identity, false),
+            Ok(None) | Err(IdentityError::Missing { .. }) => (new_identity(world, data_dir, backup, node)?, true),
             Err(error) => return Err(error.into()),
         };
         if !identity.roster.cluster.has_same_origin(backup.cluster) {
             let directory = identity.roster.cluster.to_string();
             return Err(RecoveryError::OtherCluster { backup: backup.cluster, directory });
         }
-        Self::prepare(world, (data_dir, lock), identity, backup, &[]).await
+        let is_stage_unknown = is_new
+            && backup.metadata.image.security_stage() < SecurityStage::Locked
+            && SavedState::read(&*world.disk, data_dir).map_err(io_error(data_dir))? == SavedState::default();
+        Ok(Self { is_stage_unknown, ..Self::prepare(world, (data_dir, lock), identity, backup, &[]).await? })
     }
 
     async fn prepare(
@@ -179,13 +188,20 @@ impl PreparedRecovery {
         let replaces_metadata = old.has_store(&*world.disk, data_dir).map_err(io_error(data_dir))?;
         let summary = RecoverySummary { replaces_metadata, ..RecoverySummary::new(source, &image, old.node, lost) };
         let identity = NodeIdentity { stage: DirectoryStage::Formatted, roster, ..old };
-        Ok(Self { data_dir: data_dir.to_owned(), identity, image, summary, _lock: lock })
+        let data_dir = data_dir.to_owned();
+        Ok(Self { data_dir, identity, image, summary, is_stage_unknown: false, starts_locked: false, _lock: lock })
     }
 
     /// Writes the new metadata store and switches the node to it.
     pub fn commit(&self, world: &World) -> Result<(), RecoveryError> {
         let Self { data_dir, identity, image, .. } = self;
         let commit = || {
+            // The node opens its peer port before it reads the metadata, so it must find the stage in its own file.
+            let stage = if self.starts_locked { SecurityStage::Locked } else { image.security_stage() };
+            let saved = SavedState::read(&*world.disk, data_dir)?;
+            if stage > saved.stage {
+                SavedState { stage, ..saved }.write(&*world.disk, data_dir)?;
+            }
             let store = world.stores.open(&identity.create_store_directory(&*world.disk, data_dir)?)?;
             create_store(&*store, image, &identity.roster.controllers[0])?;
             identity.write(&*world.disk, data_dir)

@@ -3,6 +3,7 @@
 //! The stage comes only from the metadata. A node saves it before applying it, and never lowers it. `--secure` gets the
 //! `Locked` stage into the metadata in one of two ways: a new cluster is created with it, and a single existing node
 //! submits it. It stops a node of any other open cluster, because the other nodes and their clients are not prepared.
+//! It also stops a single node that has users or ACLs, because an attacker may have created them.
 //!
 //! A node that has a secret may be about to learn that its cluster was locked in its absence. It therefore serves no
 //! Kafka client, and locks its admin port, until it has caught up with the metadata. We then call it *settled*.
@@ -27,17 +28,19 @@ use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::executor::{Task, Worker};
 use crate::base::limits::{CERTIFICATE_RENEWAL_AGE, SECRET_RELOAD_INTERVAL};
-use crate::broker::Broker;
-use crate::config::listener::Address;
+use crate::broker::{Broker, SubmitError};
+use crate::config::listener::{Address, ListenerConfig, Protocol};
 use crate::config::{NodeConfig, key};
 use crate::controller::{Command, SetSecurityStage};
+use crate::metadata::Image;
 use crate::metadata::record::{FeatureLevel, RecordOrigin};
 use crate::metadata::security::SecurityStage;
 use crate::net::authority::{generate_secret, issue_certificate};
 use crate::quorum::{Controller, DecisionError, ImageReceiver, SetOnce};
 use crate::security::secret::{ClusterSecret, SECRET_FILE};
 use crate::server::security::NodeSecurity;
-use files::{SavedState, read_secret, write_client_files};
+pub(super) use files::SavedState;
+use files::{read_secret, write_client_files};
 use gate::Gate;
 
 /// How often a node without a broker checks whether its controller has caught up.
@@ -108,7 +111,7 @@ impl SecurityManager {
         }
         let has_admin = manager.state.stage >= SecurityStage::Audit || manager.state.is_secure && known.is_none();
         if let Some(secret) = secret.filter(|_| has_admin) {
-            write_client_files(disk, data_dir, &secret).map_err(failed)?;
+            write_client_files(disk, data_dir, &secret, manager.state.stage).map_err(failed)?;
         }
         manager.publish();
         Ok(manager)
@@ -152,6 +155,7 @@ impl SecurityManager {
     /// Warns if the admin or peer port is reachable from the network without authentication. Fails instead if
     /// `authorizer.class.name` is set, because such a port would bypass the ACLs.
     pub fn check_exposure(&self, config: &NodeConfig, admin: SocketAddr, peer: SocketAddr) -> Result<(), StartError> {
+        self.warn_about_gaps(config);
         let ports = [("admin", admin, self.needs_admin_lock()), ("peer", peer, self.security.peers.is_required())];
         let exposed = ports.iter().filter(|(_, bound, is_locked)| !is_locked && !bound.ip().is_loopback());
         let ports = exposed.map(|(name, bound, _)| format!("the {name} port ({bound})")).collect::<Vec<_>>();
@@ -169,6 +173,30 @@ impl SecurityManager {
              `dohle cluster secure`"
         );
         Ok(())
+    }
+
+    /// Warns about settings that protect less than they appear to.
+    fn warn_about_gaps(&self, config: &NodeConfig) {
+        let settings = &config.settings;
+        let is_secured = self.state.is_secure || self.state.stage >= SecurityStage::Audit;
+        if self.state.locks_ports() && !is_secured && settings.text(key!("authorizer.class.name")).is_empty() {
+            warn!(
+                event = "security.authorizer_missing",
+                "this node has a secret file but no authorizer, so it ignores ACLs. Set authorizer.class.name to \
+                 enforce them"
+            );
+        }
+        let requires_certificates = !settings.text(key!("ssl.client.auth")).eq_ignore_ascii_case("none");
+        for ListenerConfig { name, protocol, .. } in config.listeners.iter().filter(|_| requires_certificates) {
+            let is_sasl_ssl = *protocol == Protocol::SaslSsl || *protocol == Protocol::Plaintext && is_secured;
+            if is_sasl_ssl && settings.listener_setting(name, "ssl.client.auth").is_none() {
+                warn!(
+                    event = "security.client_auth_ignored",
+                    key = format!("listener.name.{}.ssl.client.auth", name.to_lowercase()),
+                    "ssl.client.auth does not apply to a SASL_SSL listener. Set this key to require certificates on it"
+                );
+            }
+        }
     }
 
     /// Returns a gate that holds back Kafka connections until the node knows the cluster's security stage.
@@ -217,10 +245,7 @@ impl SecurityManager {
             }
             if is_caught_up {
                 self.security.updates().is_caught_up.send_replace(true);
-                self.reconcile(controller.get().ok()).await?;
-                if let Some(broker) = started.get().ok().and_then(Option::as_ref) {
-                    self.resubmit_stage(broker).await;
-                }
+                self.reconcile(controller.get().ok(), started.get().ok().and_then(Option::as_ref)).await?;
             }
         }
     }
@@ -243,10 +268,16 @@ impl SecurityManager {
 
     /// Lets the node start serving clients, and asks the controller to raise the security stage if the metadata is
     /// below the stage that this node needs. Call this only once the node has caught up with the metadata.
-    async fn reconcile(&mut self, controller: Option<&Controller>) -> Result<(), StartError> {
+    async fn reconcile(&mut self, controller: Option<&Controller>, broker: Option<&Broker>) -> Result<(), StartError> {
         if self.state.is_secure && self.state.stage == SecurityStage::Open {
             if let Some(controller) = controller.filter(|controller| is_only_node(controller)) {
-                return self.submit_stage(controller, SecurityStage::Locked).await;
+                if has_unverified_access(&controller.image()) {
+                    return Err(SecurityError::UnverifiedAccess.into());
+                }
+                return match self.submit_stage(SecurityStage::Locked, Some(controller), None).await {
+                    Some(SubmitError::Rejected(rejection)) => Err(SecurityError::Rejected(rejection).into()),
+                    _ => Ok(()),
+                };
             }
             // Forget the settings, so that the node can return to its cluster without them.
             self.state = SavedState::default();
@@ -258,38 +289,39 @@ impl SecurityManager {
             self.settled.set(());
             self.publish();
         }
-        // `dohle quorum recover` can bring back metadata from before the cluster was locked.
-        match controller.filter(|it| it.is_active() && it.image().security_stage() < self.state.stage) {
-            Some(controller) => self.submit_stage(controller, self.state.stage).await,
-            None => Ok(()),
+        // A restore or `dohle quorum recover` can bring back metadata from before the cluster was locked.
+        let stage = self.state.stage;
+        let controller = controller.filter(|it| it.is_active() && it.image().security_stage() < stage);
+        let broker = broker.filter(|it| self.security.is_rolled_back(&it.image()));
+        if controller.is_some() || broker.is_some() {
+            let error = self.submit_stage(stage, controller, broker).await.map(|error| error.to_string());
+            warn!(
+                event = "security.stage_rolled_back",
+                %stage,
+                error,
+                "the metadata had lost the security stage, so this node submitted it again. Check all users and ACLs"
+            );
         }
+        Ok(())
     }
 
-    /// Asks this node's controller to raise the cluster's security stage. Only a rejection is an error, because the
-    /// caller retries periodically after other failures.
-    async fn submit_stage(&self, controller: &Controller, stage: SecurityStage) -> Result<(), StartError> {
-        let Some(request) = self.stage_request(stage) else { return Ok(()) };
-        match controller.submit(Command::SetSecurityStage(request), node_origin()).await {
-            Err(DecisionError::Rejected { rejection, .. }) => Err(SecurityError::Rejected(rejection).into()),
-            Ok(_) | Err(_) => Ok(()),
+    /// Asks `controller`, or else the active controller through `broker`, to raise the cluster's security stage.
+    /// Returns the error, if there is one. `run` retries periodically until the metadata has the stage.
+    async fn submit_stage(
+        &self,
+        stage: SecurityStage,
+        controller: Option<&Controller>,
+        broker: Option<&Broker>,
+    ) -> Option<SubmitError> {
+        let command = Command::SetSecurityStage(self.stage_request(stage)?);
+        let origin = RecordOrigin { principal: "node".to_owned(), api: "Secure".to_owned(), ..Default::default() };
+        match controller {
+            Some(controller) => controller.submit(command, origin).await.err().map(|error| match error {
+                DecisionError::Rejected { rejection, .. } => SubmitError::Rejected(rejection),
+                error => SubmitError::Unknown(error.to_string()),
+            }),
+            None => broker?.submit(&command, &origin, SECRET_RELOAD_INTERVAL).await.err(),
         }
-    }
-
-    /// Sends this node's security stage to the active controller if the metadata has a lower one, as after a controller
-    /// was restored onto an empty disk. The caller retries periodically.
-    async fn resubmit_stage(&self, broker: &Broker) {
-        if !self.security.is_rolled_back(&broker.image()) {
-            return;
-        }
-        let Some(request) = self.stage_request(self.state.stage) else { return };
-        let (command, origin) = (Command::SetSecurityStage(request), node_origin());
-        let error = broker.submit(&command, &origin, SECRET_RELOAD_INTERVAL).await.err().map(|it| it.to_string());
-        warn!(
-            event = "security.stage_rolled_back",
-            stage = %self.state.stage,
-            error,
-            "the metadata had lost the security stage, so this node submitted it again. Check all users and ACLs"
-        );
     }
 
     fn stage_request(&self, stage: SecurityStage) -> Option<SetSecurityStage> {
@@ -380,9 +412,10 @@ impl SecurityManager {
     /// Writes `ca.pem` and `client.properties` for clients, once the cluster has an `admin` user. A failure is only
     /// logged, because the node can run without them.
     async fn update_client_files(&self) {
-        let has_admin = self.state.stage >= SecurityStage::Audit;
+        let stage = self.state.stage;
+        let has_admin = stage >= SecurityStage::Audit || self.state.is_secure && stage == SecurityStage::Open;
         let Some(secret) = self.security.cluster_secret().filter(|_| has_admin) else { return };
-        if let Err(error) = self.on_worker(move |disk, dir| write_client_files(disk, dir, &secret)).await {
+        if let Err(error) = self.on_worker(move |disk, dir| write_client_files(disk, dir, &secret, stage)).await {
             warn!(event = "security.client_files_failed", %error, "failed to write ca.pem and client.properties");
         }
     }
@@ -418,8 +451,9 @@ impl SecurityManager {
     }
 }
 
-fn node_origin() -> RecordOrigin {
-    RecordOrigin { principal: "node".to_owned(), api: "Secure".to_owned(), ..Default::default() }
+/// Returns whether `image` is of an open cluster and has users or ACLs. Anyone could have created them.
+fn has_unverified_access(image: &Image) -> bool {
+    image.security_stage() == SecurityStage::Open && !(image.users().is_empty() && image.acls().is_empty())
 }
 
 /// Waits until the node has all metadata that was committed before it started, and returns the source of that metadata.
@@ -457,6 +491,7 @@ fn configured_hosts(config: &NodeConfig) -> Vec<String> {
     let listeners = config.listeners.iter().flat_map(|listener| listener.advertised.iter().chain([&listener.bind]));
     let addresses = listeners.chain([&config.admin_listen]).filter(|address| !address.is_wildcard());
     let local = ["localhost", "127.0.0.1", "::1"].into_iter().chain(config.hostname.as_deref());
-    let hosts = addresses.map(|address| address.host.as_str()).chain(local);
+    let additional = config.settings.list(key!("dohle.certificate.hosts")).iter().map(String::as_str);
+    let hosts = addresses.map(|address| address.host.as_str()).chain(local).chain(additional);
     hosts.filter(|host| host.is_ascii() && !host.is_empty()).map(str::to_owned).collect()
 }

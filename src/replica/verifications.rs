@@ -63,7 +63,9 @@ impl Verifications {
         self.count += 1;
         let guard = VerificationGuard { producer, epoch, number: self.count };
         if self.entries.len() == MAX_VERIFICATIONS {
-            self.entries.pop_front();
+            // A producer displaces its own entry first, so that it cannot evict the others by sending many epochs.
+            let own = self.entries.iter().position(|entry| entry.guard.producer == producer);
+            self.entries.remove(own.unwrap_or(0));
         }
         self.entries.push_back(Verification { guard, is_confirmed: false, lowest: first });
         Some(guard)
@@ -126,6 +128,18 @@ mod tests {
         assert_eq!(verifications.min_sequence(ONE, ProducerEpoch(0)), Some(Sequence(i32::MAX - 4)), "sequences wrap");
         verifications.remove(ONE); // the transaction started or ended
         assert_eq!(verifications.min_sequence(ONE, ProducerEpoch(0)), None);
+    }
+
+    #[test]
+    fn a_producer_with_many_epochs_evicts_only_its_own_verifications() {
+        let mut verifications = Verifications::default();
+        let guard = verifications.start(ONE, ProducerEpoch(0), None).expect("a new transaction should be unverified");
+        verifications.confirm(guard);
+        for epoch in 0..2 * MAX_VERIFICATIONS as i16 {
+            verifications.start(ProducerId(2), ProducerEpoch(epoch), None);
+        }
+        assert!(verifications.is_confirmed(ONE, ProducerEpoch(0)));
+        assert_eq!(verifications.entries.len(), MAX_VERIFICATIONS);
     }
 
     #[test]

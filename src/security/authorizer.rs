@@ -15,6 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Principal;
+use crate::base::mutants::Mutant;
 use crate::config::{ResolvedConfig, key};
 use crate::metadata::acls::{Acl, Acls, Effect, Operation, PatternType, ResourceType, WILDCARD, WILDCARD_PRINCIPAL};
 
@@ -92,6 +93,7 @@ impl Policy {
             let own = [principal.as_str(), WILDCARD_PRINCIPAL].into_iter().flat_map(|it| acls_of(acls, pattern, it));
             for acl in own.filter(|acl| matches_operation(acl, operation) && matches_host(acl, address)) {
                 match acl.effect {
+                    Effect::Deny if Mutant::DenyIgnored.is_enabled() => {}
                     Effect::Deny => return Decision::Acl(acl.clone()),
                     Effect::Allow => allowed_by = allowed_by.or(Some(acl)),
                 }

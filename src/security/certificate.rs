@@ -24,7 +24,7 @@ const KEYWORDS: &[(&str, &str)] = &[
 ];
 
 /// A list of rules that map a certificate's subject to a user name. The first rule that matches is used.
-pub(crate) struct PrincipalMapper(Vec<Rule>);
+pub struct PrincipalMapper(Vec<Rule>);
 
 enum Rule {
     /// The `DEFAULT` rule, which uses the certificate's whole subject as the user name.

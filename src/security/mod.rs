@@ -4,9 +4,9 @@
 //! are stored in `metadata`.
 
 pub mod authorizer;
-pub(crate) mod certificate;
-pub(crate) mod oauth;
-pub(crate) mod plain;
+pub mod certificate;
+pub mod oauth;
+pub mod plain;
 mod principal;
 pub(crate) mod quota;
 pub mod scram;

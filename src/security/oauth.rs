@@ -18,7 +18,7 @@ mod tests;
 
 /// The reason why a token was rejected. It never contains a part of the token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum TokenError {
+pub enum TokenError {
     #[error("the token is malformed or unsigned")]
     Malformed,
     #[error("the key set has no key for the token's key id and algorithm")]
@@ -39,13 +39,13 @@ pub(crate) enum TokenError {
 
 /// The identity that a valid token proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct VerifiedToken {
+pub struct VerifiedToken {
     pub principal: Principal,
     pub expires_at: WallMillis,
 }
 
 /// Parses a client's message, and returns its authorization id and its token. Extensions are ignored.
-pub(crate) fn parse_message(message: &[u8]) -> Option<(Option<String>, &str)> {
+pub fn parse_message(message: &[u8]) -> Option<(Option<String>, &str)> {
     let (header, pairs) = str::from_utf8(message).ok()?.strip_prefix("n,")?.split_once(",\x01")?;
     let authorization_id = if header.is_empty() { None } else { Some(unescape(header.strip_prefix("a=")?).ok()?) };
     let credentials = pairs.strip_suffix("\x01\x01")?.split('\x01').find_map(|pair| pair.strip_prefix("auth="))?;
@@ -54,7 +54,7 @@ pub(crate) fn parse_message(message: &[u8]) -> Option<(Option<String>, &str)> {
 }
 
 /// The public keys of a token issuer.
-pub(crate) struct KeySet(Vec<PublicKey>);
+pub struct KeySet(Vec<PublicKey>);
 
 struct PublicKey {
     id: Option<String>,
@@ -69,7 +69,7 @@ impl KeySet {
         Some(Self(document["keys"].as_array()?.iter().filter_map(PublicKey::parse).collect()))
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 

@@ -6,7 +6,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 /// Parses `[AUTHORIZATION_ID] NUL USER NUL PASSWORD`, and returns the user and the password.
 ///
 /// Returns `None` if the message is malformed, or if the client asks to act as another user.
-pub(crate) fn parse(message: &[u8]) -> Option<(&str, &str)> {
+pub fn parse(message: &[u8]) -> Option<(&str, &str)> {
     let mut fields = str::from_utf8(message).ok()?.split('\0');
     let (authorization_id, user, password) = (fields.next()?, fields.next()?, fields.next()?);
     let is_complete = !user.is_empty() && !password.is_empty() && fields.next().is_none();

@@ -18,7 +18,7 @@ use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::metadata::users::{ScramCredential, ScramMechanism};
+use crate::metadata::users::{ScramCredential, ScramMechanism, Users};
 
 #[cfg(test)]
 mod tests;
@@ -96,21 +96,21 @@ pub fn new_salt(random: [u8; 32]) -> Vec<u8> {
 /// Builds a credential for a user who does not exist. No password matches it.
 ///
 /// The salt depends only on `secret`, the mechanism and the name, so repeated attempts see the same salt, as they would
-/// for a real user.
-pub(crate) fn decoy_credential(mechanism: ScramMechanism, secret: &[u8], user: &str) -> ScramCredential {
+/// for a real user. The iteration count is the one that most of `users` have.
+pub(crate) fn decoy_credential(users: &Users, mechanism: ScramMechanism, secret: &[u8], user: &str) -> ScramCredential {
     let tag = sign(mechanism, secret, user.as_bytes());
     let random = *tag.first_chunk().expect("a SHA-2 tag should have at least 32 bytes");
     let no_key = vec![0; tag.len()];
     ScramCredential {
         salt: new_salt(random),
-        iterations: DEFAULT_ITERATIONS,
+        iterations: users.usual_iterations(mechanism).unwrap_or(DEFAULT_ITERATIONS),
         stored_key: no_key.clone(),
         server_key: no_key,
     }
 }
 
 /// The state of a SCRAM server that has sent its challenge and is waiting for the client's proof.
-pub(crate) struct ScramServer {
+pub struct ScramServer {
     mechanism: ScramMechanism,
     user: String,
     /// The GS2 header of the client's first message. The client must repeat it in its final message.

@@ -26,7 +26,7 @@ const SCRAM_ITERATIONS: u32 = 4096;
 
 /// The contents of a secret file.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct ClusterSecret {
+pub struct ClusterSecret {
     /// The secrets with which nodes authenticate each other, newest first. There are several only during a rotation.
     pub peer_secrets: Vec<PeerSecret>,
     /// The self-signed certificate of the authority that signs each node's certificate, in DER format.
@@ -39,7 +39,7 @@ pub(crate) struct ClusterSecret {
 
 /// Random bytes from which nodes derive the key that they authenticate with.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct PeerSecret([u8; 32]);
+pub struct PeerSecret([u8; 32]);
 
 /// A short identifier of a `PeerSecret`. It reveals nothing about the secret, so it is safe to send and print.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -47,7 +47,7 @@ pub struct Fingerprint(pub [u8; 8]);
 
 /// The reason why a secret file could not be parsed. The message never quotes the file's contents.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SecretError {
+pub enum SecretError {
     #[error("it is incomplete, or is not a Dohle secret file")]
     Incomplete,
     #[error("line {0} is invalid")]

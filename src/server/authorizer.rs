@@ -80,27 +80,8 @@ impl NodeAuthorizer {
         self.policy(self.stage()).super_users.contains(principal.as_str())
     }
 
-    /// Returns whether `principal` may perform `operation` on the resource. A denial is logged and counted. In audit
-    /// mode, the operation is then allowed anyway.
-    pub fn authorize(
-        &self,
-        image: &Image,
-        principal: &Principal,
-        address: IpAddr,
-        operation: Operation,
-        resource_type: ResourceType,
-        name: &str,
-    ) -> bool {
-        let is_allowed = self.explain(image, principal, address, operation, resource_type, name).is_allowed();
-        let is_enforced = self.is_enforced();
-        if !is_allowed {
-            self.report_denial(principal, address, operation, resource_type, name, is_enforced);
-        }
-        is_allowed || !is_enforced
-    }
-
-    /// Like [`Self::authorize`], but enforces the ACLs even in audit mode, which normally only logs denials. Changes to
-    /// users, ACLs, quotas and broker settings need this check, or any client could grant itself lasting access.
+    /// Returns whether `principal` may perform `operation` on the resource. A denial is logged and counted. It is
+    /// enforced even in audit mode, which applies only to Kafka clients.
     pub fn authorize_strictly(
         &self,
         image: &Image,

@@ -4,17 +4,19 @@
 //! exists. The keys that verify tokens are kept up to date by `login/key_cache.rs`.
 
 mod key_cache;
+mod password_queue;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::key_cache::KeyCache;
+use self::password_queue::PasswordQueue;
 use crate::base::World;
 use crate::base::executor::Worker;
-use crate::base::limits::{KEY_SET_TIMEOUT, MAX_QUEUED_PASSWORD_CHECKS};
+use crate::base::limits::KEY_SET_TIMEOUT;
 use crate::config::ResolvedConfig;
 use crate::config::sasl::{KeySource, SaslConfig, listener_names};
 use crate::metadata::Image;
@@ -35,7 +37,7 @@ struct Shared {
     worker: OnceLock<Arc<dyn Worker>>,
     /// Limits how many password checks are queued on the hashing thread. Further checks wait for a permit, and can
     /// still be cancelled while they do.
-    queue_slots: Arc<Semaphore>,
+    queue: PasswordQueue,
     listeners: BTreeMap<String, Arc<ListenerLogins>>,
 }
 
@@ -70,11 +72,10 @@ impl Logins {
             };
             (name, Arc::new(logins))
         });
-        let queue_slots = Arc::new(Semaphore::new(MAX_QUEUED_PASSWORD_CHECKS));
         Self(Arc::new(Shared {
             world: world.clone(),
             worker: OnceLock::new(),
-            queue_slots,
+            queue: PasswordQueue::new(),
             listeners: listeners.collect(),
         }))
     }
@@ -84,15 +85,15 @@ impl Logins {
     }
 
     /// Checks a password against the user's SCRAM credentials. Either mechanism's credential may match.
-    pub async fn verify_password(&self, image: &Image, user: &str, password: &str) -> Option<Principal> {
+    pub async fn verify_password(&self, image: &Image, from: IpAddr, user: &str, password: &str) -> Option<Principal> {
         let credentials = [ScramMechanism::Sha256, ScramMechanism::Sha512].map(|mechanism| {
             let credential = image.users().credential(user, mechanism).cloned();
             // The client never sees this salt, so the decoy needs no secret.
-            (mechanism, credential.unwrap_or_else(|| scram::decoy_credential(mechanism, &[], user)))
+            (mechanism, credential.unwrap_or_else(|| scram::decoy_credential(image.users(), mechanism, &[], user)))
         });
-        let (slot, password) = (Arc::clone(&self.0.queue_slots).acquire_owned().await.ok()?, password.to_owned());
+        let (turn, password) = (self.0.queue.wait_for_turn(from).await?, password.to_owned());
         let check = move || {
-            let _slot = slot;
+            let _turn = turn;
             credentials.iter().any(|(mechanism, credential)| scram::verify_password(credential, *mechanism, &password))
         };
         let worker = self.0.worker.get_or_init(|| self.0.world.executor.worker("password"));

@@ -57,8 +57,9 @@ impl PeerPort {
         let (control, incoming) = Incoming::queue();
         let catch_up = reactors.first().map(|_| world.executor.reactor("catch-up-out"));
         let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up };
+        let acceptor = accept(listener, lanes, tls, world.handshake_capacity(MAX_PEER_HANDSHAKES));
         Self {
-            _acceptor: world.executor.spawn_essential("peer.accept", Box::pin(accept(listener, lanes, tls))),
+            _acceptor: world.executor.spawn_essential("peer.accept", Box::pin(acceptor)),
             _control: world.executor.spawn_essential("peer.serve", Box::pin(serve(router, incoming))),
         }
     }
@@ -105,9 +106,9 @@ async fn serve_replication(services: Router, connection: Box<dyn DetachedStream>
 
 /// Accepts connections forever. Handshakes run concurrently, so a slow peer delays no others. Those that have named a
 /// valid secret move to a set of their own, where silent connections cannot displace them.
-async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter, tls: PeerTls) {
-    let mut greetings = Handshakes::<io::Result<Greeting>>::new(MAX_PEER_HANDSHAKES);
-    let mut handshakes = Handshakes::<io::Result<Option<(Lane, Connection)>>>::new(MAX_PEER_HANDSHAKES);
+async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter, tls: PeerTls, capacity: usize) {
+    let mut greetings = Handshakes::<io::Result<Greeting>>::new(capacity);
+    let mut handshakes = Handshakes::<io::Result<Option<(Lane, Connection)>>>::new(capacity);
     loop {
         let result = tokio::select! {
             biased;

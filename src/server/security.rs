@@ -15,6 +15,7 @@ use crate::config::ResolvedConfig;
 use crate::metadata::Image;
 use crate::metadata::security::SecurityStage;
 use crate::net::{PeerFailure, PeerTls};
+use crate::security::Principal;
 use crate::security::secret::ClusterSecret;
 use crate::telemetry::Exposition;
 
@@ -40,10 +41,10 @@ pub struct NodeSecurity {
 
 /// The sending ends of the state in [`NodeSecurity`].
 #[derive(Default)]
-pub(crate) struct SecurityUpdates {
+pub struct SecurityUpdates {
     pub stage: watch::Sender<SecurityStage>,
     pub certificate: watch::Sender<Option<Arc<CertifiedKey>>>,
-    pub secret: watch::Sender<Option<Arc<ClusterSecret>>>,
+    pub(crate) secret: watch::Sender<Option<Arc<ClusterSecret>>>,
     pub is_admin_locked: watch::Sender<bool>,
     /// Whether the node has applied all metadata that was committed before it started.
     pub is_caught_up: watch::Sender<bool>,
@@ -87,6 +88,13 @@ impl NodeSecurity {
         stage >= SecurityStage::Audit && image.security_stage() < stage
     }
 
+    /// Returns whether `principal`, who may alter the cluster, may also change the credentials of `user`. A locked
+    /// admin port gives metadata backups only to super users, so nobody else may take over a super user's account.
+    pub(crate) fn may_alter_user(&self, principal: &Principal, user: &str) -> bool {
+        let is_protected = self.is_admin_locked() && self.authorizer.is_super_user(&Principal::user(user));
+        !is_protected || !self.authorizer.is_enabled() || self.authorizer.is_super_user(principal)
+    }
+
     /// Returns the last valid contents of the secret file, if the node has one.
     pub(crate) fn cluster_secret(&self) -> Option<Arc<ClusterSecret>> {
         self.secret.borrow().clone()
@@ -109,7 +117,8 @@ impl NodeSecurity {
         }
     }
 
-    pub(crate) fn updates(&self) -> &SecurityUpdates {
+    /// Returns the senders that change this state. Only the task in `node/security.rs` and tests may use them.
+    pub fn updates(&self) -> &SecurityUpdates {
         &self.updates
     }
 }

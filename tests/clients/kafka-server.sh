@@ -22,6 +22,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
+[[ $listen = *://* ]] || listen=PLAINTEXT://$listen
 IFS=, read -ra seeds <<<"${seeds:-$peer}"
 
 id=0 voters=''
@@ -36,8 +37,9 @@ process.roles=broker,controller
 node.id=$id
 controller.quorum.voters=$voters
 controller.listener.names=CONTROLLER
-listeners=PLAINTEXT://$listen,CONTROLLER://$peer
-advertised.listeners=PLAINTEXT://$listen
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT
+listeners=$listen,CONTROLLER://$peer
+advertised.listeners=$listen
 log.dirs=$data_dir/log
 offsets.topic.replication.factor=$replication_factor
 transaction.state.log.replication.factor=$replication_factor

@@ -51,30 +51,55 @@ free_port() {
     echo "$port"
 }
 
-# Starts three nodes and waits until they accept connections. They are stopped when this script exits. The suite has
-# scenarios with automatic topic creation (`default`) and without it (`noautocreate`).
+# Sets `protocol`, and adds to the nodes' `settings` and the clients' `properties`, for one kind of cluster.
+configure() {
+    local authorizer=(authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+        allow.everyone.if.no.acl.found=true)
+    case $1 in
+        default) ;;
+        noautocreate) settings+=(auto.create.topics.enable=false) ;;
+        acls) settings+=("${authorizer[@]}") ;;
+        sasl)
+            protocol=SASL_PLAINTEXT
+            # Kafka's brokers are anonymous to each other, and the tests add an ACL to the cluster resource.
+            settings+=("${authorizer[@]}" super.users=User:ANONYMOUS connections.max.reauth.ms=10000
+                sasl.enabled.mechanisms=SCRAM-SHA-512 "listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config=\
+org.apache.kafka.common.security.scram.ScramLoginModule required;")
+            properties+=(sasl.mechanism=SCRAM-SHA-512 sasl.username=tester sasl.password=tester-secret)
+            ;;
+        *) echo "$table names an unknown cluster: $1" >&2 && exit 1 ;;
+    esac
+}
+
+# Starts three nodes and waits until they accept connections. They are stopped when this script exits. Every node has a
+# plaintext listener, and the clients use a second listener if the cluster has another protocol.
 start() {
-    local scenario=$1 program=${DOHLE_TEST_SERVER:-$target/debug/dohle} ports=() peers=() bootstrap seeds node
+    local cluster=$1 program=${DOHLE_TEST_SERVER:-$target/debug/dohle} ports=() peers=() bootstrap seeds node
+    local protocol=PLAINTEXT settings=(num.partitions=4 default.replication.factor=3) properties=() plaintext listen
+    configure "$cluster"
     for node in 0 1 2; do ports+=("$(free_port)") peers+=("127.0.0.1:$(free_port)"); done
     bootstrap=$(printf ',127.0.0.1:%s' "${ports[@]}") seeds=$(IFS=, && echo "${peers[*]}")
     for node in 0 1 2; do
-        mkdir -p "$workdir/$scenario/$node"
-        env -u DOHLE_TEST_SERVER "$program" server --data-dir "$workdir/$scenario/$node" --seeds "$seeds" \
-            --listen "127.0.0.1:${ports[node]}" --peer-listen "${peers[node]}" \
-            --admin-listen "127.0.0.1:$(free_port)" --set num.partitions=4 --set default.replication.factor=3 \
-            --set auto.create.topics.enable="$([ "$scenario" = default ] && echo true || echo false)" \
-            >"$workdir/$scenario/$node.log" 2>&1 &
+        mkdir -p "$workdir/$cluster/$node"
+        listen=$protocol://127.0.0.1:${ports[node]}
+        [ $protocol = PLAINTEXT ] || { plaintext=127.0.0.1:$(free_port) && listen+=,PLAINTEXT://$plaintext; }
+        local flags=(--listen "$listen" --peer-listen "${peers[node]}" --admin-listen "127.0.0.1:$(free_port)") setting
+        for setting in "${settings[@]}"; do flags+=(--set "$setting"); done
+        env -u DOHLE_TEST_SERVER "$program" server --data-dir "$workdir/$cluster/$node" --seeds "$seeds" \
+            "${flags[@]}" >"$workdir/$cluster/$node.log" 2>&1 &
         servers+=($!)
     done
     for node in 0 1 2; do
         until is_open "${ports[node]}"; do
-            kill -0 "${servers[-1]}" 2>/dev/null || { cat "$workdir/$scenario"/*.log >&2 && exit 1; }
+            kill -0 "${servers[-1]}" 2>/dev/null || { cat "$workdir/$cluster"/*.log >&2 && exit 1; }
             sleep 0.2
         done
     done
-    # All tests of a scenario share one cluster, so they use random topic names.
-    printf '%s\n' "bootstrap.servers=${bootstrap#,}" broker.address.family=v4 test.topic.random=true \
-        test.timeout.multiplier=2 >"$workdir/$scenario/test.conf"
+    [ "$cluster" != sasl ] || "$here/kafka-tools.sh" kafka-configs --bootstrap-server "$plaintext" --alter \
+        --user tester --add-config 'SCRAM-SHA-512=[password=tester-secret]' >/dev/null
+    # Many tests share one cluster, so they use random topic names.
+    printf '%s\n' "bootstrap.servers=${bootstrap#,}" "security.protocol=$protocol" "${properties[@]}" \
+        broker.address.family=v4 test.topic.random=true test.timeout.multiplier=2 >"$workdir/$cluster/test.conf"
 }
 
 # Installs Kafka's jars, its tools and a launcher for the suite's Java programs where the tests expect them.
@@ -96,7 +121,8 @@ stop() {
     rm -rf "$workdir"
 }
 
-# Prints the scenario that a test needs.
+# Prints the scenario that a test needs. The suite has one with automatic topic creation (`default`) and one without it
+# (`noautocreate`).
 find_scenario() {
     local entry
     entry=$(awk -v RS='_TEST\\(' -v name="$1," 'index($0, name) == 1' "$home/tests/test.c")
@@ -105,7 +131,7 @@ find_scenario() {
 
 # Runs one test and prints its result: pass, fail or skip.
 run_test() {
-    local name=$1 only=$2 scenario=$3 status=0 config=$workdir/$3/test.conf
+    local name=$1 only=$2 scenario=$3 status=0 config=$workdir/$4/test.conf
     (cd "$home/tests" && LD_LIBRARY_PATH=../src:../src-cpp TESTS=$name SUBTESTS=$only TEST_KAFKA_VERSION=4.3.1 \
         KAFKA_PATH=$workdir/kafka BROKERS=$(sed -n 's/^bootstrap.servers=//p' "$config") RDKAFKA_TEST_CONF=$config \
         timeout -k 5 900 ./test-runner -L -p1 -s "$scenario") >"$workdir/output" 2>&1 || status=$?
@@ -138,14 +164,16 @@ trap stop EXIT
 install_tools
 
 mismatches=0
-while IFS='|' read -r _ name only expected _; do
+while IFS='|' read -r _ name only expected notes _; do
     read -r name <<<"$name" && read -r only <<<"$only" && read -r expected <<<"$expected"
     [[ $expected = pass || $expected = fail ]] || continue
     is_wanted "$name" "$@" || continue
     started=$SECONDS
     scenario=$(find_scenario "$name")
-    [ -e "$workdir/$scenario/test.conf" ] || start "$scenario"
-    actual=$(run_test "$name" "$only" "$scenario")
+    cluster=$scenario
+    [[ ! $notes =~ on\ the\ ([a-z]+)\ cluster ]] || cluster=${BASH_REMATCH[1]}
+    [ -e "$workdir/$cluster/test.conf" ] || start "$cluster"
+    actual=$(run_test "$name" "$only" "$scenario" "$cluster")
     printf '%-28s %-24s %-4s %3d s' "$name" "$only" "$actual" $((SECONDS - started))
     if [ "$actual" = "$expected" ]; then
         echo

@@ -46,7 +46,7 @@ async fn open(world: &World) -> (AdminPort, String, Health) {
     let address = listener.local_addr().unwrap().to_string();
     let health = Health::default();
     let (config, _) = NodeConfig::load(None, [], &[]);
-    let gate = AdminGate::new(world, &config, NodeSecurity::open(world, &config.settings)).unwrap();
+    let gate = AdminGate::new(world, &config, NodeSecurity::open(world, &config.settings), &[]).unwrap();
     (AdminPort::open(world, listener, health.clone(), gate), address, health)
 }
 

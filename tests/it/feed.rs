@@ -391,6 +391,19 @@ async fn a_retried_deletion_does_not_delete_a_recreated_topic() {
 }
 
 #[tokio::test]
+async fn a_command_that_an_older_controller_cannot_decode_is_rejected() {
+    let on_command =
+        |_| -> BoxFuture<'static, _> { Box::pin(ready(Err(Status::invalid_argument("unknown record type")))) };
+    let world = dohle::host::world();
+    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
+    let link = ControllerLink::new(world, IDENTITY, vec![address]);
+    match link.submit(&create_topics(&["orders"]), &RecordOrigin::default(), TIMEOUT).await {
+        Err(SubmitError::Rejected(rejection)) => assert_eq!(rejection.code, RejectionCode::UnsupportedVersion),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
 async fn an_isr_change_has_an_unknown_outcome_if_only_its_retry_is_rejected() {
     let is_first = Mutex::new(true);
     let on_command = move |_| -> BoxFuture<'static, _> {

@@ -85,17 +85,12 @@ fn a_wait_outlasts_its_timeout_only_while_the_count_reaches_new_highs() {
 }
 
 /// Returns a command that runs `program` with a ten-minute timeout, so that a hang cannot block the test suite.
+///
+/// Cargo's library path is removed. It would give kcat the librdkafka that is built for these tests, which supports
+/// neither TLS nor SCRAM.
 pub fn with_timeout(program: &str) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["--verbose", "--kill-after=5", "600", program]);
-    command
-}
-
-/// Returns a command that runs kcat with the system's librdkafka. Cargo's library path would select the copy that is
-/// built for these tests, which supports neither TLS nor SCRAM.
-pub fn system_kcat() -> Command {
-    let mut command = with_timeout("kcat");
-    command.env_remove("LD_LIBRARY_PATH");
+    command.args(["--verbose", "--kill-after=5", "600", program]).env_remove("LD_LIBRARY_PATH");
     command
 }
 
@@ -135,6 +130,11 @@ impl Server {
             events.push(serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}")));
         }
         events
+    }
+
+    /// Returns all lines that the process has logged, including those that the test has read already.
+    pub fn log(&self) -> Vec<String> {
+        self.log.lines()
     }
 
     /// Waits until `condition` returns true. Fails if the server exits first.

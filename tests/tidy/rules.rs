@@ -129,6 +129,7 @@ const EXEMPTIONS: &[Exemption] = &[
         word: "sleep(",
         reason: "paces a producer; librdkafka's poll would spin",
     },
+    Exemption { path: "tests/it/security/rotation.rs", word: "sleep(", reason: "paces a producer" },
     Exemption { path: "tests/it/quorum.rs", word: "sleep(", reason: "the injected fault is a stalled thread" },
     Exemption { path: "src/log/tests/model.rs", word: "std::env", reason: "test code; DOHLE_SEED replays one seed" },
 ];

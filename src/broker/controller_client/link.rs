@@ -13,13 +13,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
 use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT, CONTROLLER_RETRY, MAX_PEER_MESSAGE_BYTES};
 use crate::controller::codec::{decode_reply, encode_command};
-use crate::controller::{Command, DeleteTopics, Rejection, Reply, TopicNameOrId};
+use crate::controller::{Command, DeleteTopics, Rejection, RejectionCode, Reply, TopicNameOrId};
 use crate::metadata::Image;
 use crate::metadata::codec::encode_origin;
 use crate::metadata::nodes::Node;
@@ -167,9 +167,19 @@ impl ControllerLink {
         timeout: Duration,
     ) -> Result<Result<(Reply, MetadataIndex), SubmitError>, String> {
         use proto::submit_reply::Result as Kind;
-        let call = |channel| async move { client(channel).submit(request.clone()).await };
+        let call = |channel| async move {
+            match client(channel).submit(request.clone()).await {
+                // The controller cannot decode the command, so a retry would fail in the same way.
+                Err(status) if status.code() == Code::InvalidArgument => Ok(Response::new(None)),
+                response => response.map(|response| response.map(Some)),
+            }
+        };
         // Retrying is safe, because every command is either guarded by an epoch or detects that it was already applied.
         let (address, reply) = self.call_controller(timeout, call).await?;
+        let Some(reply) = reply else {
+            let message = format!("the controller at {address} runs an older release that lacks this request");
+            return Ok(Err(Rejection { code: RejectionCode::UnsupportedVersion, message }.into()));
+        };
         let index = MetadataIndex(reply.index);
         match reply.result {
             Some(Kind::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),

@@ -25,7 +25,7 @@ impl Default for ProducerIds {
 }
 
 impl ProducerIds {
-    /// Returns an unused producer id, or `None` if the block is exhausted.
+    /// Returns an unused id for an idempotent producer, or `None` if the block is exhausted.
     pub(crate) fn take(&self) -> Option<ProducerId> {
         let mut block = self.block();
         let id = block.first;
@@ -33,16 +33,17 @@ impl ProducerIds {
         if has_id {
             *block = ProducerIdBlock { first: ProducerId(id.0 + 1), len: block.len - 1 };
         }
-        has_id.then_some(id)
+        has_id.then_some(id.with_transactional_bit(false))
     }
 
-    /// Returns an unused producer id. If none is left, returns `None` and requests more in the background.
+    /// Returns an unused id for a transactional producer. If none is left, returns `None` and requests more in the
+    /// background.
     pub(crate) fn take_or_refill(&self) -> Option<ProducerId> {
         let id = self.take();
         if id.is_none() {
             self.refill_needed.notify_one();
         }
-        id
+        id.map(|id| id.with_transactional_bit(true))
     }
 
     /// Awaits `next` to get a new block of producer ids, if all ids of the current block are used.

@@ -25,7 +25,7 @@ use crate::broker::handle::JoinInfo;
 use crate::config::{cluster_settings, key};
 use crate::controller::{
     AlterConfigs, Command, ConfigOperation, ConfigTarget, Register, Rejection, RejectionCode, Reply, ReportFull,
-    TakeOffline, Unfence,
+    TakeOffline, Unfence, describe_duplicate_id,
 };
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
@@ -214,9 +214,7 @@ fn stop_reason(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Option<Str
         let is_removed = image.applied().0 as i64 > epoch.0;
         return is_removed.then(|| "this node was removed from the cluster. Restart it to rejoin".to_owned());
     };
-    let address = &me.registration.peer_address;
-    (me.epoch > epoch)
-        .then(|| format!("node id {} is in use by another node at {address}. Give this node a different id", me.id))
+    (me.epoch > epoch).then(|| describe_duplicate_id(me))
 }
 
 /// Reports which log directories are full, so that the controller moves partition leadership to other brokers.

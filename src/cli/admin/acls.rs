@@ -9,14 +9,21 @@ use std::net::IpAddr;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::target::{AdminClient, CliError};
+use super::users::parse_user_name;
 use super::{join_ids, render};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::console::{TextTable, printable};
 use crate::cli::{Console, Exit, Output};
 use crate::metadata::acls::{CLUSTER_NAME, WILDCARD, WILDCARD_PRINCIPAL};
 use crate::rpc::admin::acls_client::AclsClient;
-use crate::rpc::admin::{Access, AccessDecision, Acl, AclList, ListAclsRequest, MissingAcls, MissingAclsRequest};
+use crate::rpc::admin::users_client::UsersClient;
+use crate::rpc::admin::{
+    Access, AccessDecision, Acl, AclList, ListAclsRequest, ListUsersRequest, MissingAcls, MissingAclsRequest,
+};
 use crate::security::Principal;
+use crate::security::authorizer::Decision;
+
+const NOT_ENFORCED: &str = "note: this node does not enforce ACLs at present";
 
 const OPERATIONS: [&str; 11] = [
     "read",
@@ -175,12 +182,8 @@ pub(in crate::cli) struct CheckArgs {
     host: IpAddr,
 }
 
-/// Accepts a user name with or without Kafka's `User:` prefix.
 fn parse_principal(text: &str) -> Result<String, &'static str> {
-    match text.strip_prefix("User:").unwrap_or(text) {
-        "" => Err("the user name is empty"),
-        name => Ok(Principal::user(name).as_str().to_owned()),
-    }
+    parse_user_name(text).map(|name| Principal::user(&name).as_str().to_owned())
 }
 
 pub(super) async fn run(
@@ -191,13 +194,14 @@ pub(super) async fn run(
 ) -> Result<String, CliError> {
     let mut client = AclsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
     let acls = match command {
-        AclCommand::Grant(rules) => admin.call(client.create(rules.to_acls("allow")?)).await?.acls,
-        AclCommand::Deny(rules) => admin.call(client.create(rules.to_acls("deny")?)).await?.acls,
+        AclCommand::Grant(rules) => create(rules.to_acls("allow")?, admin, console).await?,
+        AclCommand::Deny(rules) => create(rules.to_acls("deny")?, admin, console).await?,
         AclCommand::List { user } => admin.call_stream(client.list(ListAclsRequest { principal: user })).await?,
         AclCommand::Revoke { rules, deny } => {
             let deleted = admin.call(client.delete(rules.to_acls(if deny { "deny" } else { "allow" })?)).await?.acls;
             if deleted.is_empty() {
-                return Err(CliError { exit: Exit::NotFound, message: "none of these ACLs exists".to_owned() });
+                let message = "none of these ACLs exists\nhint: run `dohle acl list`; to delete a DENY, add --deny";
+                return Err(CliError { exit: Exit::NotFound, message: message.to_owned() });
             }
             return Ok(render(&deleted, output, |acls| format!("deleted these ACLs:\n{}", format_acls(acls))));
         }
@@ -210,6 +214,33 @@ pub(super) async fn run(
         }
     };
     Ok(render(&acls, output, |acls| format_acls(acls)))
+}
+
+/// Creates ACLs for one principal, and prints a note for each reason why they may not have the intended effect.
+async fn create(acls: AclList, admin: &AdminClient, console: &mut Console) -> Result<Vec<Acl>, CliError> {
+    let mut client = AclsClient::new(admin.channel());
+    let acls = admin.call(client.create(acls)).await?.acls;
+    let Some(Acl { principal, operation, resource_type, name, .. }) = acls.first().cloned() else { return Ok(acls) };
+    if acls.iter().any(|acl| acl.name != WILDCARD && acl.name.contains(WILDCARD)) {
+        console.eprintln("note: a `*` inside a name is not a wildcard; use --prefix to match the start of a name");
+    }
+    // The ACLs exist, so the command succeeds even if the queries for the other notes fail.
+    if let Ok(users) = admin.call_stream(UsersClient::new(admin.channel()).list(ListUsersRequest {})).await
+        && principal != WILDCARD_PRINCIPAL
+        && !users.is_empty()
+        && !users.iter().any(|user| Principal::user(&user.name).as_str() == principal)
+    {
+        console.eprintln(&format!("note: `dohle user list` has no {}; check the name", printable(&principal)));
+    }
+    let access = Access { principal, host: "0.0.0.0".to_owned(), operation, resource_type, name };
+    match admin.call(client.check(access)).await {
+        Ok(decision) if !decision.is_enforced => console.eprintln(NOT_ENFORCED),
+        Ok(decision) if decision.reason == Decision::SuperUser.to_string() => {
+            console.eprintln("note: ACLs have no effect on a super user");
+        }
+        Ok(_) | Err(_) => {}
+    }
+    Ok(acls)
 }
 
 async fn check(
@@ -245,7 +276,7 @@ async fn check(
 fn format_decision(decision: &AccessDecision) -> String {
     let verdict = if decision.is_allowed { "allowed" } else { "denied" };
     let rule = decision.rule.as_ref().map(|rule| format!("\n{}", format_acls(std::slice::from_ref(rule))));
-    let caveat = if decision.is_enforced { "" } else { "\nnote: this node does not enforce ACLs at present\n" };
+    let caveat = if decision.is_enforced { String::new() } else { format!("\n{NOT_ENFORCED}\n") };
     format!("{verdict}: {}\n{}{caveat}", decision.reason, rule.unwrap_or_default())
 }
 
@@ -260,7 +291,11 @@ pub(super) fn format_acls(acls: &[Acl]) -> String {
 /// Returns the commands that allow the missing accesses, and notes for the operator that contain no client's names.
 fn suggest(missing: &MissingAcls) -> (String, Vec<String>) {
     let mut resources = BTreeMap::<_, (&Access, BTreeSet<&str>)>::new();
-    for access in &missing.accesses {
+    // The permission to write to any topic includes `idempotent-write`.
+    let writes = missing.accesses.iter().filter(|it| it.operation == "write" && it.resource_type == "topic");
+    let writers: BTreeSet<_> = writes.map(|access| &access.principal).collect();
+    let is_needed = |access: &&Access| access.operation != "idempotent-write" || !writers.contains(&access.principal);
+    for access in missing.accesses.iter().filter(is_needed) {
         let key = (&access.principal, &access.resource_type, &access.name);
         resources.entry(key).or_insert((access, BTreeSet::new())).1.insert(&access.operation);
     }
@@ -328,6 +363,16 @@ mod tests {
         let expected = "dohle acl grant User:a --operation describe,read --group=g\n\
                         dohle acl grant 'User:b c' --operation read --group='-'\\''$(id)'\n";
         assert_eq!((commands.as_str(), notes), (expected, Vec::new()));
+    }
+
+    #[test]
+    fn idempotent_write_is_suggested_only_to_a_user_who_writes_to_no_topic() {
+        let on = |resource_type: &str, access| Access { resource_type: resource_type.to_owned(), ..access };
+        let idempotent = |user| on("cluster", access(user, "idempotent-write", CLUSTER_NAME));
+        let accesses = vec![idempotent("a"), on("topic", access("a", "write", "t")), idempotent("b")];
+        let expected = "dohle acl grant User:a --operation write --topic=t\n\
+                        dohle acl grant User:b --operation idempotent-write --cluster\n";
+        assert_eq!(suggest(&MissingAcls { accesses, ..MissingAcls::default() }).0, expected);
     }
 
     #[test]

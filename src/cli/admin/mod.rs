@@ -136,7 +136,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Transaction(args) => transactions::run(args.command, &admin, world, output).await?,
         AdminCommand::User(args) => {
             admin.reject_downgrade()?; // the request may contain a new user's credentials
-            users::run(args.command, &admin, world, output).await?
+            users::run(args.command, &admin, world, output, console).await?
         }
         AdminCommand::Acl(args) => acls::run(args.command, &admin, output, console).await?,
         AdminCommand::Quota(args) => quotas::run(args.command, &admin, output).await?,

@@ -6,7 +6,7 @@ use std::slice;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::target::{AdminClient, CliError};
-use super::{render, topics};
+use super::{render, topics, users};
 use crate::cli::Output;
 use crate::cli::console::{TextTable, printable};
 use crate::rpc::admin::quotas_client::QuotasClient;
@@ -47,7 +47,7 @@ Examples:
 #[command(group = ArgGroup::new("entity").required(true).multiple(true))]
 pub(in crate::cli) struct EntityArgs {
     /// Select a user
-    #[arg(long, group = "entity", value_name = "NAME")]
+    #[arg(long, group = "entity", value_name = "NAME", value_parser = users::parse_user_name)]
     user: Option<String>,
     /// Select each user who has no quota of their own
     #[arg(long, group = "entity", conflicts_with = "user")]

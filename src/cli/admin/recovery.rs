@@ -51,6 +51,12 @@ pub(in crate::cli) struct RestoreArgs {
     /// Node id to use if the data directory no longer records one
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     node_id: Option<i32>,
+    /// Start the node locked, because the cluster was locked after the backup was taken
+    #[arg(long, conflicts_with = "not_locked")]
+    locked: bool,
+    /// Confirm that the cluster was not locked after the backup was taken
+    #[arg(long)]
+    not_locked: bool,
     /// Overwrite any metadata that is still in the data directory
     #[arg(long)]
     yes: bool,
@@ -101,7 +107,7 @@ pub(super) async fn backup(
 }
 
 pub(super) async fn restore(
-    RestoreArgs { file, data_dir, node_id, yes }: &RestoreArgs,
+    RestoreArgs { file, data_dir, node_id, locked, not_locked, yes }: &RestoreArgs,
     world: &World,
     output: Output,
     console: &mut Console,
@@ -110,8 +116,14 @@ pub(super) async fn restore(
     let bytes = world.disk.read(file).map_err(failed)?;
     let bytes = bytes.ok_or_else(|| failure(Exit::NotFound, format!("{} does not exist", file.display())))?;
     let backup = Backup::decode(&bytes).map_err(failed)?;
-    let recovery =
+    let mut recovery =
         PreparedRecovery::from_backup(world, &host::absolute(data_dir), &backup, node_id.map(NodeId)).await?;
+    if recovery.is_stage_unknown && !locked && !not_locked {
+        let message = "the backup is of a cluster that was not locked, so the node could start with open ports\nhint: \
+                       add --locked if the cluster has been locked since, or else --not-locked";
+        return Err(failure(Exit::Unsafe, message.to_owned()));
+    }
+    recovery.starts_locked = *locked;
     let unconfirmed = "the data directory still has metadata, which is probably newer than the backup\nhint: run \
                        `dohle quorum recover` to keep it, or add --yes to replace it";
     finish(&recovery, (recovery.summary.replaces_metadata && !yes).then_some(unconfirmed), world, output, console)

@@ -107,8 +107,12 @@ async fn advance(
             }
             Err(error) => {
                 rejections += usize::from(error.exit != Exit::CannotConnect);
-                if reported.is_empty() || error.exit == Exit::Unsafe || rejections > MAX_REJECTIONS {
+                if reported.is_empty() || error.exit == Exit::Unsafe {
                     return Err(error);
+                }
+                if rejections > MAX_REJECTIONS {
+                    let message = format!("{}\nhint: then run this command again to continue", error.message);
+                    return Err(CliError { message, ..error });
                 }
                 error
             }

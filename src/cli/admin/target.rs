@@ -184,7 +184,8 @@ impl AdminClient {
             _ => Exit::Failed,
         };
         let message = match (status.code(), status.message()) {
-            (Code::Unimplemented, "") => format!(
+            // A node sends no message for an unknown method, and HTTP status 404 for an unknown service.
+            (Code::Unimplemented, detail) if detail.is_empty() || detail.ends_with("status code 404") => format!(
                 "{address} does not support this command\nhint: use --admin to connect to a node that runs a newer \
                  release"
             ),

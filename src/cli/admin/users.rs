@@ -12,8 +12,9 @@ use super::render;
 use super::target::{AdminClient, CliError};
 use crate::base::World;
 use crate::cli::console::{TextTable, printable};
-use crate::cli::{Exit, Output};
+use crate::cli::{Console, Exit, Output};
 use crate::host;
+use crate::metadata::security::ADMIN_USER;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 use crate::rpc::admin::users_client::UsersClient;
 use crate::rpc::admin::{DeleteUserRequest, ListUsersRequest, ScramKeys, User, UserCredentials};
@@ -22,7 +23,7 @@ use crate::security::secret::generate_password;
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum UserCommand {
-    /// Create a user who can log in with SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN
+    /// Create a user who can log in with SCRAM-SHA-256 or SCRAM-SHA-512
     #[command(after_help = "Examples:
   dohle user create alice                                      # Generate a password and print it once
   dohle user create bob --client-properties bob.properties     # Write the password to a file for Kafka's clients
@@ -35,6 +36,7 @@ pub(in crate::cli) enum UserCommand {
     #[command(after_help = "Examples:\n  dohle user delete alice")]
     Delete {
         /// Name of the user
+        #[arg(value_parser = parse_user_name)]
         name: String,
     },
     /// List users
@@ -45,6 +47,7 @@ pub(in crate::cli) enum UserCommand {
 #[derive(Args)]
 pub(in crate::cli) struct PasswordArgs {
     /// Name of the user
+    #[arg(value_parser = parse_user_name)]
     name: String,
     /// Read the password from the first line of standard input, instead of generating one
     #[arg(long)]
@@ -63,11 +66,20 @@ struct PasswordReport<'a> {
     client_properties: Option<String>,
 }
 
+/// Accepts a user name with or without Kafka's `User:` prefix, and returns it without.
+pub(super) fn parse_user_name(text: &str) -> Result<String, &'static str> {
+    match text.strip_prefix("User:").unwrap_or(text) {
+        "" => Err("the user name is empty"),
+        name => Ok(name.to_owned()),
+    }
+}
+
 pub(super) async fn run(
     command: UserCommand,
     admin: &AdminClient,
     world: &World,
     output: Output,
+    console: &mut Console,
 ) -> Result<String, CliError> {
     let mut client = UsersClient::new(admin.channel());
     let (args, is_new) = match command {
@@ -90,6 +102,9 @@ pub(super) async fn run(
     } else {
         (admin.call(client.set_password(credentials)).await?, "changed the password of")
     };
+    if user.name == ADMIN_USER {
+        console.eprintln("note: put the new password in the client.properties file of each node's data directory");
+    }
     let done = format!("{action} user {}", printable(&user.name));
     if let Some(path) = &args.client_properties {
         let text = client_properties(&user.name, &password, user.ca_certificate.as_deref());

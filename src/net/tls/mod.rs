@@ -16,6 +16,7 @@ pub use client::client_config;
 pub use provider::TlsError;
 pub(crate) use provider::{client_builder, provider, server_builder};
 pub use server::ServerTls;
+pub use stores::{StoreFiles, TlsSettings};
 pub(crate) use stream::{HANDSHAKE_BYTE, peek};
 pub use stream::{accept, connect};
 

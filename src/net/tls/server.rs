@@ -1,4 +1,4 @@
-//! The TLS configuration of one listener, which follows changes to its key store and trust store.
+//! The TLS configuration of a listener, which follows changes to its key store and trust store.
 //!
 //! The files are reread and compared periodically, because file notifications miss the symlink swaps of Kubernetes. The
 //! old configuration stays in use until the new files are stable and valid. Open connections are never affected.
@@ -63,6 +63,9 @@ impl ServerTls {
     /// Loads the `ssl.*` settings of a listener, and starts watching its key store and trust store for changes. Without
     /// a key store, the listener presents `generated`, the certificate that the node issues to itself.
     ///
+    /// If one of `others` has the same settings, the listener shares it, so that the stores are decrypted and watched
+    /// only once. Events then name only the first listener.
+    ///
     /// As in Kafka (KIP-684), `ssl.client.auth` without a listener prefix applies only if the protocol is `SSL`.
     pub(crate) fn new(
         world: &World,
@@ -70,10 +73,14 @@ impl ServerTls {
         listener: &str,
         protocol: Protocol,
         generated: GeneratedCertificate,
+        others: &[Self],
     ) -> Result<Self, TlsError> {
         let in_listener =
             |error: TlsError| TlsError::new(format!("listener {listener}: {}", error.problem), error.hint);
         let settings = listener_settings(config, listener, protocol);
+        if let Some(other) = others.iter().find(|other| other.source.settings.0 == settings.0) {
+            return Ok(other.clone());
+        }
         let rules = settings.get("ssl.principal.mapping.rules").unwrap_or_default();
         let mapper = PrincipalMapper::parse(rules).map_err(|problem| {
             let hint = "write each rule as RULE:pattern/replacement/[LU] or DEFAULT, without look-around";

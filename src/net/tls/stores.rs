@@ -3,12 +3,14 @@
 //! A file's format is detected from its contents, because many configurations rely on Java to do the same.
 
 use std::collections::BTreeMap;
+use std::panic::{UnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use p12_keystore::{KeyStore, Pkcs12Archive, Pkcs12ImportPolicy};
 use pkcs8::EncryptedPrivateKeyInfoRef;
+use pkcs8::pkcs5::pbes2::SCRYPT_OID;
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -27,11 +29,11 @@ const INLINE_TRUST: &str = "ssl.truststore.certificates";
 const JAVA_MAGICS: [[u8; 4]; 2] = [[0xfe, 0xed, 0xfe, 0xed], [0xce; 4]];
 
 /// The `ssl.*` settings of a listener or a client. It does not implement `Debug`, because it holds passwords.
-pub(super) struct TlsSettings(pub BTreeMap<String, String>);
+pub struct TlsSettings(pub BTreeMap<String, String>);
 
 /// The contents of the key store file and the trust store file, if they are configured.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct StoreFiles {
+pub struct StoreFiles {
     pub key_store: Option<Vec<u8>>,
     pub trust_store: Option<Vec<u8>>,
 }
@@ -42,7 +44,7 @@ impl TlsSettings {
         self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    pub fn algorithms(&self) -> Result<Algorithms, TlsError> {
+    pub(super) fn algorithms(&self) -> Result<Algorithms, TlsError> {
         let list = |key| -> Vec<&str> { self.get(key).iter().flat_map(|it| it.split(',')).map(str::trim).collect() };
         Algorithms::parse(&list("ssl.enabled.protocols"), &list("ssl.cipher.suites"))
     }
@@ -196,7 +198,7 @@ fn decrypt_key(der: &[u8], password: Option<&str>) -> Result<Vec<u8>, TlsError> 
     };
     let info = EncryptedPrivateKeyInfoRef::try_from(der).ok().filter(is_affordable).ok_or_else(|| {
         let hint = "convert it with `openssl pkcs8 -topk8 -v2 aes-256-cbc -in OLD.pem -out NEW.pem`";
-        TlsError::new("the private key is not encrypted with PBKDF2 and AES", hint)
+        TlsError::new("the private key uses an unsupported encryption, or too many PBKDF2 iterations", hint)
     })?;
     let key = info.decrypt(password);
     let key = key.map_err(|_| TlsError::new("failed to decrypt the private key", "check ssl.key.password"))?;
@@ -204,8 +206,8 @@ fn decrypt_key(der: &[u8], password: Option<&str>) -> Result<Vec<u8>, TlsError> 
 }
 
 fn pkcs12_key_pair(file: &[u8], password: Option<&str>) -> Result<KeyPair, TlsError> {
-    let store = KeyStore::from_pkcs12(file, password.unwrap_or_default(), Pkcs12ImportPolicy::Strict);
-    let store = store.map_err(|_| unreadable_pkcs12("ssl.keystore.password, which must also be the key's password"))?;
+    let decode = || KeyStore::from_pkcs12(file, password.unwrap_or_default(), Pkcs12ImportPolicy::Strict).ok();
+    let store = decode_pkcs12(file, "ssl.keystore.password, which must also be the key's password", decode)?;
     let missing = || TlsError::new("it contains no private key with a certificate", "check that it is the key store");
     let (_, entry) = store.private_key_chain().ok_or_else(missing)?;
     let chain = entry.certs().iter().map(|certificate| certificate.as_der().to_vec().into()).collect();
@@ -215,14 +217,27 @@ fn pkcs12_key_pair(file: &[u8], password: Option<&str>) -> Result<KeyPair, TlsEr
 /// Returns the certificates in a PKCS#12 file that Java would trust: those marked as trusted, and those that belong to
 /// the file's private keys.
 fn pkcs12_certificates(file: &[u8], password: Option<&str>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let archive = Pkcs12Archive::from_pkcs12(file, password.unwrap_or_default());
-    let bags = archive.map_err(|_| unreadable_pkcs12("ssl.truststore.password"))?.certs;
+    let decode = || Pkcs12Archive::from_pkcs12(file, password.unwrap_or_default()).ok();
+    let bags = decode_pkcs12(file, "ssl.truststore.password", decode)?.certs;
     // OpenSSL does not mark certificates, so a store that contains nothing else is trusted as a whole.
     let has_marks = bags.iter().any(|bag| bag.trusted || bag.local_key_id.is_some());
     let trusted = bags.iter().filter(|bag| !has_marks || bag.trusted || bag.local_key_id.is_some());
     Ok(trusted.map(|bag| bag.cert.as_der().to_vec().into()).collect())
 }
 
-fn unreadable_pkcs12(password_key: &str) -> TlsError {
-    TlsError::new("it is not a PEM or PKCS#12 store, or the password is wrong", format!("check {password_key}"))
+/// Runs `decode` on a PKCS#12 file, unless the file uses scrypt, which neither OpenSSL nor Java writes there. The
+/// parameters of scrypt can make the decoder allocate 1 GiB, or panic.
+fn decode_pkcs12<T>(
+    file: &[u8],
+    password_key: &str,
+    decode: impl FnOnce() -> Option<T> + UnwindSafe,
+) -> Result<T, TlsError> {
+    let scrypt = SCRYPT_OID.as_bytes();
+    if file.windows(scrypt.len()).any(|bytes| bytes == scrypt) {
+        return Err(TlsError::new("it uses scrypt, which is not supported", "export it again with `openssl pkcs12`"));
+    }
+    // The search cannot see into the encrypted parts of the file. A panic during a reload would stop the node.
+    catch_unwind(decode).ok().flatten().ok_or_else(|| {
+        TlsError::new("it is not a PEM or PKCS#12 store, or the password is wrong", format!("check {password_key}"))
+    })
 }

@@ -2,10 +2,13 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
-use pkcs8::pkcs5::pbes2::Parameters;
+use pkcs8::ObjectIdentifier;
+use pkcs8::der::{Encode, Length};
+use pkcs8::pkcs5::pbes2::{EncryptionScheme, Kdf, Parameters, ScryptParams};
 
 use super::provider::Algorithms;
 use super::stores::{StoreFiles, TlsSettings};
+use crate::base::limits::MAX_KEY_DERIVATION_ITERATIONS;
 use crate::base::rng::Rng;
 
 const PASSWORD: &str = "hunter2";
@@ -20,10 +23,13 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64_STANDARD.encode(der))
 }
 
+fn pbkdf2(iterations: u32) -> Parameters {
+    Parameters::generate_pbkdf2_sha256_aes256cbc(iterations, &[1; 16], [2; 16]).unwrap()
+}
+
 fn encrypt(key: &[u8], iterations: u32) -> Vec<u8> {
-    let parameters = Parameters::generate_pbkdf2_sha256_aes256cbc(iterations, &[1; 16], [2; 16]).unwrap();
     let key = pkcs8::PrivateKeyInfoRef::try_from(key).unwrap();
-    key.encrypt_with_params(parameters, PASSWORD).unwrap().as_bytes().to_vec()
+    key.encrypt_with_params(pbkdf2(iterations), PASSWORD).unwrap().as_bytes().to_vec()
 }
 
 fn pkcs12(key: &[u8], certificate: &[u8]) -> Vec<u8> {
@@ -62,6 +68,16 @@ fn every_format_loads_and_needs_the_right_password() {
         let error = load(store, "hunter3").unwrap_err();
         assert!(error.contains("password") && !error.contains("hunter"), "{error}");
     }
+}
+
+/// In OpenSSL 3.0, `openssl req` encrypts keys with 3DES.
+#[test]
+fn a_pem_key_that_is_encrypted_with_3des_loads() {
+    let (key, certificate) = key_pair();
+    let parameters = Parameters { encryption: EncryptionScheme::DesEde3Cbc { iv: [2; 8] }, ..pbkdf2(2) };
+    let key = pkcs8::PrivateKeyInfoRef::try_from(&key[..]).unwrap().encrypt_with_params(parameters, PASSWORD).unwrap();
+    let store = pem("ENCRYPTED PRIVATE KEY", key.as_bytes()) + &pem("CERTIFICATE", &certificate);
+    assert_eq!(load(store.as_bytes(), PASSWORD), Ok(certificate));
 }
 
 #[test]
@@ -116,6 +132,48 @@ fn mutated_stores_never_panic() {
         rejected += stores.filter(|store| load(store, PASSWORD).is_err()).count();
     }
     assert!(rejected > 2000, "only {rejected} of 3000 damaged stores were rejected");
+}
+
+fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let content = parts.concat();
+    [vec![tag], Length::try_from(content.len()).unwrap().to_der().unwrap(), content].concat()
+}
+
+/// Returns a PKCS#12 file without a MAC, whose only key claims to be encrypted with scrypt. If `is_hidden`, the key
+/// and its parameters are encrypted once more.
+fn pkcs12_with_scrypt(cost_parameter: u64, is_hidden: bool) -> Vec<u8> {
+    let oid = |suffix| ObjectIdentifier::new(&format!("1.2.840.113549.1.{suffix}")).unwrap().to_der().unwrap();
+    let typed = |suffix, value: &[u8]| der(0x30, &[&oid(suffix), &der(0xa0, &[value])]);
+    let algorithm = |parameters: Parameters| der(0x30, &[&oid("5.13"), &parameters.to_der().unwrap()]);
+    let salt = [1; 8][..].try_into().unwrap();
+    let kdf = Kdf::Scrypt(ScryptParams { salt, cost_parameter, block_size: 8, parallelization: 1, key_length: None });
+    let key = der(0x30, &[&algorithm(Parameters { kdf, ..pbkdf2(2) }), &der(4, &[&[0; 16]])]);
+    let bags = der(0x30, &[&typed("12.10.1.2", &key)]);
+    let safe = if is_hidden {
+        let ciphertext = der(0x80, &[&pbkdf2(2).encrypt(PASSWORD, &bags).unwrap()]);
+        typed("7.6", &der(0x30, &[&[2, 1, 0], &der(0x30, &[&oid("7.1"), &algorithm(pbkdf2(2)), &ciphertext])]))
+    } else {
+        typed("7.1", &der(4, &[&bags]))
+    };
+    der(0x30, &[&[2, 1, 3], &typed("7.1", &der(4, &[&der(0x30, &[&safe])]))])
+}
+
+#[test]
+fn stores_cannot_choose_an_expensive_or_invalid_key_derivation() {
+    // A cost of 2^20 needs 1 GiB of memory, and a cost of 0 makes the decoder panic.
+    for cost in [1 << 20, 0] {
+        let error = load(&pkcs12_with_scrypt(cost, false), PASSWORD).unwrap_err();
+        assert!(error.contains("uses scrypt"), "{error}");
+    }
+    assert!(load(&pkcs12_with_scrypt(0, true), PASSWORD).unwrap_err().contains("not a PEM or PKCS#12 store"));
+
+    let mut parameters = pbkdf2(2);
+    let Kdf::Pbkdf2(derivation) = &mut parameters.kdf else { unreachable!() };
+    derivation.iteration_count = MAX_KEY_DERIVATION_ITERATIONS + 1;
+    let algorithm = pkcs8::pkcs5::EncryptionScheme::from(parameters).to_der().unwrap();
+    let key = pem("ENCRYPTED PRIVATE KEY", &der(0x30, &[&algorithm, &der(4, &[&[0; 16]])]));
+    let error = load((key + &pem("CERTIFICATE", &key_pair().1)).as_bytes(), PASSWORD).unwrap_err();
+    assert!(error.contains("too many PBKDF2 iterations"), "{error}");
 }
 
 #[test]

@@ -19,7 +19,7 @@ const TRUST_KEY: &str = "ssl.truststore.certificates";
 /// without its security flags. A node that has never been secured has no such file.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct SavedState {
+pub(in crate::node) struct SavedState {
     /// The highest security stage that the node has seen in the metadata.
     #[serde(with = "stage_name")]
     pub stage: SecurityStage,
@@ -67,11 +67,19 @@ pub(super) fn read_secret(disk: &dyn Disk, path: &Path) -> io::Result<Option<Clu
 }
 
 /// Writes `ca.pem` and `client.properties`. If `client.properties` exists, only its trusted certificates are updated,
-/// because the operator may have changed the password in it.
-pub(super) fn write_client_files(disk: &dyn Disk, data_dir: &Path, secret: &ClusterSecret) -> io::Result<()> {
+/// because the operator may have changed the password in it. At the `Open` stage the node has not joined a secure
+/// cluster yet, so a different secret file replaces the password too.
+pub(super) fn write_client_files(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    secret: &ClusterSecret,
+    stage: SecurityStage,
+) -> io::Result<()> {
     let (ca_path, client_path, pem) = (data_dir.join(CA_FILE), data_dir.join(CLIENT_FILE), secret.ca_pem());
-    let is_new_ca = disk.read(&ca_path)?.is_none_or(|old| old != pem.as_bytes());
-    match disk.read(&client_path)? {
+    let old_ca = disk.read(&ca_path)?;
+    let is_new_ca = old_ca.as_ref().is_none_or(|old| old != pem.as_bytes());
+    let is_obsolete = is_new_ca && old_ca.is_some() && stage == SecurityStage::Open;
+    match disk.read(&client_path)?.filter(|_| !is_obsolete) {
         None => disk.replace_private(&client_path, secret.client_properties().as_bytes())?,
         Some(old) if is_new_ca => disk.replace_private(&client_path, &replace_certificates(&old, &pem))?,
         Some(_) => {}

@@ -51,7 +51,8 @@ fn both_sides_reproduce_the_example_of_rfc_7677() {
 #[test]
 fn only_the_right_password_logs_in() {
     for mechanism in [Sha256, Sha512] {
-        let (stored, decoy) = (stored(mechanism, "pencil"), decoy_credential(mechanism, b"secret", "user"));
+        let (stored, decoy) =
+            (stored(mechanism, "pencil"), decoy_credential(&Users::default(), mechanism, b"secret", "user"));
         assert_eq!(log_in(mechanism, "a=2C,b", "pencil", &stored), Ok(()));
         assert_eq!(log_in(mechanism, "user", "Pencil", &stored), Err(ScramError::WrongProof));
         assert_eq!(log_in(mechanism, "user", "", &decoy), Err(ScramError::WrongProof));
@@ -61,7 +62,7 @@ fn only_the_right_password_logs_in() {
 
 #[test]
 fn first_messages_are_validated() {
-    let decoy = |user: &str| decoy_credential(Sha256, b"", user);
+    let decoy = |user: &str| decoy_credential(&Users::default(), Sha256, b"", user);
     let error = |message: &str| ScramServer::start(Sha256, message.as_bytes(), &[0; 16], decoy).err();
     assert_eq!(error("n,a=user,n=user,r=x,extension=1"), None);
     assert_eq!(error("n,a=admin,n=user,r=x"), Some(ScramError::AuthorizationId));
@@ -93,7 +94,8 @@ fn the_client_rejects_a_foreign_nonce_and_unsafe_iteration_counts() {
 
 #[test]
 fn a_decoy_salt_depends_on_the_secret_the_user_and_the_mechanism() {
-    let salt = |mechanism, secret: &str, user| decoy_credential(mechanism, secret.as_bytes(), user).salt;
+    let salt =
+        |mechanism, secret: &str, user| decoy_credential(&Users::default(), mechanism, secret.as_bytes(), user).salt;
     assert_eq!(salt(Sha256, "one", "a"), salt(Sha256, "one", "a"));
     for other in [salt(Sha256, "two", "a"), salt(Sha256, "one", "b"), salt(Sha512, "one", "a")] {
         assert_ne!(salt(Sha256, "one", "a"), other);

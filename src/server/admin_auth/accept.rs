@@ -35,7 +35,7 @@ use crate::base::limits::{
     ACCEPT_RETRY, ADMIN_CONNECTION_WINDOW_BYTES, ADMIN_LOGIN_TIMEOUT, MAX_ADMIN_HEADER_BYTES, MAX_ADMIN_STREAMS,
     MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS,
 };
-use crate::base::network::{Connection, Listener};
+use crate::base::network::{Connection, Listener, client_network};
 use crate::net::{tls, token_tls};
 
 struct Server {
@@ -86,10 +86,11 @@ impl Server {
     fn make_room(&self, on_probation: &mut VecDeque<Weak<ConnectionInfo>>) {
         let live = on_probation.drain(..).filter_map(|info| info.upgrade());
         let mut live: Vec<_> = live.filter(|info| self.is_on_probation(info)).collect();
-        if live.len() >= MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS {
+        if live.len() >= self.gate.world.handshake_capacity(MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS) {
             let mut counts = BTreeMap::<IpAddr, usize>::new();
-            live.iter().for_each(|info| *counts.entry(info.address.ip()).or_default() += 1);
-            let oldest = live.iter().position(|info| counts.get(&info.address.ip()) == counts.values().max());
+            let network = |info: &ConnectionInfo| client_network(info.address.ip());
+            live.iter().for_each(|info| *counts.entry(network(info)).or_default() += 1);
+            let oldest = live.iter().position(|info| counts.get(&network(info)) == counts.values().max());
             live.remove(oldest.unwrap_or(0)).evicted.notify_one();
         }
         on_probation.extend(live.iter().map(Arc::downgrade));

@@ -38,9 +38,7 @@ impl Caller {
     }
 
     pub(super) fn is_super_user(&self) -> bool {
-        let is_listed =
-            |it: &NodeAuthorizer| it.policy(*it.watch_stage().borrow()).super_users.contains(self.principal.as_str());
-        self.is_local_operator || self.authorizer.as_ref().is_some_and(is_listed)
+        self.is_local_operator || self.authorizer.as_ref().is_some_and(|it| it.is_super_user(&self.principal))
     }
 
     pub(super) fn depends_on_acls(&self) -> bool {

@@ -1,11 +1,12 @@
 //! Authenticates the sender of an admin request, and checks that they have the permission that its path needs.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -21,7 +22,7 @@ use super::caller::Caller;
 use super::credentials::{Claim, Credentials, PasswordCache};
 use super::permissions::Access;
 use crate::base::World;
-use crate::base::limits::{ADMIN_FAILURE_LOG_INTERVAL, MAX_CONCURRENT_ADMIN_LOGINS};
+use crate::base::limits::{ADMIN_FAILURE_LOG_INTERVAL, MAX_ADMIN_BODIES_PER_USER, MAX_CONCURRENT_ADMIN_TOKEN_CHECKS};
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
@@ -43,7 +44,9 @@ pub struct AdminGate {
     /// The node's metadata and broker, once it has joined its cluster.
     metadata: OnceLock<(watch::Receiver<Arc<Image>>, Option<Broker>)>,
     passwords: PasswordCache,
-    running_logins: Semaphore,
+    running_token_checks: Semaphore,
+    /// For each principal who is sending a request, the permits to send one.
+    body_slots: Mutex<BTreeMap<Principal, Weak<Semaphore>>>,
     failure_delay: Duration,
     next_failure_log: Mutex<Instant>,
     failed_logins: AtomicU64,
@@ -53,15 +56,20 @@ pub struct AdminGate {
 
 impl AdminGate {
     /// Loads the admin port's certificate and generates the token with which commands on this machine authenticate.
-    /// Fails if the TLS settings are invalid.
-    pub fn new(world: &World, config: &NodeConfig, security: NodeSecurity) -> Result<Self, TlsError> {
+    /// The port shares one of `kafka_tls` if it has the same settings. Fails if the TLS settings are invalid.
+    pub fn new(
+        world: &World,
+        config: &NodeConfig,
+        security: NodeSecurity,
+        kafka_tls: &[ServerTls],
+    ) -> Result<Self, TlsError> {
         let settings = &config.settings;
         // The port inherits `ssl.client.auth` only where that setting already identifies Kafka clients.
         let is_set = |name| settings.setting(name).is_some_and(|setting| setting.value != Value::Unset);
         let inherits_client_auth = config.listeners.iter().any(|listener| listener.protocol == Protocol::Ssl)
             && (is_set("ssl.truststore.location") || is_set("ssl.truststore.certificates"));
         let protocol = if inherits_client_auth { Protocol::Ssl } else { Protocol::SaslSsl };
-        let tls = ServerTls::new(world, settings, "ADMIN", protocol, security.certificate.clone())?;
+        let tls = ServerTls::new(world, settings, "ADMIN", protocol, security.certificate.clone(), kafka_tls)?;
         let mut token = [0; 32];
         world.entropy.fill(&mut token);
         let delay_ms = settings.number(key!("connection.failed.authentication.delay.ms"));
@@ -73,7 +81,8 @@ impl AdminGate {
             token_tls: OnceLock::new(),
             metadata: OnceLock::new(),
             passwords: PasswordCache::new(&*world.entropy),
-            running_logins: Semaphore::new(MAX_CONCURRENT_ADMIN_LOGINS),
+            running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
+            body_slots: Mutex::default(),
             failure_delay: Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0)),
             next_failure_log: Mutex::new(Instant::now()),
             failed_logins: AtomicU64::new(0),
@@ -129,6 +138,27 @@ impl AdminGate {
         image.ok_or_else(|| Status::unavailable("this node has not loaded its users yet, and accepts only admin.token"))
     }
 
+    /// Waits until this node has all users and ACLs that the active controller has. A node without a broker makes no
+    /// changes, so it need not wait.
+    pub(super) async fn sync_metadata(&self) -> Result<(), Status> {
+        match self.metadata.get() {
+            Some((_, Some(broker))) if !broker.sync_metadata().await => {
+                Err(Status::unavailable("this node cannot reach the active controller to confirm your credentials"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the semaphore that limits how many request bodies `principal` may send at once.
+    pub(super) fn body_slots(&self, principal: &Principal) -> Arc<Semaphore> {
+        let mut all = self.body_slots.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, slots| slots.strong_count() > 0);
+        let slots = all.get(principal).and_then(Weak::upgrade);
+        let slots = slots.unwrap_or_else(|| Arc::new(Semaphore::new(MAX_ADMIN_BODIES_PER_USER)));
+        all.insert(principal.clone(), Arc::downgrade(&slots));
+        slots
+    }
+
     /// Authenticates the sender of a request, and checks that they have the permission `access`.
     pub(super) async fn admit(&self, claim: &Claim, access: Access) -> Result<Caller, Status> {
         let Claim { connection, credentials } = claim;
@@ -172,41 +202,49 @@ impl AdminGate {
         let busy = |_| Status::unavailable("too many requests on this connection are waiting for a login");
         let waiting = (!connection.has_authenticated()).then(|| connection.waiting_logins.try_acquire());
         let (_waiting, _turn) = (waiting.transpose().map_err(busy)?, connection.login_turn.lock().await);
+        let started_at = Instant::now();
         let outcome = match credentials {
             Credentials::Missing => return Err(Status::unauthenticated("this admin port requires credentials")),
             Credentials::Unusable(reason) => Err(*reason),
             Credentials::Certificate(principal) => Ok(principal.clone()),
             Credentials::Password { user, password } => {
-                self.verify_password(user, password).await?.ok_or("the user name or password is wrong")
+                let verified = self.verify_password(connection.address, user, password).await?;
+                verified.ok_or("the user name or password is wrong")
             }
             Credentials::Token(token) => {
-                let _running = self.running_logins.acquire().await;
+                let _running = self.running_token_checks.acquire().await;
                 self.security.logins.verify_token(token).await.ok_or("the token is invalid or has expired")
             }
         };
         if let Err(reason) = outcome {
-            self.failed_logins.fetch_add(1, Ordering::Relaxed);
-            if self.may_log_failure() {
-                // The user name is not logged, because people type their password there by mistake.
-                let address = connection.address;
-                warn!(event = "admin.login_failed", %address, reason, "rejected the credentials of an admin request");
-            }
-            sleep(self.failure_delay).await;
+            self.record_failed_login(connection.address, reason);
+            // The delay includes the check, whose duration depends on the iteration count of the user's credentials.
+            sleep(self.failure_delay.saturating_sub(started_at.elapsed())).await;
         }
         outcome.map_err(Status::unauthenticated)
     }
 
-    async fn verify_password(&self, user: &str, password: &str) -> Result<Option<Principal>, Status> {
+    async fn verify_password(&self, from: SocketAddr, user: &str, password: &str) -> Result<Option<Principal>, Status> {
         if !self.passwords.contains(self.image()?.users(), user, password) {
-            let _running = self.running_logins.acquire().await;
             let image = self.image()?;
-            if self.security.logins.verify_password(&image, user, password).await.is_none() {
+            let mut check = PasswordCheck { gate: self, from, is_finished: false };
+            let verified = self.security.logins.verify_password(&image, from.ip(), user, password).await;
+            check.is_finished = true;
+            if verified.is_none() {
                 return Ok(None);
             }
             self.passwords.insert(image.users(), user, password);
         }
         // The user may have been changed during the check.
         Ok(self.passwords.contains(self.image()?.users(), user, password).then(|| Principal::user(user)))
+    }
+
+    fn record_failed_login(&self, address: SocketAddr, reason: &str) {
+        self.failed_logins.fetch_add(1, Ordering::Relaxed);
+        if self.may_log_failure() {
+            // The user name is not logged, because people type their password there by mistake.
+            warn!(event = "admin.login_failed", %address, reason, "rejected the credentials of an admin request");
+        }
     }
 
     pub(super) fn record_failed_handshake(&self, address: SocketAddr, error: &dyn Display) {
@@ -237,6 +275,22 @@ impl AdminGate {
             "Admin connections closed for not authenticating in time.",
         )
         .value(self.dropped_connections.load(Ordering::Relaxed));
+    }
+}
+
+/// A running password check, which counts as a failed login if it is cancelled. A cached password is accepted at once,
+/// so an attacker could otherwise guess unnoticed by cancelling every request that takes longer.
+struct PasswordCheck<'a> {
+    gate: &'a AdminGate,
+    from: SocketAddr,
+    is_finished: bool,
+}
+
+impl Drop for PasswordCheck<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.gate.record_failed_login(self.from, "the client cancelled the request during the password check");
+        }
     }
 }
 

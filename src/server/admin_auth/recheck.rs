@@ -24,6 +24,7 @@ use super::permissions::Access;
 use crate::base::executor::BoxFuture;
 use crate::base::limits::ADMIN_STREAM_RECHECK;
 use crate::metadata::Image;
+use crate::metadata::acls::Operation;
 
 /// The state needed to authenticate and authorize an admin request again while it is running.
 #[derive(Clone)]
@@ -51,6 +52,11 @@ impl Recheck {
             return Err(Status::unauthenticated("the admin port was locked during the request; send it again"));
         }
         Ok(caller)
+    }
+
+    /// Returns whether the request needs a permission to change the cluster, such as its users or ACLs.
+    pub fn changes_cluster(&self) -> bool {
+        matches!(self.access, Access::Cluster(Operation::Alter | Operation::AlterConfigs))
     }
 
     fn ignore_past_changes(&mut self) {

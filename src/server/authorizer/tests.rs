@@ -38,7 +38,7 @@ fn stage_and_settings_decide_what_is_enforced() {
     ] {
         let (authorizer, alice) = (authorizer(is_configured, stage), Principal::user("alice"));
         let found = [
-            authorizer.authorize(&image, &alice, ADDRESS, read, topic, "t"),
+            !authorizer.is_enforced(),
             authorizer.authorize_strictly(&image, &alice, ADDRESS, read, topic, "t"),
             authorizer.authorize_strictly(&image, &Principal::user(ADMIN_USER), ADDRESS, read, topic, "t"),
         ];
@@ -51,7 +51,8 @@ fn missing_accesses_are_listed_until_they_are_granted() {
     let (authorizer, mut image) = (authorizer(false, SecurityStage::Audit), Image::default());
     image.apply(MetadataIndex(1), &MetadataRecord::FeatureLevelSet { level: FeatureLevel::SECURITY });
     for name in ["b", "a", "b"] {
-        authorizer.authorize(&image, &Principal::user("alice"), ADDRESS, Operation::Read, ResourceType::Topic, name);
+        let alice = Principal::user("alice");
+        authorizer.authorize_strictly(&image, &alice, ADDRESS, Operation::Read, ResourceType::Topic, name);
     }
     let missing = |name, count| MissingAccess { access: read(name), address: ADDRESS, count };
     assert_eq!(authorizer.missing(), [missing("a", 1), missing("b", 2)]);

@@ -8,6 +8,7 @@ use tonic_health::pb::health_server::{Health as Service, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::base::limits::HEALTH_POLL;
+use crate::base::limits::MAX_ADMIN_LOOKUP_BYTES;
 use crate::telemetry::Health;
 
 struct HealthService {
@@ -17,7 +18,7 @@ struct HealthService {
 
 /// Creates the health service. It reports the node's readiness for each name in `services` and for the empty name.
 pub(crate) fn service(health: Health, services: &'static [&'static str]) -> HealthServer<impl Service> {
-    HealthServer::new(HealthService { health, services })
+    HealthServer::new(HealthService { health, services }).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES)
 }
 
 impl HealthService {

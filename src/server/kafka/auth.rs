@@ -24,6 +24,7 @@ pub(crate) use self::access::AccessVersion;
 pub use self::access::{ClientAccess, Resource};
 use super::request::api_error::ApiError;
 use crate::base::ids::{MetadataIndex, TopicId, Uuid};
+use crate::base::mutants::Mutant;
 use crate::metadata::Image;
 pub use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::Configs;
@@ -149,7 +150,8 @@ impl MetadataView {
             TopicRef::Name(name) => self.image.topics().named(name).ok_or(PartitionError::UnknownTopicOrPartition),
             TopicRef::Id(id) => {
                 let topic = self.image.topics().get(TopicId(id)).ok_or(PartitionError::UnknownTopicId)?;
-                if self.check(&topic.name) { Ok(topic) } else { Err(PartitionError::TopicUnauthorized) }
+                let is_allowed = Mutant::TopicIdNotAuthorized.is_enabled() || self.check(&topic.name);
+                if is_allowed { Ok(topic) } else { Err(PartitionError::TopicUnauthorized) }
             }
         }
     }

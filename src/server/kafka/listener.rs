@@ -207,7 +207,8 @@ impl Acceptor {
     async fn start_handshake(self: &Arc<Self>, accepted: Accepted, reactor: &dyn Reactor) {
         self.quota.wait_for_rate().await;
         let (acceptor, from) = (Arc::clone(self), accepted.0);
-        let slot = self.context.metrics.handshake_slots.acquire(from.ip(), MAX_CLIENT_HANDSHAKES);
+        let capacity = self.context.world().handshake_capacity(MAX_CLIENT_HANDSHAKES);
+        let slot = self.context.metrics.handshake_slots.acquire(from.ip(), capacity);
         let (on_start, started) = oneshot::channel::<()>();
         let make_task = move || -> LocalFuture {
             drop(on_start);

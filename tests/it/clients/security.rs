@@ -11,7 +11,7 @@ use super::languages::lacks_toolchain;
 use super::tools::{install_client, is_missing, run};
 use crate::cluster::{free_address, loopback_host};
 use crate::harness;
-use crate::process::{DOHLE, Server, http_get, system_kcat, with_timeout};
+use crate::process::{DOHLE, Server, http_get, with_timeout};
 use crate::security::certificates::TestCa;
 
 const PASSWORD: &str = "correct-horse-battery";
@@ -126,7 +126,7 @@ impl Node {
         let config = format!("security.protocol={protocol}\nssl.ca.location={}\n{identity}\n", self.path("ca.pem"));
         let config = self.write("kcat.properties", &config);
         let command = |arguments: &[&str]| {
-            let mut command = system_kcat();
+            let mut command = with_timeout("kcat");
             command.args(["-F", &config, "-b", self.address(protocol), "-t", topic]).args(arguments);
             command
         };
@@ -196,6 +196,30 @@ fn clients_work_over_every_protocol_and_fail_with_a_wrong_password() {
 }
 
 #[test]
+fn openssl_verifies_the_generated_certificate_of_a_secure_node() {
+    if is_missing(&["openssl"]) {
+        return;
+    }
+    let node = Node::start(TempDir::new().unwrap(), &["PLAINTEXT"], &["--secure".to_owned()]);
+    let connect = |address: &str, options: &str| {
+        let mut command = with_timeout("openssl");
+        command.args(["s_client", "-brief", "-verify_return_error", "-x509_strict", "-connect", address]);
+        command.args(["-CAfile", &node.path("data/ca.pem")]).args(options.split(' '));
+        command
+    };
+    let (kafka, host) = (node.address("PLAINTEXT"), loopback_host());
+    for (address, option, version) in
+        [(kafka, "-tls1_3", "TLSv1.3"), (kafka, "-tls1_2", "TLSv1.2"), (&node.admin, "-tls1_3", "TLSv1.3")]
+    {
+        let summary = run(&mut connect(address, &format!("{option} -verify_ip {host}")), "").errors;
+        assert!(summary.contains(&format!("Protocol version: {version}\n")), "{summary}");
+        assert!(summary.contains("Verification: OK"), "{summary}");
+    }
+    expect_failure(&mut connect(kafka, "-verify_hostname other.example"), "hostname mismatch");
+    expect_failure(&mut connect(kafka, "-tls1_1 -cipher DEFAULT@SECLEVEL=0"), "SSL alert number");
+}
+
+#[test]
 fn kafka_tools_manage_a_secure_node_with_its_generated_client_properties() {
     if is_missing(&["java", "mvn"]) {
         return;
@@ -206,12 +230,24 @@ fn kafka_tools_manage_a_secure_node_with_its_generated_client_properties() {
     let alice = "kafka-configs --entity-type users --entity-name alice";
     tool(&admin, &format!("{alice} --alter --add-config SCRAM-SHA-512=[iterations=8192,password={PASSWORD}]"), "");
     tool(&admin, &format!("{alice} --alter --add-config producer_byte_rate=1048576"), "");
-    let described = tool(&admin, &format!("{alice} --describe"), "");
-    assert!(described.contains("SCRAM-SHA-512=iterations=8192"), "{described}");
-    assert!(described.contains("producer_byte_rate=1048576"), "{described}");
+    // The expected lines are those of Apache Kafka 4.3.1. The tools print them in no fixed order.
+    let expect_lines = |line: &str, expected: &[&str]| {
+        let output = tool(&admin, line, "");
+        let mut lines: Vec<_> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        lines.sort_unstable();
+        assert_eq!(lines, expected, "{line}");
+    };
+    let quota = "Quota configs for user-principal 'alice' are producer_byte_rate=1048576.0";
+    let credential = "SCRAM credential configs for user-principal 'alice' are SCRAM-SHA-512=iterations=8192";
+    expect_lines(&format!("{alice} --describe"), &[quota, credential]);
     tool(&admin, "kafka-acls --add --allow-principal User:alice --producer --topic orders", "");
-    let listed = tool(&admin, "kafka-acls --list", "");
-    assert!(listed.contains("(principal=User:alice, host=*, operation=WRITE, permissionType=ALLOW)"), "{listed}");
+    tool(&admin, "kafka-acls --remove --force --allow-principal User:alice --operation Describe --topic orders", "");
+    let acls = [
+        "(principal=User:alice, host=*, operation=CREATE, permissionType=ALLOW)",
+        "(principal=User:alice, host=*, operation=WRITE, permissionType=ALLOW)",
+        "Current ACLs for resource `ResourcePattern(resourceType=TOPIC, name=orders, patternType=LITERAL)`:",
+    ];
+    expect_lines("kafka-acls --list", &acls);
 
     // A later line overrides an earlier one, so alice keeps the generated trust store.
     let alice = format!("{}\n{}\n", std::fs::read_to_string(&admin).unwrap(), java_login(LOGINS[2]));

@@ -8,12 +8,12 @@ use serde_json::Value;
 
 use super::failover::{PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
 use super::load::Load;
-use super::tools::{is_missing, run_tool};
+use super::tools::{is_missing, run, run_tool};
 use super::transactions::{payload_counts, produce_numbers};
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
-use crate::process::{http_text, poll_until};
+use crate::process::{DOHLE, http_text, poll_until};
 
 const MAX_LEVEL_1: &str = "dohle.feature.level.max=1";
 
@@ -54,6 +54,16 @@ fn upgrade_waits_for_every_node_and_loses_no_records() {
     cluster.wait_until("the new level is used", || disk_size_count(&admin) == 3);
     load.acks.wait_for_every_partition_past(load.sent());
     verify_load(load, reader, &client);
+}
+
+#[tokio::test]
+async fn a_command_reports_that_an_older_node_lacks_its_service() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut command = Command::new(DOHLE);
+    command.args(["user", "list", "--admin", &listener.local_addr().unwrap().to_string()]);
+    tokio::spawn(axum::serve(listener, axum::Router::new()).into_future());
+    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("runs a newer release"), "{output:?}");
 }
 
 #[test]
@@ -106,6 +116,22 @@ fn data_directories_of_all_releases_stay_readable() {
         produce_numbers(&client, "orders", 300..400);
         assert_eq!(numbers("read_committed"), 300);
     }
+}
+
+#[test]
+fn a_cluster_from_the_release_before_security_can_be_locked() {
+    let cluster = start_from_release(FeatureLevel::SECURITY.0 - 1);
+    json(&cluster, 1, "cluster upgrade finalize");
+    let as_operator = |arguments: &str| {
+        let mut command = Command::new(DOHLE);
+        command.args(arguments.split(' ')).args(["-o", "json", "--admin", cluster.admin(1)]);
+        let output = run(command.env("DOHLE_DATA_DIR", cluster.data_directory(1)), "").output;
+        serde_json::from_str::<Value>(&output).unwrap()
+    };
+    assert_eq!(as_operator("cluster secure --enforce-acls --force")["is_locked"], true);
+    assert_eq!(as_operator("topic describe orders")["configs"]["retention.ms"], "-1");
+    let (code, output) = dohle(&cluster, 1, "topic describe orders");
+    assert!(code != Some(0) && output.contains("credentials"), "{output}");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use dohle::wire::ErrorCode::{
     TransactionalIdAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition,
 };
 use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialUpsertion};
 use dohle::wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use dohle::wire::messages::create_acls::{AclCreation, CreateAclsRequest};
@@ -39,10 +40,11 @@ use dohle::wire::messages::txn_offset_commit::{
 };
 use dohle::wire::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 
+use super::commands::run;
 use crate::cluster::Cluster;
 use crate::kafka_api::wire::{batch, now, produce_request};
 use crate::kafka_api::{WireClient, topic};
-use crate::process::{http_get, http_text, poll_until};
+use crate::process::{DOHLE, http_get, http_text, poll_until, with_timeout};
 
 const OK: ErrorCode = ErrorCode::None;
 const AUTHORIZER: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -55,6 +57,10 @@ struct TestCluster {
 
 impl TestCluster {
     fn start(size: usize) -> Self {
+        Self::start_with(size, &[])
+    }
+
+    fn start_with(size: usize, more_settings: &[&str]) -> Self {
         let settings = [
             AUTHORIZER,
             "super.users=User:root",
@@ -63,7 +69,7 @@ impl TestCluster {
             "listener.name.plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \
              required user_root=\"pw\" user_alice=\"pw\" user_bob=\"pw\";",
         ];
-        let mut cluster = Cluster::spawn(size, &settings);
+        let mut cluster = Cluster::spawn(size, &[&settings, more_settings].concat());
         let admins: Vec<String> = (1..=size).map(|id| cluster.admin(id).to_owned()).collect();
         let is_ready = |admin: &String| http_get(admin, "/readyz").is_ok_and(|(status, _)| status == 200);
         cluster.wait_until("all nodes are ready", || admins.iter().all(is_ready));
@@ -396,6 +402,63 @@ fn open_transaction_accepts_no_writes_from_another_transactional_id() {
     test.add_acl(Effect::Deny, "alice", Describe, (Topic, "orders"));
     let state = alice.call(0, &describe).transaction_states.remove(0);
     assert_eq!((state.error_code, state.topics.len()), (OK, 0));
+}
+
+#[test]
+fn forged_batches_cannot_fence_shadow_or_block_a_transactional_producer() {
+    let mut test = TestCluster::start(1);
+    let orders = test.create_topic("orders");
+    test.start_coordinators();
+    test.allow("*", Write, (Topic, "orders"));
+    for user in ["alice", "bob"] {
+        test.allow(user, Write, (TransactionalId, user));
+    }
+    let (mut alice, mut bob) = (test.login("alice"), test.login("bob"));
+    let victim = init_producer(&mut alice, Some("alice"));
+    let (own, _) = (init_producer(&mut bob, None), init_producer(&mut bob, Some("bob")));
+    let produce_outside_txn = |wire: &mut WireClient, id, epoch, at| {
+        let builder = BatchBuilder::idempotent(ProducerId(id), ProducerEpoch(epoch), at);
+        let records = builder.record(now(), None, Some(b"v"), &[]).build().parts().map(|part| &part[..]).concat();
+        produce(wire, &produce_request(orders, 0, records.into()))
+    };
+    // The first round precedes the transaction's first batch in the partition, and the second one follows it.
+    for at in [0, 1] {
+        for epoch in [victim.producer_epoch, i16::MAX] {
+            let code = produce_outside_txn(&mut bob, victim.producer_id, epoch, at);
+            assert_eq!(code, TransactionalIdAuthorizationFailed);
+        }
+        // Sequence numbers wrap, so this one comes shortly before 0.
+        assert_eq!(produce_in_txn(&mut bob, orders, "bob", &victim, i32::MAX - 4), ErrorCode::InvalidProducerIdMapping);
+        assert_eq!(produce_in_txn(&mut alice, orders, "alice", &victim, at), OK);
+    }
+    assert_eq!(produce_outside_txn(&mut bob, own.producer_id, own.producer_epoch, 0), OK);
+    assert_eq!(fetch(&mut test.root, (0, -1), Some(orders)).responses[0].partitions[0].high_watermark, 3);
+}
+
+#[test]
+fn only_a_super_user_changes_a_super_user_if_the_admin_port_is_locked() {
+    let directory = tempfile::tempdir().unwrap();
+    let secret = directory.path().join("secret");
+    run(with_timeout(DOHLE).args(["secret", "create"]).arg(&secret), "").ok();
+    let locked = format!("dohle.secret.file={}", secret.display());
+    for (settings, expected) in [(&[][..], OK), (&[locked.as_str()], ClusterAuthorizationFailed)] {
+        let mut test = TestCluster::start_with(1, settings);
+        test.allow("alice", Alter, CLUSTER);
+        let set_password = |caller, user: &str| {
+            let upsertion = ScramCredentialUpsertion {
+                name: user.into(),
+                mechanism: 1,
+                iterations: 4096,
+                salt: "salt".into(),
+                salted_password: "password".into(),
+                ..Default::default()
+            };
+            let request = AlterUserScramCredentialsRequest { upsertions: vec![upsertion], ..Default::default() };
+            test.login(caller).call_latest(&request).results[0].error_code
+        };
+        assert_eq!(set_password("alice", "root"), expected);
+        assert_eq!([set_password("alice", "bob"), set_password("root", "root")], [OK, OK]);
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dohle::rpc::admin::events_client::EventsClient;
 use dohle::rpc::admin::topics_client::TopicsClient;
-use dohle::rpc::admin::{DeleteTopicRequest, Event, Topic, WatchRequest};
+use dohle::rpc::admin::{DeleteTopicRequest, DeletedTopic, Event, ListTopicsRequest, WatchRequest};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -22,14 +22,14 @@ use tonic_health::pb::health_client::HealthClient;
 use super::certificates::TestCa;
 use crate::cluster::free_address;
 use crate::harness;
-use crate::process::{DOHLE, Server, TIMEOUT, http_text, with_timeout};
+use crate::process::{DOHLE, Server, TIMEOUT, eventually, http_text, with_timeout};
 
 const SECURE: &str = "dohle.secure=true";
 
 /// A single node, and a directory for its data and its clients' files.
-struct TestNode {
-    server: Server,
-    kafka: String,
+pub(super) struct TestNode {
+    pub server: Server,
+    pub kafka: String,
     admin: String,
     dir: TempDir,
 }
@@ -39,13 +39,18 @@ impl TestNode {
         Self::start_in(TempDir::new().unwrap(), settings)
     }
 
-    /// Starts a node. `{dir}` in a setting is replaced by the directory.
     fn start_in(dir: TempDir, settings: &[&str]) -> Self {
+        Self::start_with_log_level(dir, settings, "info")
+    }
+
+    /// Starts a node. `{dir}` in a setting is replaced by the directory.
+    pub fn start_with_log_level(dir: TempDir, settings: &[&str], level: &str) -> Self {
         harness::acquire_process_permit();
         let (kafka, admin) = (free_address(), free_address());
         let mut command = Command::new(DOHLE);
         command.env_clear().current_dir(dir.path()).args(["server", "--log", "json", "--data-dir", "data"]);
         command.args(["--listen", &kafka, "--peer-listen", &free_address(), "--admin-listen", &admin]);
+        command.args(["--log-level", level]);
         for setting in settings {
             command.args(["--set", &setting.replace("{dir}", dir.path().to_str().unwrap())]);
         }
@@ -54,7 +59,7 @@ impl TestNode {
         Self { server, kafka, admin, dir }
     }
 
-    fn read(&self, file: &str) -> String {
+    pub fn read(&self, file: &str) -> String {
         std::fs::read_to_string(self.dir.path().join(file)).unwrap()
     }
 
@@ -73,7 +78,7 @@ impl TestNode {
 
     /// Runs a command that finds the node's data directory.
     #[track_caller]
-    fn as_operator(&self, args: &str) -> String {
+    pub fn as_operator(&self, args: &str) -> String {
         self.run(&[("DOHLE_DATA_DIR", "data")], args).unwrap()
     }
 
@@ -83,7 +88,7 @@ impl TestNode {
     }
 
     /// Creates a user, and returns the value of an Authorization header for it.
-    fn create_user(&self, user: &str) -> String {
+    pub fn create_user(&self, user: &str) -> String {
         self.as_operator(&format!("user create {user} --client-properties {user}.properties"));
         self.basic(user)
     }
@@ -95,7 +100,7 @@ impl TestNode {
     }
 
     /// Sends a plaintext GET request, and returns the status code and the rest of the response.
-    fn get(&self, path: &str, authorization: &str) -> (u16, String) {
+    pub fn get(&self, path: &str, authorization: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(&self.admin).unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\nAuthorization: {authorization}\r\n\r\n");
         stream.write_all(request.as_bytes()).unwrap();
@@ -125,7 +130,7 @@ impl TestNode {
         let request = request(body.boxed(), authorization);
         let response = tokio::spawn(async move {
             client.ready().await.unwrap();
-            let codec = tonic_prost::ProstCodec::<_, Topic>::default();
+            let codec = tonic_prost::ProstCodec::<_, DeletedTopic>::default();
             client.client_streaming(request, "/dohle.admin.v1.Topics/Delete".parse().unwrap(), codec).await
         });
         has_started.await.unwrap();
@@ -136,7 +141,7 @@ impl TestNode {
     }
 }
 
-fn basic(user: &str, password: &str) -> String {
+pub(super) fn basic(user: &str, password: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
 }
 
@@ -204,7 +209,9 @@ fn passwords_and_the_token_are_checked_on_every_request() {
     let body = |(status, text): (u16, String)| (status, text.split_once("\r\n\r\n").unwrap().1.to_owned());
     let wrong = body(node.get("/metrics", &basic("alice", "wrong")));
     assert_eq!(wrong, (401, "error: the user name or password is wrong\n".to_owned()));
+    let started_at = Instant::now();
     assert_eq!(body(node.get("/metrics", &basic("nobody", "wrong"))), wrong);
+    assert!(started_at.elapsed().as_millis() >= 100, "the rejection of an unknown user should be delayed");
 
     // Each password is in the cache when it is revoked.
     node.as_operator("user set-password alice --client-properties alice.properties");
@@ -242,6 +249,12 @@ fn a_user_sees_and_changes_only_what_the_acls_allow() {
     assert_fails(alice("topic delete orders"), "lacks the Delete permission on topic orders");
     alice("topic create alice-1").unwrap();
     alice("topic delete alice-1").unwrap();
+    node.as_operator("acl grant alice --operation create --topic pay_roll");
+    node.as_operator("topic create pay.roll");
+    let collision = alice("topic create pay_roll").unwrap_err();
+    assert!(collision.contains("collides with an existing topic") && !collision.contains("pay.roll"), "{collision}");
+    node.as_operator("acl grant alice --operation describe --topic pay.roll");
+    assert!(alice("topic create pay_roll").unwrap_err().contains("collides with existing topic: pay.roll"));
 
     let nodes: Value = serde_json::from_str(&alice("node list -o json").unwrap()).unwrap();
     assert_eq!([&nodes[0]["node_id"], &nodes[0]["peer_address"]], [&json!(1), &json!("")]);
@@ -291,6 +304,23 @@ async fn revoking_access_ends_open_requests() {
     }
     assert_eq!(deletion.await, Code::Unauthenticated);
     assert!(node.as_operator("topic list").contains("earlier"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_is_authorized_again_if_the_acls_change_before_it_reaches_the_controller() {
+    let node = TestNode::start(&[SECURE]);
+    let alice = node.create_user("alice");
+    node.as_operator("topic create allowed");
+    node.as_operator("topic create revoked");
+    node.as_operator("acl grant alice --operation delete --topic *");
+    let (allowed, revoked) =
+        (node.start_deletion("allowed", &alice).await, node.start_deletion("revoked", &alice).await);
+    // The node admits both deletions while it serves this request, so their version of the ACLs becomes outdated.
+    assert_eq!(node.get("/metrics", &alice).0, 403);
+    node.as_operator("acl deny alice --operation delete --topic revoked");
+    assert_eq!([allowed.await, revoked.await], [Code::Ok, Code::PermissionDenied]);
+    let topics = node.as_operator("topic list");
+    assert!(topics.contains("revoked") && !topics.contains("allowed"), "{topics}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -346,6 +376,19 @@ fn a_client_certificate_identifies_the_caller() {
     assert_fails(node.as_user("strict", "cluster status"), "certificate not valid for name");
     node.as_user("forged", "cluster status").unwrap_err();
     assert_fails(node.as_user("carol", "group list"), "with security.protocol=SASL_SSL");
+}
+
+#[test]
+fn only_a_super_user_changes_a_super_user() {
+    let node = TestNode::start(&[SECURE, "super.users=User:root"]);
+    node.create_user("ops");
+    node.as_operator("acl grant ops --operation alter --cluster");
+    for command in ["user set-password admin", "user delete admin", "user create root"] {
+        assert_fails(node.as_user("ops", command), "only a super user may change a super user");
+    }
+    node.as_user("ops", "user create alice").unwrap();
+    node.as_user("data/client", "user create root").unwrap();
+    node.as_operator("user set-password admin");
 }
 
 #[test]
@@ -428,4 +471,40 @@ fn kafka_commands_and_the_benchmark_log_in_and_outlast_a_login() {
     assert_fails(node.as_user("wrong", &short), "failed to authenticate");
     assert_fails(node.run(&[], &short), "--command-config");
     assert_fails(node.as_user("missing", &short), "missing.properties does not exist");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_requests_are_limited_for_each_user() {
+    let node = TestNode::start(&[SECURE]);
+    let (eve, bob) = (node.create_user("eve"), node.create_user("bob"));
+    let list = async |authorization: &str| {
+        TopicsClient::new(node.channel().await).list(request(ListTopicsRequest::default(), authorization)).await
+    };
+    list(&eve).await.unwrap();
+    let mut unfinished = Vec::new();
+    while tokio::time::timeout(Duration::from_secs(2), list(&eve)).await.is_ok() {
+        assert!(unfinished.len() < 20, "the node should stop reading this user's requests");
+        unfinished.push(node.start_deletion("orders", &eve).await);
+    }
+    list(&bob).await.unwrap();
+    for code in futures_util::future::join_all(unfinished).await {
+        assert_eq!(code, Code::PermissionDenied);
+    }
+    list(&eve).await.unwrap();
+
+    let oversized = HealthCheckRequest { service: "a".repeat(2000) };
+    let status = HealthClient::new(node.channel().await).check(oversized).await.unwrap_err();
+    assert_eq!(status.code(), Code::OutOfRange, "a request without credentials should be small: {status}");
+}
+
+#[test]
+fn a_cancelled_password_check_counts_as_a_failed_login() {
+    let node = TestNode::start(&[SECURE]);
+    let guess = format!("GET /metrics HTTP/1.1\r\nAuthorization: {}\r\n\r\n", basic("admin", "wrong"));
+    let address = node.admin.clone();
+    eventually("the node logs a cancelled check", || {
+        TcpStream::connect(&address).unwrap().write_all(guess.as_bytes()).unwrap();
+        let is_logged = node.server.log().iter().any(|line| line.contains("cancelled the request"));
+        is_logged.then_some(()).ok_or("not logged")
+    });
 }

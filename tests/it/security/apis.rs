@@ -273,6 +273,10 @@ fn changes_need_feature_level_4() {
     assert_eq!(create_acls(&mut wire, vec![allow_on_cluster(Operation::All)]), [unsupported]);
     assert_eq!(alter_users(&mut wire, &[], vec![upsertion("ada", 1, 4096)]), [unsupported]);
     assert_eq!(alter_quotas(&mut wire, vec![byte_rate("user=ada", 1.0)]), [unsupported]);
+    for command in ["user create ada", "cluster secure", "cluster secure --status"] {
+        let (code, output) = dohle(&cluster, 1, command);
+        assert!(code == Some(5) && output.contains("run `dohle cluster upgrade finalize`"), "{command}: {output}");
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::clients::tools::is_missing;
 use crate::cluster::Cluster;
-use crate::process::{DOHLE, system_kcat, with_timeout};
+use crate::process::{DOHLE, with_timeout};
 
 /// The result of a finished program.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ pub(super) fn shell(cluster: &Cluster, node: usize, script: &str) -> Outcome {
 
 /// Returns a kcat command that logs in to a node with a user name and a password, or else uses plaintext.
 pub(super) fn kcat(cluster: &Cluster, node: usize, login: Option<(&str, &str)>) -> Command {
-    let mut command = system_kcat();
+    let mut command = with_timeout("kcat");
     command.args(["-b", cluster.kafka(node)]);
     if let Some((user, password)) = login {
         command.args(["-X", "security.protocol=SASL_SSL", "-X", "sasl.mechanism=SCRAM-SHA-512"]);
@@ -166,6 +166,21 @@ allow   User:bob   *     read       group     literal  billing
     sh("dohle acl revoke alice --producer --topic test- --prefix").ok();
     assert_eq!(sh("dohle acl list alice -o json").json(), json!([]));
     sh("dohle acl grant alice --producer --topic a --group b").assert_fails(2, "no operation applies to --group");
+}
+
+#[test]
+fn acls_that_may_not_have_the_intended_effect_get_a_note() {
+    let cluster = Cluster::start(1, &[]);
+    let note = |script: &str| shell(&cluster, 1, script).err;
+    shell(&cluster, 1, "dohle cluster secure").ok();
+    assert!(note("dohle acl grant '*' --operation read --topic t").contains("does not enforce ACLs"));
+    shell(&cluster, 1, "dohle cluster secure --enforce-acls --force; dohle user create User:bob").ok();
+    assert_eq!(note("dohle acl grant bob --operation read --topic '*'"), "");
+    assert!(note("dohle acl grant bbo --operation read --topic t").contains("has no User:bbo"));
+    assert!(note("dohle acl grant bob --operation read --topic 'test-*'").contains("use --prefix"));
+    assert!(note("dohle acl deny admin --operation read --topic t").contains("no effect on a super user"));
+    let quota = shell(&cluster, 1, "dohle quota set --user User:bob producer_byte_rate=1 -o json").json();
+    assert_eq!(quota["entity"]["user"], "bob");
 }
 
 #[test]

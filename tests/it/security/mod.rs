@@ -2,10 +2,14 @@
 mod acls;
 mod admin;
 mod apis;
+mod authorization;
 pub mod certificates;
 mod commands;
 mod conversion;
 mod peers;
 mod quotas;
+mod rollback;
+mod rotation;
 mod sasl;
+mod secrets;
 mod tls;

@@ -1,7 +1,7 @@
 //! Tests of SASL on the wire: the mechanisms, what a client may do before its login, and the end of a session.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -27,10 +27,12 @@ use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::admin::basic;
 use super::certificates::TestCa;
+use super::peers::Secret;
 use crate::cluster::free_address;
 use crate::kafka_api::wire::{WireClient, batch, framed, now, produce_request};
-use crate::process::{DOHLE, Server, TIMEOUT, http_get, http_text, poll_until};
+use crate::process::{DOHLE, Server, TIMEOUT, eventually, http_get, http_text, poll_until};
 
 const PASSWORD: &str = "correct horse";
 const ALL_PASSWORD_MECHANISMS: &str = "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512";
@@ -115,7 +117,7 @@ fn handshake_request(mechanism: &str) -> SaslHandshakeRequest {
     SaslHandshakeRequest { mechanism: mechanism.into() }
 }
 
-fn handshake(wire: &mut WireClient, version: i16, mechanism: &str) -> SaslHandshakeResponse {
+pub(super) fn handshake(wire: &mut WireClient, version: i16, mechanism: &str) -> SaslHandshakeResponse {
     wire.call(version, &handshake_request(mechanism))
 }
 
@@ -123,20 +125,25 @@ fn message(bytes: Vec<u8>) -> SaslAuthenticateRequest {
     SaslAuthenticateRequest { auth_bytes: bytes.into(), ..Default::default() }
 }
 
-fn authenticate(wire: &mut WireClient, bytes: Vec<u8>) -> SaslAuthenticateResponse {
+pub(super) fn authenticate(wire: &mut WireClient, bytes: Vec<u8>) -> SaslAuthenticateResponse {
     wire.call_latest(&message(bytes))
 }
 
-fn plain(user: &str, password: &str) -> Vec<u8> {
+pub(super) fn plain(user: &str, password: &str) -> Vec<u8> {
     format!("\0{user}\0{password}").into_bytes()
 }
 
-fn bearer(token: &str) -> Vec<u8> {
+pub(super) fn bearer(token: &str) -> Vec<u8> {
     format!("n,,\x01auth=Bearer {token}\x01\x01").into_bytes()
 }
 
 /// Sends the first SCRAM message, and returns the client with its final message.
-fn start_scram(wire: &mut WireClient, mechanism: ScramMechanism, user: &str, password: &str) -> (ScramClient, Vec<u8>) {
+pub(super) fn start_scram(
+    wire: &mut WireClient,
+    mechanism: ScramMechanism,
+    user: &str,
+    password: &str,
+) -> (ScramClient, Vec<u8>) {
     let mut client = ScramClient::new(mechanism, user, password, &[7; 16]);
     let challenge = authenticate(wire, client.first_message());
     let proof = client.final_message(&challenge.auth_bytes).unwrap();
@@ -276,6 +283,74 @@ fn the_salt_of_an_unknown_user_survives_a_restart_and_differs_between_clusters()
     assert_eq!(before, salt(&Node::start_in(node.data, &settings)));
 }
 
+/// Connects to `address` from the loopback address `127.0.0.<host>`.
+fn connect_from(host: u8, address: &str) -> TcpStream {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+    let stream = runtime.block_on(socket.connect(address.parse().unwrap())).unwrap().into_std().unwrap();
+    stream.set_nonblocking(false).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream
+}
+
+#[test]
+fn a_login_overtakes_a_flood_of_passwords_from_another_address() {
+    const FLOOD: usize = 24;
+    let secret = Secret::create();
+    let locked = format!("dohle.secret.file={}", secret.path.display());
+    let node = Node::start(&[ALL_PASSWORD_MECHANISMS, &locked, "connection.failed.authentication.delay.ms=0"]);
+    let over_http = format!("GET /metrics HTTP/1.1\r\nAuthorization: {}\r\n\r\n", basic("alice", "wrong"));
+    let over_sasl = framed(1, 2, &message(plain("alice", "wrong")));
+    for (address, login) in [(&node.sasl, &over_sasl[..]), (&node.admin, over_http.as_bytes())] {
+        let connect = |host| {
+            let mut stream = connect_from(host, address);
+            if *address == node.sasl {
+                let mut length = [0; 4];
+                stream.write_all(&framed(1, 1, &handshake_request("PLAIN"))).unwrap();
+                stream.read_exact(&mut length).unwrap();
+                stream.read_exact(&mut vec![0; u32::from_be_bytes(length) as usize]).unwrap();
+            }
+            stream
+        };
+        // On a slow machine, an attempt can time out, or the node can work through the flood before the login is sent.
+        eventually("a login is answered before half of the flood", || {
+            let (flood, user): (Vec<_>, _) = ((0..FLOOD).map(|_| connect(9)).collect(), connect(1));
+            flood.iter().for_each(|mut stream| stream.write_all(login).unwrap());
+            flood[0].peek(&mut [0]).unwrap(); // gives the node time to queue the rest of the flood
+            (&user).write_all(login).unwrap();
+            if user.peek(&mut [0]).unwrap_or(0) == 0 {
+                return Err(format!("{address} closed the connection"));
+            }
+            flood.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+            let answered = flood.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
+            if answered < FLOOD / 2 { Ok(()) } else { Err(format!("{address} answered {answered} others first")) }
+        });
+    }
+}
+
+#[test]
+fn an_unknown_user_has_the_iteration_count_of_most_users() {
+    let node = Node::start(&[]);
+    let announced = |mechanism| {
+        let challenge = authenticate(&mut node.connect(mechanism), b"n,,n=mallory,r=x".to_vec()).auth_bytes;
+        String::from_utf8_lossy(&challenge).split_once(",i=").unwrap().1.parse::<i32>().unwrap()
+    };
+    // Alice and Bob start with 4096 iterations.
+    for (name, iterations, expected) in [("carol", 8192, 4096), ("alice", 8192, 8192), ("carol", 4096, 4096)] {
+        let upsertion = ScramCredentialUpsertion {
+            name: name.into(),
+            mechanism: ScramMechanism::Sha256.code(),
+            iterations,
+            salt: Bytes::from_static(b"salt"),
+            salted_password: Bytes::from_static(b"unused"),
+            ..Default::default()
+        };
+        node.alter_users(&AlterUserScramCredentialsRequest { upsertions: vec![upsertion], ..Default::default() });
+        assert_eq!(SCRAM.map(|(mechanism, _)| announced(mechanism)), [expected, 4096], "{name} has {iterations}");
+    }
+}
+
 #[test]
 fn a_user_who_is_deleted_during_an_exchange_cannot_finish_it() {
     let node = Node::start(&[]);
@@ -356,13 +431,13 @@ fn signing_key(id: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[id; 32]).unwrap()
 }
 
-fn key_set(id: u8) -> String {
+pub(super) fn key_set(id: u8) -> String {
     let x = BASE64_URL_SAFE_NO_PAD.encode(signing_key(id).public_key());
     json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": id.to_string(), "x": x}]}).to_string()
 }
 
 /// Builds a token that expires after `lifetime_ms`, and that is too large for the other mechanisms.
-fn token(key_id: u8, lifetime_ms: i64) -> String {
+pub(super) fn token(key_id: u8, lifetime_ms: i64) -> String {
     let header = json!({"alg": "EdDSA", "kid": key_id.to_string()});
     let claims = json!({"sub": "alice", "exp": (now().0 + lifetime_ms) / 1000, "groups": "g".repeat(10_000)});
     let signed = [header, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
@@ -447,4 +522,21 @@ fn keys_are_downloaded_only_from_a_trusted_server_and_survive_its_failures() {
     *response.lock().unwrap() = ok(key_set(2));
     poll_until("the removed key is rejected", || is_accepted(&node, 1), |is_accepted| !is_accepted);
     assert!(is_accepted(&node, 2), "the new key should be in use");
+}
+
+#[test]
+fn a_quota_of_a_user_throttles_only_that_user() {
+    let node = Node::start(&[ALL_PASSWORD_MECHANISMS]);
+    let topic_id = node.create_topic();
+    let set_quota = "quota set --user alice producer_byte_rate=1 --admin".split(' ');
+    let output = Command::new(DOHLE).args(set_quota).arg(&node.admin).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let metrics = || http_text(&node.admin, "/metrics").unwrap().1;
+    poll_until("the quota applies", metrics, |text| text.contains("\ndohle_quotas 1\n"));
+    WireClient::connect(&node.open).produce(topic_id, 0, b"sent without a login");
+
+    // All connections have the same client id and address, so only the login tells them apart.
+    let request = produce_request(topic_id, 0, batch(&[0; 1_000]));
+    let is_throttled = |user| node.log_in(user).call_latest(&request).throttle_time_ms > 0;
+    assert_eq!(["bob", "alice", "bob"].map(is_throttled), [false, true, false]);
 }

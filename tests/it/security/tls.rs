@@ -8,12 +8,14 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dohle::metadata::users::ScramMechanism;
 use dohle::net::tls::client_config;
+use dohle::security::scram::ScramClient;
 use dohle::wire::header::ResponseHeader;
 use dohle::wire::messages::api_versions::ApiVersionsRequest;
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use dohle::wire::messages::sasl_authenticate::SaslAuthenticateRequest;
+use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
+use dohle::wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
 use dohle::wire::{ErrorCode, Message, Records, Request};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -37,7 +39,8 @@ struct Node {
     admin: String,
 }
 
-struct TlsClient(StreamOwned<ClientConnection, TcpStream>);
+/// A blocking Kafka client that uses TLS, and never retries.
+pub(super) struct TlsClient(pub StreamOwned<ClientConnection, TcpStream>);
 
 impl Setup {
     fn new() -> Self {
@@ -99,14 +102,14 @@ impl Node {
 }
 
 impl TlsClient {
-    fn connect(address: &str, config: &Arc<ClientConfig>) -> Self {
+    pub fn connect(address: &str, config: &Arc<ClientConfig>) -> Self {
         let socket = TcpStream::connect(address).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         socket.set_nodelay(true).unwrap();
         Self(StreamOwned::new(ClientConnection::new(config.clone(), "localhost".try_into().unwrap()).unwrap(), socket))
     }
 
-    fn call<R: Request>(&mut self, version: i16, request: &R) -> std::io::Result<R::Response> {
+    pub fn call<R: Request>(&mut self, version: i16, request: &R) -> std::io::Result<R::Response> {
         self.0.write_all(&framed(version, 1, request))?;
         let mut length = [0; 4];
         self.0.read_exact(&mut length)?;
@@ -114,6 +117,28 @@ impl TlsClient {
         self.0.read_exact(&mut frame)?;
         let (_, body) = ResponseHeader::decode(R::API, version, frame.into()).unwrap();
         Ok(R::Response::decode(version, body).unwrap())
+    }
+
+    /// Logs in with SCRAM-SHA-256, or re-authenticates. Returns the error code of the first step that fails.
+    pub fn log_in(&mut self, user: &str, password: &str) -> std::io::Result<ErrorCode> {
+        let handshake = self.call(1, &SaslHandshakeRequest { mechanism: "SCRAM-SHA-256".into() })?;
+        if handshake.error_code.is_error() {
+            return Ok(handshake.error_code);
+        }
+        let mut scram = ScramClient::new(ScramMechanism::Sha256, user, password, &[7; 16]);
+        let challenge = self.authenticate(scram.first_message())?;
+        Ok(self.authenticate(scram.final_message(&challenge.auth_bytes).unwrap())?.error_code)
+    }
+
+    pub fn authenticate(&mut self, message: Vec<u8>) -> std::io::Result<SaslAuthenticateResponse> {
+        self.call(1, &SaslAuthenticateRequest { auth_bytes: message.into(), ..Default::default() })
+    }
+
+    /// Returns the metadata of a topic, without creating it.
+    pub fn describe_topic(&mut self, name: &str) -> std::io::Result<MetadataResponseTopic> {
+        let topics = Some(vec![MetadataRequestTopic { name: Some(name.into()), ..Default::default() }]);
+        let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
+        Ok(self.call(12, &request)?.topics.remove(0))
     }
 
     fn is_served(&mut self) -> bool {
@@ -127,6 +152,11 @@ impl TlsClient {
         let describe = || self.call(12, &request).unwrap().topics.remove(0);
         poll_until("the topic exists", describe, |topic| topic.error_code == ErrorCode::None).topic_id
     }
+}
+
+/// Returns the configuration of a client that trusts the certificates in `pem`.
+pub(super) fn trusting(pem: &str) -> Arc<ClientConfig> {
+    client_config(&dohle::host::world(), &[("ssl.truststore.certificates".to_owned(), pem.to_owned())].into()).unwrap()
 }
 
 const KEY_STORE: &str = "ssl.keystore.location=broker.pem";
@@ -281,17 +311,21 @@ fn renewed_certificate_is_used_and_a_half_written_one_is_not() {
     let expiry = now + Duration::from_secs(5 * 86_400);
     let renewed = setup.ca.issue_with("broker", |params| params.not_after = expiry);
     std::fs::write(setup.path("broker.pem"), renewed.key_pem.clone() + &renewed.certificate_pem[..200]).unwrap();
-    // The admin port uses the same key store, and logs the same events.
-    while node.server.wait_for_event("tls.reload_failed")["listener"] != "SSL" {}
+    node.server.wait_for_event("tls.reload_failed");
     assert_eq!(presented(), original);
     assert!(node.metric(r#"dohle_tls_reload_failures_total{listener="SSL"}"#) >= Some(1));
 
     renewed.write(Path::new(&setup.path("broker.pem")));
-    while node.server.wait_for_event("tls.reloaded")["listener"] != "SSL" {}
+    node.server.wait_for_event("tls.reloaded");
     assert_eq!(presented(), renewed.certificate_der);
+    let mut admin = TlsClient::connect(&node.admin, &config).0;
+    admin.conn.complete_io(&mut admin.sock).unwrap();
+    assert_eq!(admin.conn.peer_certificates().unwrap()[0].to_vec(), renewed.certificate_der);
     assert!(established.is_served());
     assert_eq!(node.server.wait_for_event("tls.certificate_expiring")["days_left"], 4);
     assert_eq!(node.metric(r#"dohle_tls_certificate_expiry_seconds{listener="SSL"}"#), Some(expiry.unix_timestamp()));
+    let failures = node.server.log().iter().filter(|line| line.contains("tls.reload_failed")).count();
+    assert_eq!(failures, 1, "the admin port should share the listener's key store, and not load it again");
 }
 
 #[test]

@@ -45,6 +45,7 @@ use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::{ClusterIdentity, NodeId};
+use crate::base::limits::MAX_ADMIN_LOOKUP_BYTES;
 use crate::base::network::Network;
 use crate::broker::Broker;
 use crate::metadata::Image;
@@ -218,8 +219,9 @@ pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
     };
     let message = "the built-in protobuf descriptors should be valid";
     // Older tools support only the `v1alpha` reflection API.
-    let services = services.add_service(reflection().build_v1().expect(message));
-    let services = services.add_service(reflection().build_v1alpha().expect(message));
+    let v1 = reflection().build_v1().expect(message).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
+    let v1alpha = reflection().build_v1alpha().expect(message).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
+    let services = services.add_service(v1).add_service(v1alpha);
     let mark_stale = move |mut response: Response| {
         if !health.is_met(Condition::QuorumLeader) {
             response.headers_mut().insert(STALE_HEADER, HeaderValue::from_static("true"));

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::topics::upgrade_needed;
 use super::{AdminServices, AdminState, acls};
 use crate::base::ids::NodeId;
 use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, SECRET_RELOAD_INTERVAL, SECURITY_SURVEY_TIMEOUT};
@@ -109,8 +110,18 @@ impl AdminServices {
         Ok(survey)
     }
 
+    /// Returns the cluster's security stage. Fails before the upgrade that added the stages has been finalized, because
+    /// nodes of the older release cannot report their state.
+    fn conversion_stage(&self) -> Result<SecurityStage, Status> {
+        let image = self.image()?;
+        if image.cluster().feature_level < FeatureLevel::SECURITY {
+            return Err(upgrade_needed("the cluster's feature level is too low"));
+        }
+        Ok(image.security_stage())
+    }
+
     pub(super) async fn security_status(&self) -> Result<SecurityStatus, Status> {
-        let stage = self.image()?.security_stage();
+        let stage = self.conversion_stage()?;
         Ok(assess(stage, self.state()?.services.node, self.survey_security().await?))
     }
 
@@ -135,12 +146,7 @@ impl AdminServices {
         origin: &RecordOrigin,
     ) -> Result<SecurityStatus, Status> {
         let goal = SecurityStage::from_name(&goal).ok_or_else(|| Status::invalid_argument("unknown security stage"))?;
-        let (node, image) = (self.broker()?.node(), self.image()?);
-        if image.cluster().feature_level < FeatureLevel::SECURITY {
-            let hint = "upgrade all nodes, then run `dohle cluster upgrade finalize`";
-            return Err(Status::failed_precondition(format!("the cluster's feature level is too low\nhint: {hint}")));
-        }
-        let current = image.security_stage();
+        let (node, current) = (self.broker()?.node(), self.conversion_stage()?);
         let survey = self.survey_security().await?;
         let Some(next) = SecurityStage::from_code(current.code() + 1).filter(|next| *next <= goal) else {
             return Ok(assess(current, node, survey));
@@ -213,7 +219,8 @@ fn assess(stage: SecurityStage, responder: NodeId, survey: Survey) -> SecuritySt
     let find_problem = |(node, report): (&NodeId, &Result<NodeSecurityStatus, String>)| {
         let (reason, hint) = match (report, source) {
             (Err(error), _) => {
-                (error.clone(), Some(format!("start the node, or remove it with `dohle node remove {node}`")))
+                let hint = format!("start the node, or stop its process for good and run `dohle node remove {node}`");
+                (error.clone(), Some(hint))
             }
             (Ok(status), Some(source)) if status.secret_fingerprint != source.secret_fingerprint => {
                 let (from, to) = (&source.secret_file, &status.secret_file);
@@ -256,7 +263,7 @@ fn check_clients(next: SecurityStage, nodes: &[NodeSecurityStatus]) -> Result<()
     match next {
         SecurityStage::ClientTlsRequired if !clients.is_empty() => Err(format!(
             "clients have recently connected without TLS: {}\nhint: list them with `dohle cluster secure --status`, \
-             or add --force to cut them off",
+             which shows a client until a minute after it has left, or add --force to cut them off",
             clients.len()
         )),
         SecurityStage::Locked if lacks_acls => Err("clients have attempted operations that no ACL allows\nhint: \

@@ -352,3 +352,24 @@ fn rejections_keep_the_kafka_error_name_and_map_to_grpc_codes() {
     }
     assert_eq!(topics::to_created_topic(Reply::Done).expect_err("the reply should not match").code(), Code::Internal);
 }
+
+#[test]
+fn a_change_that_was_authorized_with_outdated_acls_asks_the_caller_to_retry() {
+    let status = topics::to_status(&Rejection { code: RejectionCode::StaleAcls, message: String::new() });
+    assert_eq!(status.code(), Code::Aborted);
+    assert!(status.message().ends_with("ACLs changed after it was authorized\nhint: try again"), "{status}");
+}
+
+#[test]
+fn a_collision_error_names_only_the_topic_whose_acls_were_checked() {
+    let created = MetadataRecord::TopicCreated { topic: TopicId(Uuid([8; 16])), name: "a.b_c".into() };
+    let image = apply_records(healthy_image(), vec![created]);
+    let message = |other: &str| {
+        let rejection = Rejection { code: RejectionCode::InvalidTopic, message: format!("collides with: {other}") };
+        let mut reply = Reply::CreatedTopics(vec![CreatedTopic { name: "a_b_c".into(), outcome: Err(rejection) }]);
+        topics::hide_collisions(&mut reply, &image, &Caller::local_operator());
+        topics::to_created_topic(reply).expect_err("the topic should collide").message().to_owned()
+    };
+    assert!(message("a.b_c").contains("a.b_c"), "a topic that the caller may describe should be named");
+    assert!(!message("a_b.c").contains("a_b.c"), "a topic that this node does not know should not be named");
+}

@@ -15,7 +15,7 @@ use crate::controller::{
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::record::RecordOrigin;
-use crate::metadata::topics::Topic as MetadataTopic;
+use crate::metadata::topics::{Topic as MetadataTopic, check_name};
 use crate::rpc::admin::topics_server::Topics;
 use crate::rpc::admin::{
     CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DescribeTopicRequest, ListTopicsRequest, Topic,
@@ -53,7 +53,8 @@ impl Topics for AdminServices {
             caller.require(&image, Operation::Create, ResourceType::Topic, &request.get_ref().name)?;
         }
         let origin = origin(&request, "Topics/Create");
-        let reply = self.submit(&create_command(request.into_inner())?, &origin).await?;
+        let mut reply = self.submit(&create_command(request.into_inner())?, &origin).await?;
+        hide_collisions(&mut reply, &*self.image()?, &caller);
         to_created_topic(reply).map(Response::new)
     }
 
@@ -121,6 +122,21 @@ pub(super) fn create_command(request: CreateTopicRequest) -> Result<Command, Sta
     Ok(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: request.validate_only }))
 }
 
+/// Removes the other topic's name from each collision error, unless the caller may describe that topic.
+pub(super) fn hide_collisions(reply: &mut Reply, image: &Image, caller: &Caller) {
+    let Reply::CreatedTopics(topics) = reply else { return };
+    let is_visible = |other: &MetadataTopic| caller.may(image, Operation::Describe, ResourceType::Topic, &other.name);
+    for topic in topics {
+        let Err(rejection) = &mut topic.outcome else { continue };
+        let is_collision = rejection.code == RejectionCode::InvalidTopic && check_name(&topic.name).is_ok();
+        // The controller may have seen another colliding topic than the one in `image`.
+        let other = image.topics().find_colliding(&topic.name).filter(|it| rejection.message.ends_with(&*it.name));
+        if is_collision && !other.is_some_and(is_visible) {
+            rejection.message = format!("Topic '{}' collides with an existing topic.", topic.name);
+        }
+    }
+}
+
 pub(super) fn to_created_topic(reply: Reply) -> Result<CreatedTopic, Status> {
     let Reply::CreatedTopics(topics) = reply else { return Err(unexpected_reply()) };
     let [topic] = <[_; 1]>::try_from(topics).map_err(|_| unexpected_reply())?;
@@ -156,7 +172,11 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
         RejectionCode::UnknownTopicOrPartition
         | RejectionCode::UnknownTopicId
         | RejectionCode::BrokerIdNotRegistered => Status::not_found(message),
-        RejectionCode::StaleAcls => Status::unavailable(message),
+        // `admin_auth` retries a request that fails with this code.
+        RejectionCode::StaleAcls => Status::aborted(
+            "the controller rejected the change, because the ACLs changed after it was authorized\nhint: try again",
+        ),
+        RejectionCode::UnsupportedVersion => upgrade_needed(&message),
         RejectionCode::TopicAlreadyExists => Status::already_exists(message),
         RejectionCode::InvalidTopic
         | RejectionCode::InvalidPartitions
@@ -166,6 +186,13 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
         | RejectionCode::InvalidRequest => Status::invalid_argument(message),
         _ => Status::failed_precondition(message),
     }
+}
+
+/// Returns the error for a request that needs a newer release or a higher feature level.
+pub(super) fn upgrade_needed(problem: &str) -> Status {
+    Status::failed_precondition(format!(
+        "{problem}\nhint: upgrade all nodes, then run `dohle cluster upgrade finalize`"
+    ))
 }
 
 /// Returns the error for a controller reply that does not match the command.

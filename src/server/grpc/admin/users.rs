@@ -13,6 +13,7 @@ use crate::metadata::record::RecordOrigin;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 use crate::rpc::admin::users_server::Users;
 use crate::rpc::admin::{ChangedUser, DeleteUserRequest, ListUsersRequest, ScramKeys, User, UserCredentials};
+use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Users for AdminServices {
@@ -26,6 +27,7 @@ impl Users for AdminServices {
 
     async fn create(&self, request: Request<UserCredentials>) -> Result<Response<ChangedUser>, Status> {
         let name = &request.get_ref().name;
+        self.authorize_user_change(&request, name)?;
         if self.image()?.users().contains(name) {
             let hint = "change the password with `dohle user set-password`";
             return Err(Status::already_exists(format!("user {} already exists\nhint: {hint}", name.escape_debug())));
@@ -35,6 +37,7 @@ impl Users for AdminServices {
     }
 
     async fn set_password(&self, request: Request<UserCredentials>) -> Result<Response<ChangedUser>, Status> {
+        self.authorize_user_change(&request, &request.get_ref().name)?;
         find_user(&*self.image()?, &request.get_ref().name)?;
         let origin = origin(&request, "Users/SetPassword");
         self.store_credentials(request.into_inner(), &origin).await.map(Response::new)
@@ -42,6 +45,7 @@ impl Users for AdminServices {
 
     async fn delete(&self, request: Request<DeleteUserRequest>) -> Result<Response<User>, Status> {
         let (image, name) = (self.image()?, &request.get_ref().name);
+        self.authorize_user_change(&request, name)?;
         let user = find_user(&image, name)?;
         let credentials = image.users().credentials(name).map(|(mechanism, _)| (mechanism, None)).collect();
         let command =
@@ -52,6 +56,15 @@ impl Users for AdminServices {
 }
 
 impl AdminServices {
+    fn authorize_user_change<T>(&self, request: &Request<T>, user: &str) -> Result<(), Status> {
+        let Caller { principal, is_local_operator, .. } = Caller::of(request)?;
+        if is_local_operator || self.security()?.may_alter_user(&principal, user) {
+            return Ok(());
+        }
+        let hint = "run the command on the node's machine, or as a user that `super.users` lists";
+        Err(Status::permission_denied(format!("only a super user may change a super user\nhint: {hint}")))
+    }
+
     async fn store_credentials(&self, user: UserCredentials, origin: &RecordOrigin) -> Result<ChangedUser, Status> {
         // With only one mechanism replaced, the old password would remain valid for the other.
         let UserCredentials { name, sha256: Some(sha256), sha512: Some(sha512) } = user else {

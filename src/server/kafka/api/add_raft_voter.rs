@@ -4,6 +4,7 @@
 //! metadata log. Kafka's tool sends the directory id that it finds on the new controller's machine.
 //!
 //! Errors:
+//! - INCONSISTENT_CLUSTER_ID if the request names another cluster.
 //! - DUPLICATE_VOTER if the node is already a voter; INVALID_REQUEST if it is unknown or lacks the controller role.
 //! - REQUEST_TIMED_OUT if the node is not a voter within `timeout_ms`. It may still become one later.
 
@@ -13,7 +14,7 @@ use crate::base::ids::{DirectoryId, NodeId};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::raft_voters::RaftVoter;
+use crate::server::kafka::request::raft_voters::{RaftVoter, check_cluster_id};
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 
@@ -26,6 +27,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: AddRaftVoterReq
 
 async fn add(context: &RequestContext, request: &AddRaftVoterRequest) -> Result<(), ApiError> {
     let authorized = context.authorize_strictly(Resource::Cluster)?;
+    check_cluster_id(context, request.cluster_id.as_deref())?;
     let voter = RaftVoter { node: NodeId(request.voter_id), directory: DirectoryId(request.voter_directory_id) };
     if voter.is_voter(context).await? {
         return Err(ApiError::new(ErrorCode::DuplicateVoter, ErrorCode::DuplicateVoter.message()));

@@ -13,9 +13,10 @@ use crate::controller::{AlterReassignments, Command, PartitionOutcome, Reassignm
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, check_topic_lengths, error_fields, group_by_topic};
 use crate::server::kafka::request::context::RequestContext;
+use crate::wire::ErrorCode;
 use crate::wire::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartitionResponse,
-    ReassignableTopicResponse,
+    ReassignableTopic, ReassignableTopicResponse,
 };
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
@@ -30,9 +31,21 @@ pub(crate) async fn handle(
         Ok(altered) => AlterPartitionReassignmentsResponse { responses: to_responses(altered), ..response },
         Err(error) => {
             let (error_code, error_message) = error_fields(Err(error));
-            AlterPartitionReassignmentsResponse { error_code, error_message, ..response }
+            let is_denied = error_code == ErrorCode::ClusterAuthorizationFailed;
+            let responses = if is_denied { request.topics.into_iter().map(deny).collect() } else { Vec::new() };
+            AlterPartitionReassignmentsResponse { error_code, error_message, responses, ..response }
         }
     }
+}
+
+/// Repeats a denial of the request for each partition of a topic, as Kafka does.
+fn deny(topic: ReassignableTopic) -> ReassignableTopicResponse {
+    let partitions = topic.partitions.iter().map(|partition| ReassignablePartitionResponse {
+        partition_index: partition.partition_index,
+        error_code: ErrorCode::ClusterAuthorizationFailed,
+        ..Default::default()
+    });
+    ReassignableTopicResponse { partitions: partitions.collect(), name: topic.name, ..Default::default() }
 }
 
 async fn alter(

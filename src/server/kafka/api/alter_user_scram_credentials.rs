@@ -3,7 +3,8 @@
 //!
 //! Errors (per user): UNACCEPTABLE_CREDENTIAL, with a message; UNSUPPORTED_SASL_MECHANISM; DUPLICATE_RESOURCE;
 //! RESOURCE_NOT_FOUND; POLICY_VIOLATION if a limit is reached; UNSUPPORTED_VERSION below feature level 4;
-//! REQUEST_TIMED_OUT if no controller is active.
+//! REQUEST_TIMED_OUT if no controller is active; CLUSTER_AUTHORIZATION_FAILED, also if the admin port is locked and
+//! another user changes a super user.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -44,6 +45,9 @@ pub(crate) async fn handle(
         is_permitted.then_some(authorized).ok_or_else(|| ApiError::new(ErrorCode::PolicyViolation, message))
     });
     let alterations = changes.iter().map(|(user, changes)| match &authorized {
+        Ok(_) if !context.listener_context().security.may_alter_user(context.client.principal(), user) => {
+            Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, "Only a super user may change a super user."))
+        }
         Ok(_) => to_alteration(user, changes),
         Err(error) => Err(error.clone()),
     });

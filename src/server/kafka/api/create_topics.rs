@@ -89,7 +89,9 @@ fn check_name_is_usable(topic: &CreatableTopic, duplicates: &BTreeSet<&Text>) ->
 /// Removes the other topic's name from a collision error, unless the client may describe that topic.
 fn hide_collision(view: &MetadataView, name: &str, error: ApiError) -> ApiError {
     let is_collision = error.code == ErrorCode::InvalidTopicException && check_name(name).is_ok();
-    if is_collision && view.access.is_enforced() && view.colliding_topic(name).is_none() {
+    // The controller may have seen another colliding topic than the one in `view`.
+    let is_visible = || view.colliding_topic(name).is_some_and(|other| error.message.ends_with(&*other.name));
+    if is_collision && view.access.is_enforced() && !is_visible() {
         ApiError::new(error.code, format!("Topic '{name}' collides with an existing topic."))
     } else {
         error

@@ -25,8 +25,10 @@ pub(crate) fn handle(
     let users = match context.authorize_one(Resource::Cluster) {
         Ok(authorized) => context.users(&authorized),
         Err(ApiError { code: error_code, message }) => {
-            let error_message = Some(message);
-            return DescribeUserScramCredentialsResponse { error_code, error_message, ..Default::default() };
+            // As in Kafka, each requested user gets a result with the error, but without the user's name.
+            let denied = DescribeUserScramCredentialsResult { error_code, ..Default::default() };
+            let (error_message, results) = (Some(message), vec![denied; request.users.map_or(0, |users| users.len())]);
+            return DescribeUserScramCredentialsResponse { error_code, error_message, results, ..Default::default() };
         }
     };
     let mut counts: BTreeMap<Text, usize> = BTreeMap::new();

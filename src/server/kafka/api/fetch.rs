@@ -16,7 +16,8 @@
 //!   (`broker/controller_client/metadata_feed.rs`). Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
 //! - NOT_LEADER_OR_FOLLOWER, with the leader (v12+) and its address (v16+). Briefly delayed if that leader may be dead.
 //! - FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, a diverging epoch (v12+), UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID.
-//! - CLUSTER_AUTHORIZATION_FAILED if the request has a replica id, because Dohle does not replicate with Fetch.
+//! - CLUSTER_AUTHORIZATION_FAILED if the request has a replica id, because Dohle does not replicate with Fetch. As in
+//!   Kafka, a client that lacks CLUSTER_ACTION gets TOPIC_AUTHORIZATION_FAILED instead.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -29,7 +30,7 @@ use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_PARKED;
 use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
-use crate::server::kafka::auth::{MetadataView, Operation, Permission};
+use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::fetch::{FetchParams, FetchPass, FetchSession, PartitionKey, SessionLease};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::partitions::LeaderHints;
@@ -52,6 +53,9 @@ const INITIAL_EPOCH: i32 = 0;
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Read);
 
 pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<ApiResponse, DisconnectReason> {
+    if request.replica_id >= 0 || request.replica_state.replica_id >= 0 {
+        return Ok(ApiResponse::Ready(context.encode(&reject_replica(&context, request))?));
+    }
     let mut fetch = match PendingFetch::open(&context, &request) {
         Ok(fetch) => fetch,
         Err(error_code) => {
@@ -71,6 +75,23 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
         complete_reads(&mut pass, &context).await;
         fetch.respond(&context, pass)
     })))
+}
+
+/// Fails a follower's request. Each partition gets an error, because versions before 7 have no top-level error.
+fn reject_replica(context: &RequestContext, request: FetchRequest) -> FetchResponse {
+    let permission = Permission::cluster(Operation::ClusterAction);
+    let (error_code, partition_error) = match context.authorize_one_with(permission, Resource::Cluster) {
+        Ok(_) => (ErrorCode::ClusterAuthorizationFailed, ErrorCode::ClusterAuthorizationFailed),
+        Err(_) => (ErrorCode::None, ErrorCode::TopicAuthorizationFailed),
+    };
+    let reject = |index| error_entry(PartitionIndex(index), partition_error, None);
+    let responses = request.topics.into_iter().map(|topic| FetchableTopicResponse {
+        partitions: topic.partitions.iter().map(|partition| reject(partition.partition)).collect(),
+        topic: topic.topic,
+        topic_id: topic.topic_id,
+        ..Default::default()
+    });
+    FetchResponse { error_code, responses: responses.collect(), ..Default::default() }
 }
 
 /// A fetch request in progress, with the session that holds its partitions.
@@ -95,9 +116,6 @@ enum SessionMode {
 
 impl PendingFetch {
     fn open(context: &RequestContext, request: &FetchRequest) -> Result<Self, ErrorCode> {
-        if request.replica_id >= 0 || request.replica_state.replica_id >= 0 {
-            return Err(ErrorCode::ClusterAuthorizationFailed);
-        }
         let (session, mode) = open_session(context, request)?;
         let bytes = |number: i32| usize::try_from(number).unwrap_or(0);
         let listener_context = context.listener_context();

@@ -47,11 +47,12 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: MetadataRequest
         create_missing(&context, &mut topics).await;
     }
     if request.include_topic_authorized_operations {
-        let found = topics.iter_mut().filter(|topic| !topic.error_code.is_error());
-        found.for_each(|topic| {
-            let name = topic.name.as_deref().unwrap_or_default();
-            topic.topic_authorized_operations = view.authorized_operations(Resource::Topic(name));
-        });
+        // As in Kafka, a topic need not exist for the client to learn what it may do with that name.
+        for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::TopicAuthorizationFailed) {
+            if let Some(name) = topic.name.as_deref().filter(|name| !name.is_empty()) {
+                topic.topic_authorized_operations = view.authorized_operations(Resource::Topic(name));
+            }
+        }
     }
     let brokers = context.endpoints(view.nodes());
     MetadataResponse {

@@ -16,7 +16,8 @@
 //! - Validation errors (`record/check.rs`), with the invalid records (v8+); sequence errors; NOT_ENOUGH_REPLICAS.
 //! - The transaction coordinator's errors, mapped to codes that the request version supports.
 //! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch whose transactional id is missing or not
-//!   authorized. With an authorizer, this fails all partitions of the request.
+//!   authorized. With an authorizer, this fails all partitions of the request. An authorizer also returns this error
+//!   for a non-transactional batch that has a transactional producer's id.
 //! - TOPIC_AUTHORIZATION_FAILED.
 
 use std::sync::Arc;
@@ -243,10 +244,14 @@ fn is_request_denied(context: &RequestContext, request: &ProduceRequest) -> bool
     transactional.is_some_and(|header| is_txn_denied(context, &header, request.transactional_id.as_ref()))
 }
 
-/// Returns whether the batch is transactional but the request's transactional id is missing or not authorized.
+/// Returns whether the batch would affect a transactional producer that the client may not act as.
 fn is_txn_denied(context: &RequestContext, batch: &BatchHeader, transactional_id: Option<&Text>) -> bool {
+    if !batch.attributes.is_transactional() {
+        // No coordinator verifies this batch, so a forged one could fence the producer or use up its sequence numbers.
+        return context.access().is_enforced() && batch.producer_id.is_transactional();
+    }
     let is_allowed = |id: &Text| context.authorize_one_with(TXN_WRITE, Resource::TransactionalId(id)).is_ok();
-    batch.attributes.is_transactional() && !transactional_id.is_some_and(is_allowed)
+    !transactional_id.is_some_and(is_allowed)
 }
 
 /// Parses the request's `acks`. An invalid value fails all of the request's partitions.

@@ -3,6 +3,7 @@
 //! Any broker forwards the request to the active controller. A spare node with the controller role replaces the voter.
 //!
 //! Errors:
+//! - INCONSISTENT_CLUSTER_ID if the request names another cluster.
 //! - VOTER_NOT_FOUND if the node is not a voter.
 //! - REQUEST_TIMED_OUT after 30 s if too few live controllers would remain. The voter is removed once there are enough.
 
@@ -12,7 +13,7 @@ use crate::base::ids::{DirectoryId, NodeId};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::raft_voters::RaftVoter;
+use crate::server::kafka::request::raft_voters::{RaftVoter, check_cluster_id};
 use crate::wire::ErrorCode;
 use crate::wire::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 
@@ -28,6 +29,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: RemoveRaftVoter
 
 async fn remove(context: &RequestContext, request: &RemoveRaftVoterRequest) -> Result<(), ApiError> {
     let authorized = context.authorize_strictly(Resource::Cluster)?;
+    check_cluster_id(context, request.cluster_id.as_deref())?;
     let voter = RaftVoter { node: NodeId(request.voter_id), directory: DirectoryId(request.voter_directory_id) };
     if !voter.is_voter(context).await? {
         return Err(ApiError::new(ErrorCode::VoterNotFound, ErrorCode::VoterNotFound.message()));

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::session::FetchSession;
 use crate::base::limits::FETCH_SESSION_EVICTION;
+use crate::base::mutants::Mutant;
 use crate::security::Principal;
 use crate::wire::ErrorCode;
 
@@ -73,7 +74,8 @@ impl SessionCache {
         now: Instant,
     ) -> Result<(FetchSession, SessionLease), ErrorCode> {
         let mut cache = self.lock();
-        let entry = cache.entries.get_mut(&id).filter(|entry| entry.owner == *owner);
+        let entry = cache.entries.get_mut(&id);
+        let entry = entry.filter(|entry| entry.owner == *owner || Mutant::FetchSessionOwnerIgnored.is_enabled());
         let entry = entry.ok_or(ErrorCode::FetchSessionIdNotFound)?;
         if entry.epoch != epoch || entry.session.is_none() {
             return Err(ErrorCode::InvalidFetchSessionEpoch);

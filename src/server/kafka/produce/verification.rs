@@ -4,6 +4,8 @@
 //! Verification blocks all later requests on the connection, so a producer's batches stay in order. Partitions remember
 //! verified transactions, so only the first batch pays this cost. With an authorizer, a connection's first
 //! transactional batch is verified too, even if its transaction is already open (`RequestContext::confirm_producer`).
+//! The partition learns nothing about a batch until then, because its producer id may be forged. If that check fails
+//! with a retriable error, `sequence_gaps.rs` keeps later batches from overtaking the rejected one.
 
 use std::sync::Arc;
 
@@ -31,6 +33,7 @@ struct UnverifiedAppend {
     index: usize,
     partition: Arc<Partition>,
     claim: TransactionClaim,
+    first_sequence: Sequence,
     /// The version of the Produce request.
     version: i16,
 }
@@ -50,11 +53,13 @@ impl UnverifiedAppends {
         id: &Text,
     ) {
         let (producer, epoch, version) = (batch.producer_id, batch.producer_epoch, context.version());
-        let is_new = partition.begin_verification(producer, epoch, Some(Sequence(batch.base_sequence))).is_some();
-        if is_new || !context.is_producer_confirmed(id, producer) {
+        let first_sequence = Sequence(batch.base_sequence);
+        if !context.is_producer_confirmed(id, producer)
+            || partition.begin_verification(producer, epoch, Some(first_sequence)).is_some()
+        {
             let add_partitions = version >= MIN_AUTO_ADD_VERSION;
             let claim = TransactionClaim { transactional_id: id.clone(), producer, epoch, add_partitions };
-            self.0.push(UnverifiedAppend { index, partition: Arc::clone(partition), claim, version });
+            self.0.push(UnverifiedAppend { index, partition: Arc::clone(partition), claim, first_sequence, version });
         }
     }
 
@@ -70,7 +75,12 @@ async fn verify(context: &RequestContext, appends: &[UnverifiedAppend]) -> Vec<(
     let Some(UnverifiedAppend { claim, .. }) = appends.first() else { return Vec::new() };
     let partitions: Vec<_> = appends.iter().map(|append| Arc::clone(&append.partition)).collect();
     let codes = match context.confirm_producer(&claim.transactional_id, claim.producer, claim.epoch).await {
-        Ok(()) => context.listener_context().raw_broker().verify_transaction(claim, &partitions).await,
+        Ok(()) => {
+            for append in appends {
+                append.partition.begin_verification(claim.producer, claim.epoch, Some(append.first_sequence));
+            }
+            context.listener_context().raw_broker().verify_transaction(claim, &partitions).await
+        }
         Err(code) => vec![code; partitions.len()],
     };
     let rejected = appends.iter().zip(codes).filter(|(_, code)| code.is_error());

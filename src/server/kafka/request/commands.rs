@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::api_error::ApiError;
 use super::context::{AclCheck, RequestContext};
 use crate::base::limits::{MAX_COMMAND_TIMEOUT, REAUTHORIZATION_TIMEOUT};
+use crate::base::mutants::Mutant;
 use crate::broker::SubmitError;
 use crate::controller::{Command, RejectionCode, Reply};
 use crate::metadata::record::RecordOrigin;
@@ -56,8 +57,9 @@ impl RequestContext {
             AclCheck::Started(version) => version,
             AclCheck::NotStarted | AclCheck::Stale => broker.image().acl_version(),
         };
+        let principal = if Mutant::PrincipalNotForwarded.is_enabled() { "" } else { self.client.principal().as_str() };
         let origin = RecordOrigin {
-            principal: self.client.principal().as_str().to_owned(),
+            principal: principal.to_owned(),
             api: self.header.api.name().to_owned(),
             client_id: self.client_id().to_owned(),
             record_count: 0,

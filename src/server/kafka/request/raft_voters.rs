@@ -14,6 +14,15 @@ use crate::rpc::controller::Member;
 use crate::server::kafka::auth::Authorized;
 use crate::wire::ErrorCode;
 
+/// Rejects a request that was meant for another cluster. The cluster id is optional.
+pub(crate) fn check_cluster_id(context: &RequestContext, requested: Option<&str>) -> Result<(), ApiError> {
+    let own = context.view().cluster().id.map(|id| id.to_string());
+    if requested.is_some_and(|requested| own.as_deref() != Some(requested)) {
+        return Err(ApiError::new(ErrorCode::InconsistentClusterId, ErrorCode::InconsistentClusterId.message()));
+    }
+    Ok(())
+}
+
 /// A controller as Kafka identifies it, by node id and directory id.
 #[derive(Clone, Copy)]
 pub(crate) struct RaftVoter {

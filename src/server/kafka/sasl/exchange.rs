@@ -172,7 +172,7 @@ impl Exchange {
         let listed = &self.logins.config.plain_users;
         let (exists, is_correct) = if listed.is_empty() {
             let image = self.context.raw_broker().image();
-            let verified = self.context.security.logins.verify_password(&image, user, password).await;
+            let verified = self.context.security.logins.verify_password(&image, self.from.ip(), user, password).await;
             (image.users().contains(user) && !self.context.security.is_rolled_back(&image), verified.is_some())
         } else {
             let expected = listed.get(user);
@@ -208,7 +208,7 @@ impl Exchange {
     /// fake is built in both cases, so that timing does not reveal whether the user exists.
     fn lookup(&self, mechanism: ScramMechanism, user: &str) -> (ScramCredential, bool) {
         let image = self.context.raw_broker().image();
-        let decoy = scram::decoy_credential(mechanism, &self.decoy_secret(&image), user);
+        let decoy = scram::decoy_credential(image.users(), mechanism, &self.decoy_secret(&image), user);
         let is_trusted = !self.context.security.is_rolled_back(&image);
         let credential = image.users().credential(user, mechanism).filter(|_| is_trusted);
         credential.map_or((decoy, false), |credential| (credential.clone(), true))

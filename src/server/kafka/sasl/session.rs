@@ -15,6 +15,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::exchange::{Exchange, Login, Step};
 use crate::base::limits::MIN_REAUTHENTICATION_INTERVAL;
+use crate::base::mutants::Mutant;
 use crate::security::Principal;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::metrics::LoginEvent;
@@ -63,7 +64,7 @@ impl SaslSession {
             return Err(DisconnectReason::LoginFailed);
         }
         let is_sasl = |api: i16| api == ApiKey::SaslHandshake.number() || api == ApiKey::SaslAuthenticate.number();
-        if self.has_expired() && !responses.apis().all(is_sasl) {
+        if self.has_expired() && !responses.apis().all(is_sasl) && !Mutant::ExpiredLoginAccepted.is_enabled() {
             context.metrics.logins.record(LoginEvent::Expired, &context.listener);
             return Err(DisconnectReason::SessionExpired(self.principal()));
         }

@@ -5,10 +5,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
+
+use crate::base::network::client_network;
 
 /// The handshakes in progress on all listeners. Clones share their state.
 #[derive(Clone, Default)]
@@ -33,11 +35,7 @@ pub(crate) struct HandshakeSlot {
 impl HandshakeSlots {
     /// Takes a slot, and evicts another handshake if more than `capacity` are then in progress.
     pub fn acquire(&self, address: IpAddr, capacity: usize) -> HandshakeSlot {
-        let address = match address.to_canonical() {
-            // One IPv6 host usually controls a whole /64 network.
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
-            address => address,
-        };
+        let address = client_network(address);
         let (sender, eviction) = oneshot::channel();
         let mut slots = self.lock();
         let id = slots.next_id;
