@@ -13,7 +13,7 @@ jobs:
   test:
     name: ${{ matrix.job }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 330
     strategy:
       fail-fast: false
       matrix:

@@ -172,9 +172,7 @@ fn two_nodes_share_an_id(hosts: &mut Hosts<'_>) -> Result<(), String> {
     })?;
     let (exited, survivor) = if hosts.all[1].exit_error().is_some() { (1, 2) } else { (2, 1) };
     let reason = hosts.all[exited].exit_error().unwrap_or_default();
-    // The wording depends on whether the node was rejected at registration, or replaced just after it.
-    let names_id = reason.contains("node 7") || reason.contains("node id 7");
-    match names_id && reason.contains(&hosts.address(survivor)) {
+    match reason.contains(&format!("node 7 is running at {}:9093; give this node", hosts.address(survivor))) {
         true => Ok(()),
         false => Err(format!("the exit error does not name the conflicting node: {reason}")),
     }

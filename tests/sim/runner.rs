@@ -31,6 +31,8 @@ enum Suite {
     Cluster,
     /// Complete nodes with clients that process records in transactions.
     Transactions,
+    /// Complete nodes with TLS, logins and changing ACLs. Even seeds start with an open cluster and lock it.
+    Security,
     /// Three Raft nodes without brokers, under crashes, network partitions and disk failures.
     Quorum,
     /// The formation of a new cluster. Each seed selects one crash or configuration scenario.
@@ -76,6 +78,8 @@ impl Suite {
         let run = AssertUnwindSafe(|| match self {
             Self::Cluster => cluster::run(seed, Workload::Records, trace),
             Self::Transactions => cluster::run(seed, Workload::Transactions, trace),
+            Self::Security if seed.is_multiple_of(2) => cluster::run(seed, Workload::Conversion, trace),
+            Self::Security => cluster::run(seed, Workload::Locked, trace),
             Self::Quorum => quorum::run(seed, defect, trace),
             Self::Bootstrap => bootstrap::run(seed, trace),
             Self::Accidents => accidents::run(seed, trace),
@@ -88,6 +92,7 @@ impl Suite {
         match self {
             Self::Cluster => cluster::COVERAGE,
             Self::Transactions => cluster::TXN_COVERAGE,
+            Self::Security => cluster::SECURITY_COVERAGE,
             Self::Quorum => quorum::COVERAGE,
             Self::Bootstrap => bootstrap::COVERAGE,
             Self::Accidents => accidents::COVERAGE,
@@ -98,6 +103,7 @@ impl Suite {
         match self {
             Self::Cluster => "--cluster",
             Self::Transactions => "--transactions",
+            Self::Security => "--security",
             Self::Quorum => "--quorum",
             Self::Bootstrap => "--bootstrap",
             Self::Accidents => "--accidents",
@@ -164,6 +170,7 @@ impl Action {
             match argument.as_str() {
                 "--cluster" => suite = Suite::Cluster,
                 "--transactions" => suite = Suite::Transactions,
+                "--security" => suite = Suite::Security,
                 "--quorum" => suite = Suite::Quorum,
                 "--bootstrap" => suite = Suite::Bootstrap,
                 "--accidents" => suite = Suite::Accidents,
@@ -384,6 +391,7 @@ fn run_default_sets() -> Vec<Failure> {
     let sets = [
         SeedSet::first(Suite::Cluster, 24, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
+        SeedSet::first(Suite::Security, 2, 0),
         SeedSet::first(Suite::Quorum, 2, 2),
         SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
         SeedSet::first(Suite::Accidents, 2 * accidents::COUNT, 1),
@@ -489,7 +497,7 @@ impl MutantSearch {
 }
 
 /// Returns the kind of simulation that is best at detecting the injected bug `mutant`. Raft bugs surface sooner when
-/// only the quorum is simulated, and transaction bugs need transactional clients.
+/// only the quorum is simulated, transaction bugs need transactional clients, and security bugs need a locked cluster.
 fn suite_for(mutant: Mutant) -> Suite {
     match mutant {
         Mutant::VoteNotSynced | Mutant::HalfSnapshotKept => Suite::Quorum,
@@ -509,6 +517,11 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::FixedRaftTimeouts
         | Mutant::StaleLeaderOutOfRange
         | Mutant::RolledBackMoveDeleted => Suite::Accidents,
+        Mutant::TopicIdNotAuthorized
+        | Mutant::DenyIgnored
+        | Mutant::FetchSessionOwnerIgnored
+        | Mutant::PrincipalNotForwarded
+        | Mutant::ExpiredLoginAccepted => Suite::Security,
         _ => Suite::Cluster,
     }
 }

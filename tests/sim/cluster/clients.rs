@@ -9,13 +9,14 @@ use dohle::client::{
 };
 use dohle::wire::Text;
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::sleep;
 
 use super::history::RecordId;
 use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
-use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, recreated_topic};
+use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, recreated_topic, security};
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
 
@@ -31,8 +32,19 @@ pub const OPTIONS: ProducerOptions =
     ProducerOptions { delivery_timeout: TIMEOUT, request_timeout: Duration::from_secs(5), batch_bytes: 16 * 1024 };
 
 pub fn client(machine: &Machine, name: &str) -> Client {
-    let bootstrap = NAMES.iter().map(|name| format!("{name}:{KAFKA_PORT}")).collect();
-    Client::new(ClientRuntime::from(&machine.boot_process()), bootstrap, name)
+    Client::new(ClientRuntime::from(&machine.boot_process()), bootstrap_addresses(), name)
+}
+
+/// Returns a client that logs in as `admin` if the cluster offers logins, and that uses plaintext otherwise.
+fn trusted_client(cluster: &Cluster, machine: &Machine, name: &str) -> Client {
+    if !cluster.security.offers_logins() {
+        return client(machine, name);
+    }
+    Client::new(security::admin_runtime(&machine.boot_process()), bootstrap_addresses(), name)
+}
+
+fn bootstrap_addresses() -> Vec<String> {
+    NAMES.iter().map(|name| format!("{name}:{KAFKA_PORT}")).collect()
 }
 
 fn start_offsets() -> impl Iterator<Item = (TopicPartition, Offset)> {
@@ -42,7 +54,7 @@ fn start_offsets() -> impl Iterator<Item = (TopicPartition, Offset)> {
 
 /// Creates the test topics and produces to them while faults are injected, and for a while after they are repaired.
 pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
-    let client = client(&machine, "writer");
+    let client = trusted_client(&cluster, &machine, "writer");
     if let Err(error) = create_topics(&cluster, &client).await {
         cluster.report_violation(format!("failed to create the topics: {error}"));
         return Ok(());
@@ -50,9 +62,14 @@ pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> t
     cluster.enter(Phase::Faults);
     let writers = (0..WRITERS).map(|writer| run_writer(&cluster, &client, writer, rng.fork()));
     let writers = writers.collect::<FuturesUnordered<_>>().collect::<Vec<()>>();
-    if cluster.workload == Workload::Transactions {
+    if cluster.workload != Workload::Records {
         cluster.recreated().is_done = true;
         writers.await;
+        if cluster.workload == Workload::Conversion {
+            // The plaintext producers have stopped. New ones log in on the same addresses.
+            let client = trusted_client(&cluster, &machine, "writer");
+            join_all((WRITERS..2 * WRITERS).map(|writer| run_writer(&cluster, &client, writer, rng.fork()))).await;
+        }
         return Ok(());
     }
     tokio::join!(
@@ -66,10 +83,11 @@ pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> t
 async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientError> {
     client.wait_for_brokers(NAMES.len(), TIMEOUT).await?;
     let other = match cluster.workload {
-        Workload::Records => (UNCLEAN, 1, Plan::unclean_configs()),
-        Workload::Transactions => (OUTPUT, OUTPUT_PARTITIONS, cluster.plan.topic_configs()),
+        Workload::Records => Some((UNCLEAN, 1, Plan::unclean_configs())),
+        Workload::Transactions => Some((OUTPUT, OUTPUT_PARTITIONS, cluster.plan.topic_configs())),
+        Workload::Locked | Workload::Conversion => None,
     };
-    for (name, partitions, configs) in [(TOPIC, PARTITIONS, cluster.plan.topic_configs()), other] {
+    for (name, partitions, configs) in [(TOPIC, PARTITIONS, cluster.plan.topic_configs())].into_iter().chain(other) {
         let (name, replication_factor) = (Text::from_static(name), NAMES.len() as i16);
         client.create_topic(&TopicSpec { name, partitions, replication_factor, configs }, TIMEOUT).await?;
     }
@@ -101,8 +119,13 @@ async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: Shared
     let producer = Producer::new(client, OPTIONS);
     let mut deliveries = FuturesUnordered::new();
     let mut sequence = 0;
-    let max_pause_ms = if cluster.workload == Workload::Transactions { 150 } else { 40 };
+    let max_pause_ms = if cluster.workload == Workload::Records { 40 } else { 150 };
+    let is_plaintext = !cluster.security.offers_logins();
     loop {
+        if is_plaintext && cluster.security.offers_logins() {
+            cluster.history().in_flight -= deliveries.len(); // these records may or may not be written
+            return;
+        }
         let is_writing = cluster.phase() <= Phase::Recovery;
         if cluster.phase() == Phase::Done || !is_writing && deliveries.is_empty() {
             return;
@@ -133,16 +156,17 @@ async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: Shared
 
 /// Consumes the topic from the start of the run, then rereads all of it with a new consumer at the end.
 pub async fn read(cluster: Arc<Cluster>, machine: Machine) -> turmoil::Result {
-    let client = client(&machine, "reader");
-    while cluster.phase() < Phase::Faults {
+    let awaits_logins = || cluster.workload.is_secured() && !cluster.security.offers_logins();
+    while cluster.phase() < Phase::Faults || awaits_logins() && cluster.phase() != Phase::Done {
         sleep(Duration::from_millis(50)).await;
     }
+    let client = trusted_client(&cluster, &machine, "reader");
     let read_topic = async {
         run_reader(&cluster, Consumer::assign(&client, start_offsets()), LIVE_READER).await;
         run_reader(&cluster, Consumer::assign(&client, start_offsets()), FINAL_READER).await;
     };
     match cluster.workload {
-        Workload::Records => read_topic.await,
+        Workload::Records | Workload::Locked | Workload::Conversion => read_topic.await,
         Workload::Transactions => drop(tokio::join!(read_topic, transactions::read(&cluster, &client))),
     }
     cluster.enter(Phase::Done);

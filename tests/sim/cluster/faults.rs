@@ -23,7 +23,7 @@ use turmoil::Sim;
 use super::fault_scripts;
 use super::monitor::{Monitor, host_of};
 use super::node::{AdminOp, NAMES};
-use super::{CLIENTS, Cluster, MIN_INSYNC, PARTITIONS};
+use super::{CLIENTS, Cluster, MIN_INSYNC, PARTITIONS, Workload};
 use crate::world::disk::DiskOp;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
@@ -159,6 +159,10 @@ const WEIGHTS: [(u64, FaultKind); 31] = [
     (2, FaultKind::SlowNetwork),
 ];
 
+/// The faults that delay handshakes, logins and ACL changes. They are more frequent in a secured cluster.
+const DELAYS: [FaultKind; 3] = [FaultKind::Freeze, FaultKind::SlowDisks, FaultKind::SlowNetwork];
+const SECURED_DELAY_PERCENT: u64 = 25;
+
 /// The ways in which a link can be faulty. Each is repaired independently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum LinkFault {
@@ -242,10 +246,20 @@ impl FaultInjector {
         self.pending.push((sim.elapsed() + Duration::from_secs(2), Action::Start(host)));
     }
 
+    /// Crashes a random machine in the next few milliseconds, while the nodes apply a new security stage.
+    pub fn crash_during_stage_change(&mut self, sim: &Sim<'_>) {
+        let host = self.rng.below(NAMES.len() as u64) as usize;
+        let crash_at = sim.elapsed() + Duration::from_millis(self.rng.below(15));
+        let start_at = crash_at + Duration::from_millis(self.rng.between(20, 400));
+        self.pending.extend([(crash_at, Action::CrashMachine(host)), (start_at, Action::Start(host))]);
+        *self.counts.entry("stage crashes").or_default() += 1;
+    }
+
     /// Starts a random fault and returns the extra time to wait before the next one.
     fn start_fault(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor) -> Duration {
         let host = self.rng.below(NAMES.len() as u64) as usize;
-        let kind = self.choose_kind();
+        let is_delay = cluster.workload.is_secured() && self.rng.chance(SECURED_DELAY_PERCENT);
+        let kind = if is_delay { *self.rng.pick(&DELAYS) } else { self.choose_kind() };
         let other = (host + 1 + self.rng.below(NAMES.len() as u64 - 1) as usize) % NAMES.len();
         let duration_ms = *self.rng.pick(&[self.rng.between(100, 1_000), self.rng.between(500, 8_000)]);
         self.log(sim, format_args!("{kind:?} {} ({}), for {duration_ms} ms", NAMES[host], NAMES[other]));
@@ -358,6 +372,8 @@ impl FaultInjector {
         match action {
             Action::Kill(host) => self.kill(sim, cluster, host),
             Action::CrashMachine(host) => self.crash_machine(sim, cluster, monitor, host),
+            // A converted node keeps its secret file and its stage on its disk. After a wipe it would need new flags.
+            Action::Wipe(host) if cluster.workload == Workload::Conversion => self.kill(sim, cluster, host),
             Action::Wipe(host) => self.wipe(sim, cluster, monitor, host),
             Action::Start(host) => {
                 self.kill(sim, cluster, host);

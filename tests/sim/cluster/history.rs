@@ -118,6 +118,11 @@ impl History {
         self.check_location(id, offset).map_err(|reason| format!("{reader}: {reason}"))
     }
 
+    /// Returns whether a record has been acknowledged or read.
+    pub fn contains(&self, id: RecordId) -> bool {
+        self.offsets.contains_key(&id)
+    }
+
     /// Returns the next offset that a reader will read from a partition.
     pub fn next(&self, reader: &str, partition: PartitionIndex) -> Offset {
         self.readers.get(reader).and_then(|progress| progress.next.get(&partition)).copied().unwrap_or_default()

@@ -9,6 +9,8 @@
 //! Kafka port. The checks inspect the clients' history (`history.rs`), the nodes' in-memory state (`monitor.rs`) and
 //! the logs on disk (`replicas.rs`). A consumer group (`members.rs`) also reads the topic, and `groups.rs` checks its
 //! coordinator's responses. Another topic is repeatedly created and deleted (`recreated_topic.rs`).
+//!
+//! Other workloads replace the group with transactions (`transactions/`) or with restricted users (`security/`).
 
 mod classic_member;
 mod clients;
@@ -24,6 +26,7 @@ mod plan;
 mod propagation;
 mod recreated_topic;
 mod replicas;
+mod security;
 mod transactions;
 
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -32,6 +35,7 @@ use std::time::Duration;
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::ClientError;
 use dohle::metadata::partitions::Partition as PartitionInfo;
+use dohle::metadata::security::SecurityStage;
 use turmoil::Sim;
 
 use crate::runner::{Coverage, Report, Stats, find_shortfall};
@@ -48,6 +52,8 @@ pub use plan::{GroupProtocol, Plan, Workload};
 use propagation::PropagationChecker;
 use recreated_topic::RecreatedTopic;
 use replicas::LogChecker;
+pub use security::COVERAGE as SECURITY_COVERAGE;
+use security::Security;
 use transactions::{CommitOrder, TxnChecker};
 
 const TOPIC: &str = "t";
@@ -64,16 +70,18 @@ const MAX_LATENCY: Duration = Duration::from_millis(5);
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 const FAULT_DURATION: Duration = Duration::from_secs(28);
-/// How long after fault injection starts the simulation crashes a partition leader, if no leader has changed yet.
-const LEADER_CRASH_AT: Duration = Duration::from_secs(22);
+/// The duration of fault injection in a secured cluster. It is shorter, because each second takes longer to simulate.
+const SECURED_FAULT_DURATION: Duration = Duration::from_secs(14);
+/// How long before fault injection ends the simulation crashes a partition leader, if no leader has changed yet.
+const LEADER_CRASH_BEFORE_END: Duration = Duration::from_secs(6);
 /// From this long after fault injection starts, the next node that is sent a transaction marker is killed. This forces
 /// the coordinator to retry the marker. It is the last fault, because a coordinator failover would resend the marker
 /// anyway.
 const MARKER_CRASH_AT: Duration = Duration::from_secs(27);
 /// The minimum time for which clients keep producing after all injected faults are repaired.
 const MIN_RECOVERY: Duration = Duration::from_secs(3);
-/// The names of the counters that measure the clients' progress.
-const WORKLOAD_COUNTERS: [&str; 3] = ["acknowledged", "offset commits", "committed transactions"];
+/// The names of the required counters that do not measure the clients' progress.
+const OTHER_COUNTERS: [&str; 3] = ["leader changes", "simulated seconds", "group generations"];
 /// The longest time for which clients may make no progress after the faults have healed.
 const MAX_STALL: Duration = Duration::from_secs(15);
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,6 +109,7 @@ pub struct Cluster {
     pub workload: Workload,
     pub plan: Plan,
     pub trace: Trace,
+    security: Security,
     phase: Mutex<(Phase, Duration)>,
     history: Mutex<History>,
     recreated: Mutex<RecreatedTopic>,
@@ -123,6 +132,7 @@ impl Cluster {
             group: Mutex::new(GroupChecker::new(plan.group_protocol)),
             plan,
             trace: trace.clone(),
+            security: Security::new(workload),
             phase: Mutex::new((Phase::Bootstrap, Duration::ZERO)),
             history: Mutex::default(),
             recreated: Mutex::default(),
@@ -276,6 +286,9 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
         Workload::Transactions => {
             sim.client(CLIENTS[2], transactions::process(Arc::clone(&cluster), machine, group_rng))
         }
+        Workload::Locked | Workload::Conversion => {
+            sim.client(CLIENTS[2], security::run(Arc::clone(&cluster), machine, group_rng))
+        }
     }
     let mut driver = Driver {
         cluster: Arc::clone(&cluster),
@@ -288,10 +301,14 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
         rng: rng.fork(),
         next_log_check: Duration::ZERO,
         is_marker_crash_done: false,
+        stage: SecurityStage::Open,
         progress: None,
     };
     driver.drive(&mut sim);
-    driver.report(&sim)
+    let report = driver.report(&sim);
+    // A node writes to each TLS connection that it drops. That would panic if the whole simulation were dropped.
+    NAMES.into_iter().for_each(|name| sim.crash(name));
+    report
 }
 
 /// Steps the simulation, injects faults and checks the invariants.
@@ -306,6 +323,8 @@ struct Driver {
     rng: SharedRng,
     next_log_check: Duration,
     is_marker_crash_done: bool,
+    /// The security stage at the previous step of fault injection.
+    stage: SecurityStage,
     /// Detects clients that stall after the faults are repaired. Holds a message that says which client counter is
     /// still below its required minimum, and the time at which that message last changed.
     progress: Option<(String, Duration)>,
@@ -361,8 +380,9 @@ impl Driver {
         let coverage = match self.cluster.workload {
             Workload::Records => COVERAGE,
             Workload::Transactions => TXN_COVERAGE,
+            Workload::Locked | Workload::Conversion => SECURITY_COVERAGE,
         };
-        let minimums = coverage.min_per_run.iter().filter(|(name, _)| WORKLOAD_COUNTERS.contains(name));
+        let minimums = coverage.min_per_run.iter().filter(|(name, _)| !OTHER_COUNTERS.contains(name));
         let Some(shortfall) = find_shortfall(minimums, &self.counters(sim)) else {
             return self.cluster.enter_at(Phase::Draining, sim.elapsed());
         };
@@ -403,7 +423,12 @@ impl Driver {
         let start = sim.elapsed() - elapsed;
         let trace = self.cluster.trace.with_source("faults");
         let faults = self.faults.get_or_insert_with(|| FaultInjector::new(self.rng.fork(), trace, start));
-        if elapsed == LEADER_CRASH_AT && self.monitor.leader_changes() == 0 {
+        let duration = if self.cluster.workload.is_secured() { SECURED_FAULT_DURATION } else { FAULT_DURATION };
+        let stage = self.monitor.newest().security_stage();
+        if std::mem::replace(&mut self.stage, stage) < stage && self.cluster.workload == Workload::Conversion {
+            faults.crash_during_stage_change(sim);
+        }
+        if elapsed == duration - LEADER_CRASH_BEFORE_END && self.monitor.leader_changes() == 0 {
             faults.crash_leader(sim, &self.cluster, &mut self.monitor);
         }
         if elapsed >= MARKER_CRASH_AT
@@ -413,7 +438,7 @@ impl Driver {
             self.is_marker_crash_done = true;
             faults.crash_and_restart(sim, &self.cluster, &mut self.monitor, host);
         }
-        if elapsed < FAULT_DURATION {
+        if elapsed < duration {
             return faults.step(sim, &self.cluster, &mut self.monitor);
         }
         faults.heal(sim, &self.cluster, &mut self.monitor);
@@ -483,10 +508,15 @@ impl Driver {
                 return Some(format!("the replicas of partition {index} have not caught up: {replicas:?}"));
             }
         }
-        let has_group = self.cluster.workload == Workload::Records || self.cluster.plan.uses_group;
+        let has_group = match self.cluster.workload {
+            Workload::Records => true,
+            Workload::Transactions => self.cluster.plan.uses_group,
+            Workload::Locked | Workload::Conversion => false,
+        };
         let group = || self.cluster.group().convergence_blocker(&self.ends()).filter(|_| has_group);
         let output = || match self.cluster.workload {
             Workload::Records => self.unclean_topic_blocker(),
+            Workload::Locked | Workload::Conversion => None,
             Workload::Transactions => {
                 let open = || transactions::convergence_blocker(&self.cluster.hosts, self.monitor.newest());
                 let unprocessed = || self.cluster.outcomes().convergence_blocker(&self.ends());
@@ -547,9 +577,11 @@ impl Driver {
     }
 
     fn report(self, sim: &Sim<'_>) -> Report {
+        let mut violations = self.cluster.violations();
+        violations
+            .extend(self.cluster.security.model().check(&self.cluster.history()).into_iter().take(MAX_VIOLATIONS));
         let counters = self.counters(sim);
         let history = self.cluster.history();
-        let mut violations = self.cluster.violations();
         let outcomes = self.cluster.outcomes();
         if violations.is_empty() {
             violations.extend(history.missing(clients::FINAL_READER));
@@ -579,6 +611,7 @@ impl Driver {
             ("aborted transactions", outcomes.aborted),
         ];
         let counts = self.faults.iter().flat_map(|faults| faults.counts.iter().map(|(name, count)| (*name, *count)));
-        counters.into_iter().chain(counts).map(|(name, count)| (name.to_owned(), count)).collect()
+        let security = self.cluster.security.model().counts.clone();
+        counters.into_iter().chain(counts).chain(security).map(|(name, count)| (name.to_owned(), count)).collect()
     }
 }

@@ -19,12 +19,13 @@ use dohle::node::RunningNode;
 use dohle::quorum::{Controller, SetOnce};
 use tokio::sync::{Notify, mpsc};
 
-use super::{Cluster, Plan, TOPIC};
+use super::{Cluster, Plan, TOPIC, security};
 use crate::world::Machine;
 
 pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 pub const KAFKA_PORT: u16 = 9092;
-const PEER_PORT: u16 = 9093;
+pub const PEER_PORT: u16 = 9093;
+pub const ADMIN_PORT: u16 = 9094;
 
 /// A simulated machine that runs a node, with the state of its current process.
 pub struct NodeHost {
@@ -135,8 +136,9 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     };
     let trace = cluster.trace.with_source(host.name);
     trace.event("process started");
-    let world = host.machine.boot_process();
-    let result = Box::pin(run_node(host, &cluster.plan, &world, &stop)).await;
+    let world =
+        if cluster.workload.is_secured() { host.machine.boot_tls_process() } else { host.machine.boot_process() };
+    let result = Box::pin(run_node(&cluster, index, &world, &stop)).await;
     trace.event(format_args!("process exited: {result:?}"));
     let may_fail = {
         let mut process = host.process();
@@ -152,8 +154,10 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     pending().await
 }
 
-async fn run_node(host: &NodeHost, plan: &Plan, world: &World, stop: &Notify) -> Result<(), String> {
-    let config = config(host.name, plan);
+async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify) -> Result<(), String> {
+    let host = &cluster.hosts[index];
+    let security_flags = security::prepare_node(world, cluster.workload).map_err(|error| error.to_string())?;
+    let config = config(host.name, &cluster.plan, security_flags);
     let starting = RunningNode::start(world, &config);
     let node = tokio::select! {
         biased;
@@ -175,6 +179,7 @@ async fn run_node(host: &NodeHost, plan: &Plan, world: &World, stop: &Notify) ->
         biased;
         reason = node.failed() => Err(reason),
         () = submit_admin_ops(&broker, receiver) => unreachable!("the admin operation loop never returns"),
+        () = security::accompany(cluster, index, world, &node) => unreachable!("the security task never returns"),
         () = stop.notified() => {
             // Keep the handle for the checks, because the node still appends and responds while it hands over
             // leadership.
@@ -199,13 +204,14 @@ const MAX_QUEUED_OPS: usize = 8;
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds a node's configuration from the flags that the command line would pass.
-fn config(name: &str, plan: &Plan) -> NodeConfig {
+fn config(name: &str, plan: &Plan, security_flags: Vec<RawSetting>) -> NodeConfig {
     let seeds = NAMES.map(|name| format!("{name}:{PEER_PORT}")).join(",");
     let mut flags = vec![
         RawSetting::flag("--data-dir", "/data"),
         RawSetting::flag("--seeds", &seeds),
         RawSetting::flag("--advertise", &format!("{name}:{KAFKA_PORT}")),
     ];
+    flags.extend(security_flags);
     // Use short intervals, so that silent followers leave the ISR and logs are compacted within a run. Use two log
     // directories, so that a disk failure affects only one of them.
     for setting in ["replica.lag.time.max.ms=3000", "log.cleaner.backoff.ms=700", "log.dirs=/data/log/a,/data/log/b"] {

@@ -12,6 +12,16 @@ pub enum Workload {
     Records,
     /// Clients produce records, process them in transactions, and read the results.
     Transactions,
+    /// The cluster is locked. Clients log in, and attempt operations while ACLs and passwords change.
+    Locked,
+    /// Like `Locked`, but the cluster starts open and is locked during the run.
+    Conversion,
+}
+
+impl Workload {
+    pub fn is_secured(self) -> bool {
+        matches!(self, Self::Locked | Self::Conversion)
+    }
 }
 
 /// The rebalance protocol that the group's members use.

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use dohle::base::World;
-use dohle::base::executor::FailureSignal;
+use dohle::base::executor::{FailureSignal, LocalTaskFactory};
+use tokio::sync::mpsc;
 
 use disk::SimDisk;
 use pause::Gate;
@@ -80,6 +81,17 @@ impl Machine {
     /// Creates the simulated disk handle, network, clock and executor for a new process on this machine. The previous
     /// process loses access to the disk.
     pub fn boot_process(&self) -> World {
+        self.boot(None)
+    }
+
+    /// Like [`Self::boot_process`], for a node that accepts TLS. Such a node creates reactors at its first handshakes,
+    /// from tasks outside the host's `LocalSet`. This function must be called inside the `LocalSet`.
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn boot_tls_process(&self) -> World {
+        self.boot(Some(process::start_spawner()))
+    }
+
+    fn boot(&self, spawner: Option<mpsc::Sender<LocalTaskFactory>>) -> World {
         let disk = Arc::new(self.disk.new_process_handle());
         self.gate.open();
         World {
@@ -97,6 +109,7 @@ impl Machine {
                 stall_rng: self.stall_rng.clone(),
                 sync_latency_ms: Arc::clone(&self.sync_latency_ms),
                 failure: FailureSignal::default(),
+                spawner,
             }),
             clock: Arc::new(process::SimClock { offset_ms: Arc::clone(&self.clock_offset_ms) }),
             entropy: Arc::new(process::SimEntropy::new(self.rng.fork())),

@@ -25,6 +25,19 @@ pub struct SimExecutor {
     pub stall_rng: Option<Arc<SharedRng>>,
     pub sync_latency_ms: Arc<AtomicU64>,
     pub failure: FailureSignal,
+    /// Starts the reactors, if they may be created outside the host's `LocalSet`. See [`start_spawner`].
+    pub spawner: Option<mpsc::Sender<LocalTaskFactory>>,
+}
+
+/// Starts a task that spawns other tasks in the current `LocalSet`, on behalf of code that runs outside it.
+pub fn start_spawner() -> mpsc::Sender<LocalTaskFactory> {
+    let (sender, mut receiver) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
+    spawn_local(async move {
+        while let Some(make) = receiver.recv().await {
+            spawn_local(make());
+        }
+    });
+    sender
 }
 
 impl Executor for SimExecutor {
@@ -49,16 +62,20 @@ impl Executor for SimExecutor {
         1
     }
 
-    /// Creates a single-threaded executor on the simulated host. Must be called inside the host's `LocalSet`. The
-    /// executor receives tasks over a channel, so that code outside the `LocalSet` can also spawn them.
+    /// Creates a single-threaded executor on the simulated host. Without a `spawner`, this must be called inside the
+    /// host's `LocalSet`. The executor receives tasks over a channel, so that code outside it can also spawn them.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
         let (tasks, mut receiver) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
         let (gate, failure) = (self.gate.clone(), self.failure.clone());
-        spawn_local(async move {
+        let run = async move {
             while let Some(make) = receiver.recv().await {
                 spawn_local(gate.wrap(Box::pin(failure.catch_panic(name, async move { make().await }))));
             }
-        });
+        };
+        match &self.spawner {
+            Some(spawner) => assert!(spawner.try_send(Box::new(|| Box::pin(run))).is_ok(), "the spawner has stopped"),
+            None => drop(spawn_local(run)),
+        }
         Arc::new(LocalReactor(tasks))
     }
 
