@@ -35,6 +35,19 @@ pub fn split(input: &[u8], separator: [u8; 4]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
+const FIELD_SEPARATOR: [u8; 4] = *b"#FLD";
+
+/// Returns the first fields of a fuzz input. Missing fields are empty.
+pub fn fields<const N: usize>(input: &[u8]) -> [&[u8]; N] {
+    let mut fields = split(input, FIELD_SEPARATOR);
+    std::array::from_fn(|_| fields.next().unwrap_or_default())
+}
+
+/// Builds a fuzz input from the byte that selects a check, and the fields for that check.
+pub fn join_fields(selector: u8, fields: &[&[u8]]) -> Vec<u8> {
+    [vec![selector], fields.join(&FIELD_SEPARATOR[..])].concat()
+}
+
 /// Computes the CRC-32C of the bytes after the four-byte checksum field at `position`, and stores it in that field.
 pub fn repair_crc(bytes: &mut [u8], position: usize) {
     if let Some((field, rest)) = bytes.get_mut(position..).and_then(<[u8]>::split_first_chunk_mut) {
