@@ -25,6 +25,7 @@ write_tarball() {
     install -D -t "$staging/$name" "$staging/dohle"
     install -m 644 -t "$staging/$name" README.md LICENSE "$licenses" "$std_licenses" \
         deploy/dohle.service deploy/package/server.properties
+    install -D -m 644 -t "$staging/$name/monitoring" deploy/monitoring/*
     install_docs "$staging/$name"
     tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner -czf "$staging/$tarball" "$name"
 }
@@ -35,10 +36,18 @@ write_deb() {
     install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/dohle.service
     install -D -m 644 -t "$root/usr/share/doc/dohle" README.md "$std_licenses"
     install_docs "$root/usr/share/doc/dohle"
+    install -D -m 644 -t "$root/usr/share/dohle/monitoring" deploy/monitoring/*
     # Minimal installations delete everything in /usr/share/doc except files with this name.
     cat LICENSE "$licenses" >"$root/usr/share/doc/dohle/copyright"
     install -D -m 644 -t "$root/etc/dohle" deploy/package/server.properties
     install -D -m 644 deploy/package/needrestart.conf "$root/etc/needrestart/conf.d/dohle.conf"
+
+    "$staging/dohle" man "$root/usr/share/man/man1" >/dev/null
+    gzip -9n "$root"/usr/share/man/man1/*.1
+    mkdir -p "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
+    "$staging/dohle" completions bash >"$root/usr/share/bash-completion/completions/dohle"
+    "$staging/dohle" completions zsh >"$root/usr/share/zsh/vendor-completions/_dohle"
+    "$staging/dohle" completions fish >"$root/usr/share/fish/vendor_completions.d/dohle.fish"
 
     install -D -t "$root/DEBIAN" deploy/package/{postinst,prerm,postrm}
     find "$root/etc" -type f -printf '/etc/%P\n' | sort >"$root/DEBIAN/conffiles"

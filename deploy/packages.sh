@@ -29,6 +29,18 @@ install_packages() {
     "${install[@]}" "${missing[@]}" || "${install[@]}" "${missing[@]/#libclang*/libclang-dev}"
 }
 
+# Installs a server of which only the programs are needed. Debian starts and enables the service of a new package, so
+# this stops and disables it again. A server that was already installed is left as it is.
+install_without_service() {
+    if command -v "$1" >/dev/null; then return; fi
+    install_packages "$1"
+    is_installed "$1" || return 0
+    local sudo=()
+    [ "$(id -u)" -eq 0 ] || sudo=(sudo)
+    "${sudo[@]}" invoke-rc.d --quiet "$1" stop || echo "warning: failed to stop the $1 service" >&2
+    "${sudo[@]}" update-rc.d "$1" disable || echo "warning: failed to disable the $1 service" >&2
+}
+
 is_installed() {
     dpkg-query -W -f='${Status}' "$1" 2>/dev/null | grep -q 'ok installed'
 }

@@ -29,6 +29,8 @@ run_all() {
         command -v dockerd >/dev/null || packages+=(docker.io)
         command -v docker-compose >/dev/null || packages+=(docker-compose)
     fi
+    source deploy/packages.sh
+    install_without_service prometheus # evaluates the dashboard's queries and the alert rules
     source deploy/setup.sh
     fetch_clients &
     cargo build --bins --tests
