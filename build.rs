@@ -79,9 +79,13 @@ fn with_admin_json(builder: Builder) -> Builder {
         .type_attribute(".dohle.admin.v1", "#[derive(serde::Serialize)]")
         .type_attribute(".dohle.admin.v1.Event.kind", "#[serde(rename_all = \"snake_case\")]")
         .field_attribute(".dohle.admin.v1.BackupChunk.data", "#[serde(skip)]")
+        .field_attribute(".dohle.admin.v1.TopicRecord", "#[serde(skip)]")
+        .field_attribute(".dohle.admin.v1.RecordHeader", "#[serde(skip)]")
         .field_attribute(".dohle.admin.v1.ScramKeys", "#[serde(skip)]")
         // Without a leading dot, prost applies the attribute only to the `kind` field, not to its oneof variants.
         .field_attribute("dohle.admin.v1.Event.kind", "#[serde(flatten)]")
+        .field_attribute(".dohle.admin.v1.GroupDetails.summary", "#[serde(flatten)]")
+        .field_attribute(".dohle.admin.v1.TransactionDetails.summary", "#[serde(flatten)]")
         .field_attribute(".dohle.admin.v1.Node.state", NODE_STATE)
         .field_attribute(".dohle.admin.v1.NodeChanged.before", NODE_STATE)
         .field_attribute(".dohle.admin.v1.NodeChanged.after", NODE_STATE)

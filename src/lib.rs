@@ -16,7 +16,7 @@
 //! | 2 | `metadata` | The metadata image and the records that change it |
 //! | 3 | `controller`, `replica`, `coordinator` | Pure state machines |
 //! | 4 | `host`, `log`, `net` | The real operating system, partition logs and peer connections |
-//! | 5 | `partition`, `quorum`, `client` | One replica, the Raft quorum, and a Kafka client for the command line |
+//! | 5 | `partition`, `quorum`, `client` | One replica, the Raft quorum, and a Kafka client for tools and admin RPCs |
 //! | 6 | `replication` | Record streams between leaders and followers |
 //! | 7 | `broker` | Registration, the partition table, log directories and coordinator shards |
 //! | 8 | `server` | The Kafka, gRPC and HTTP servers |

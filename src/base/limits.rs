@@ -452,6 +452,23 @@ pub(crate) const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
 pub(crate) const MAX_GROUP_PATTERNS: usize = 16;
 pub(crate) const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
 
+/// Maximum length of each string in a group event, such as a client's reason for leaving. Java clients truncate their
+/// reasons to about the same length.
+pub(crate) const MAX_GROUP_EVENT_TEXT_BYTES: usize = 255;
+
+/// The number of recent events that a broker keeps of each group. This covers a few rebalances and fits on a screen.
+pub(crate) const MAX_EVENTS_PER_GROUP: usize = 20;
+
+/// Maximum memory for the recent events of all groups on a broker. Clients can create any number of groups.
+pub(crate) const MAX_GROUP_HISTORY_BYTES: usize = 16 * 1024 * 1024;
+
+/// A broker logs at most this many group events per interval, so that clients cannot flood its log.
+pub(crate) const MAX_LOGGED_GROUP_EVENTS: usize = 200;
+pub(crate) const GROUP_EVENT_LOG_INTERVAL_MS: u64 = 10_000;
+
+/// Maximum number of members that `dohle explain group` lists. A large group may be waiting for thousands.
+pub(crate) const MAX_EXPLAINED_MEMBERS: usize = 10;
+
 /// Maximum number of member ids per group that have been assigned but not yet used to join.
 pub(crate) const MAX_PENDING_GROUP_MEMBERS: usize = 10_000;
 
@@ -520,6 +537,24 @@ pub(crate) const MAX_PRODUCER_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 /// The built-in consumer's fetch size limits, in bytes: one per broker and one per partition.
 pub(crate) const MAX_CONSUMER_FETCH_BYTES: i32 = 4 * 1024 * 1024;
 pub(crate) const MAX_CONSUMER_PARTITION_BYTES: i32 = 1024 * 1024;
+
+/// The size of one batch after a console command has decompressed it. A reader holds one such batch at a time.
+pub(crate) const MAX_READER_BATCH_BYTES: usize = 32 * 1024 * 1024;
+/// The records that a console command prints and commits at once. A chunk ends with the record that reaches a limit.
+/// The limits keep the encoding of a gRPC message short, because it happens on Raft's thread.
+pub(crate) const MAX_READER_CHUNK_RECORDS: usize = 2_000;
+pub(crate) const MAX_READER_CHUNK_BYTES: usize = 256 * 1024;
+/// `Records/Consume` calls on one node. Each holds a decompressed batch, and a fetch response from each broker.
+pub(crate) const MAX_RECORD_READERS: usize = 16;
+/// The size of one `Records/Produce` call. It leaves room for a record of twice the default `max.message.bytes`.
+pub(crate) const MAX_ADMIN_PRODUCE_BYTES: usize = 2 * 1024 * 1024;
+pub(crate) const MAX_ADMIN_PRODUCE_RECORDS: usize = 4_000;
+/// `Records/Produce` calls in progress on one node, and producers that the node keeps for further calls.
+pub(crate) const MAX_ADMIN_PRODUCE_CALLS: usize = 16;
+/// The delivery timeout of such a call. With one request that is still in flight, it fits in `ADMIN_REQUEST_TIMEOUT`.
+pub(crate) const ADMIN_PRODUCE_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a node reuses a caller's producer, so that frequent calls do not each use up a producer id.
+pub(crate) const ADMIN_PRODUCER_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Fetched chunks that the built-in consumer buffers for its caller. Fetching pauses at this limit.
 pub(crate) const MAX_CONSUMER_CHUNKS: usize = 64;
@@ -594,6 +629,23 @@ pub(crate) const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
 pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long a node waits for a leader's log sizes. A frozen broker delays `dohle topic list` by this much.
+pub(crate) const LOG_STATS_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Partitions that a leader measures before it lets other tasks run, which takes about a millisecond.
+pub(crate) const LOG_STATS_PARTITIONS_PER_YIELD: usize = 1_024;
+/// Requests for log sizes that an admin port serves at once. Each holds about 200 bytes for each partition.
+pub(crate) const MAX_LOG_STATS_READERS: usize = 16;
+/// The time for each of the two steps of trimming a topic, planning and deleting. Both fit in one relayed operation.
+pub(crate) const TRIM_STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Keys in one request of the `Configs` service. Each is looked up on the thread that also runs Raft.
+pub(crate) const MAX_ADMIN_CONFIG_KEYS: usize = 100;
+/// How long a command waits for settings that it can do without. `dohle config explain` must work without a cluster.
+pub(crate) const CONFIG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long an admin command waits for one node in `--admin` before it also tries the next. A frozen node delays the
+/// command by this much, and a node that is only slow can still be selected.
+pub(crate) const ADMIN_FAILOVER_DELAY: Duration = Duration::from_millis(500);
+
 /// Admin connections that are in their handshake, or have not authenticated to a locked port. Each holds less than
 /// 1 MiB. A further connection closes the oldest one from the address that has the most.
 pub(crate) const MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS: usize = 128;
@@ -625,6 +677,24 @@ pub(crate) const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
 pub(crate) const MAX_ADMIN_BODIES_PER_USER: usize = 4;
 /// The size of a gRPC health or reflection request, which names one service or symbol. Health checks need no login.
 pub(crate) const MAX_ADMIN_LOOKUP_BYTES: usize = 1024;
+/// Kafka connections that a broker serves for admin callers, in total and for one caller address. A request uses a few
+/// per broker. They do not count against `max.connections`, so an operator can still inspect a broker that is full.
+pub(crate) const MAX_RELAYED_CONNECTIONS: usize = 1_024;
+pub(crate) const MAX_RELAYED_CONNECTIONS_PER_ADDRESS: usize = 256;
+/// The size of the header that opens such a connection, and of the reply. It fits the longest principal.
+pub(crate) const MAX_RELAY_HEADER_BYTES: usize = 4 * MAX_SECURITY_NAME_BYTES;
+/// Group and transaction requests that an admin port runs at once, because each holds the brokers' responses in memory.
+/// Further ones wait.
+pub(crate) const MAX_RELAYED_OPERATIONS: usize = 16;
+/// How long such a request may wait and run. It is below `ADMIN_REQUEST_TIMEOUT`, so that the caller gets the error.
+pub(crate) const RELAYED_OPERATION_TIMEOUT: Duration = Duration::from_secs(14);
+/// The groups or topics that one such request may name, and the length of an id for which it suggests a similar one.
+pub(crate) const MAX_RELAYED_NAMES: usize = 1_000;
+pub(crate) const MAX_SUGGESTED_ID_BYTES: usize = 256;
+/// How long such a request spends on each lookup for a group's lag. What it has not found by then is shown as unknown.
+pub(crate) const LAG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long it retries a step while coordinators or partition leaders are changing.
+pub(crate) const RELAY_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum time between two log lines about failed admin logins, so that an attacker cannot flood the log.
 pub(crate) const ADMIN_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a SASL response that the client accepts. SCRAM messages have a few hundred bytes.
@@ -657,6 +727,12 @@ pub(crate) const UNKNOWN_KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(60)
 /// Limits on client-controlled data in a metrics scrape: the number of committed offsets and the group id length.
 pub(crate) const MAX_METRIC_OFFSETS: usize = 100_000;
 pub(crate) const MAX_METRIC_LABEL_BYTES: usize = 255;
+/// How long a scrape waits for the end offsets of other brokers. Prometheus abandons a scrape after 10 s by default.
+pub(crate) const METRIC_END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long later scrapes reuse those end offsets, so that frequent scrapes put little load on other brokers.
+pub(crate) const METRIC_END_OFFSETS_MAX_AGE: Duration = Duration::from_secs(2);
+/// The minimum period of a metric that is a rate or an average. A shorter one would mostly measure the scrape itself.
+pub(crate) const MIN_METRIC_WINDOW: Duration = Duration::from_secs(10);
 
 /// A rebalance plan considers the sizes of only the largest partitions, up to this many.
 pub(crate) const MAX_REBALANCE_SIZES: usize = 10_000;

@@ -23,7 +23,7 @@ use super::storage::wiped_replicas::warn_about_wiped;
 use crate::base::World;
 use crate::base::executor::{Reactor, Worker};
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
+    BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
 };
 use crate::base::limits::{LEADER_TRANSFER_TIMEOUT, MAX_DIRECTORY_WAIT, METADATA_BROKER_WAIT, PRODUCER_IDS_TIMEOUT};
 use crate::config::ResolvedConfig;
@@ -91,6 +91,10 @@ impl Broker {
         self.0.link.cluster().id
     }
 
+    pub(crate) fn cluster_identity(&self) -> ClusterIdentity {
+        self.0.link.cluster()
+    }
+
     /// Returns the leader side of replication, which serves the gRPC calls of followers.
     pub(crate) fn leading(&self) -> Arc<ReplicationLeader> {
         Arc::clone(&self.0.leading)
@@ -103,6 +107,11 @@ impl Broker {
 
     pub fn world(&self) -> &World {
         &self.0.context.world
+    }
+
+    /// Returns all threads that serve clients.
+    pub(crate) fn reactors(&self) -> Vec<Arc<dyn Reactor>> {
+        self.0.context.reactors()
     }
 
     /// Returns one of the threads that serve clients, chosen round-robin.

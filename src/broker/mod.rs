@@ -24,6 +24,7 @@ mod handle;
 mod transactions;
 
 pub use controller_client::link::{ControllerLink, SubmitError};
+pub(crate) use coordinators::GroupReport;
 pub use coordinators::{CONSUMER_OFFSETS, HostedCoordinator, InternalTopic, Shard, TRANSACTION_STATE};
 pub use handle::{Broker, EpochWriter, JoinInfo};
 pub use lifecycle::{BrokerIdentity, RunningBroker};

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use clap::ValueEnum;
 
+use super::colour::{self, Colours};
 use crate::config::report;
 
 /// The warning that `server` and `bench` print if they were compiled at opt-level 0.
@@ -36,12 +37,18 @@ pub(super) struct Console {
     pub(super) err: Box<dyn Write>,
     /// Returns the hint for an error that has none of its own.
     pub(super) default_hint: fn() -> String,
+    pub(super) colours: Colours,
 }
 
 impl Console {
     /// Writes `text` to stdout. Ignores errors, such as the broken pipe in `dohle config list | head`.
     pub(super) fn print(&mut self, text: &str) {
         drop(self.out.write_all(text.as_bytes()).and_then(|()| self.out.flush()));
+    }
+
+    /// Writes a command's result to stdout. On a terminal, its tables are coloured.
+    pub(super) fn print_report(&mut self, text: &str) {
+        if self.colours.out { self.print(&colour::paint_tables(text)) } else { self.print(text) }
     }
 
     /// Writes one line of streaming output to stdout. Fails if the reader has closed the pipe.
@@ -60,7 +67,8 @@ impl Console {
     }
 
     pub(super) fn eprintln(&mut self, text: &str) {
-        drop(writeln!(self.err, "{text}"));
+        let painted = self.colours.err.then(|| colour::paint_labels(text));
+        drop(writeln!(self.err, "{}", painted.as_deref().unwrap_or(text)));
     }
 }
 
@@ -92,8 +100,13 @@ impl TextTable {
 
     /// Appends a row. Empty cells are shown as `-`, so that scripts can split lines on whitespace.
     pub(super) fn push<const N: usize>(&mut self, cells: [String; N]) {
+        self.push_cells(cells);
+    }
+
+    /// Like `push`, for tables whose columns depend on the command's flags.
+    pub(super) fn push_cells(&mut self, cells: impl IntoIterator<Item = String>) {
         let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
-        self.rows.push(cells.map(or_dash).to_vec());
+        self.rows.push(cells.into_iter().map(or_dash).collect());
     }
 
     /// Formats the table, ending every line with a newline.

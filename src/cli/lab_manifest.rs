@@ -51,7 +51,7 @@ impl LabManifest {
         world.disk.rename(&temp_path, &self.dir.join(MANIFEST_FILE))
     }
 
-    /// Finds the running lab that has a node at address `admin`, or the only running lab if `admin` is `None`.
+    /// Finds the running lab that has a node in the address list `admin`, or the only running lab if that is `None`.
     pub(super) fn find(world: &World, admin: Option<&str>) -> Result<Self, String> {
         let temp_dir = host::temp_dir();
         let entries = world.disk.list(&temp_dir).map_err(|error| format!("{}: {error}", temp_dir.display()))?;
@@ -59,7 +59,9 @@ impl LabManifest {
         let dirs = entries.into_iter().filter(|entry| is_lab(&entry.name)).map(|entry| temp_dir.join(entry.name));
         let labs = dirs.filter_map(|dir| Self::read(world, &dir).ok());
         let labs = labs.filter(|lab| host::is_running(lab.process));
-        let is_match = |lab: &Self| admin.is_none_or(|admin| lab.nodes.iter().any(|node| node.admin == admin));
+        let is_listed =
+            |node: &ManifestNode| admin.is_some_and(|list| list.split(',').any(|it| it.trim() == node.admin));
+        let is_match = |lab: &Self| admin.is_none() || lab.nodes.iter().any(is_listed);
         let mut labs: Vec<Self> = labs.filter(is_match).collect();
         match (labs.pop(), labs.first()) {
             (Some(lab), None) => Ok(lab),

@@ -8,11 +8,14 @@
 
 mod admin;
 mod bench;
+mod colour;
 mod config;
 mod console;
 mod credentials;
+mod kafka_tools;
 mod lab;
 mod lab_manifest;
+mod manual;
 mod secret;
 mod server;
 
@@ -22,6 +25,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::host;
+use colour::Colours;
 use console::{Console, Exit, Output};
 
 /// A Kafka-compatible broker cluster in one binary.
@@ -41,7 +45,7 @@ const EXAMPLES: &str = "Examples:
   dohle server --seeds a:9093,b:9093,c:9093     # Run one node of a three-node cluster
   dohle lab                                     # Start a local test cluster and inject failures
   dohle bench --records 16 --record-bytes 1000  # Benchmark the cluster at localhost:9092
-  dohle cluster status                          # Show the cluster's nodes and health
+  dohle status                                  # Show the cluster's nodes and health
   dohle topic create orders --partitions 6      # Create a topic
   dohle config check server.properties          # Validate a configuration file
   dohle config explain log.retention.hours      # Describe a configuration key and show where it is set";
@@ -59,10 +63,16 @@ enum CliCommand {
     Bench(bench::BenchArguments),
     #[command(flatten)]
     Admin(admin::AdminCommand),
-    /// List, explain and validate configuration
+    /// Show, change, explain and validate configuration
     Config(config::ConfigArgs),
     /// Create and rotate the secret file that the nodes of a secure cluster share
     Secret(secret::SecretArgs),
+    /// Print a script that completes commands and flags in a shell
+    Completions(manual::CompletionsArgs),
+    /// Write a man page for each command to a directory
+    Man(manual::ManArgs),
+    /// Install kafka-topics and Kafka's other command names as links to this binary
+    KafkaTools(kafka_tools::links::KafkaToolsArgs),
 }
 
 impl From<Exit> for ExitCode {
@@ -73,7 +83,12 @@ impl From<Exit> for ExitCode {
 
 /// Parses the process arguments, runs the selected command and returns its exit code.
 pub fn main() -> ExitCode {
-    let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()), default_hint: help_hint };
+    let colours = Colours { out: host::stdout_has_colour(), err: host::stderr_has_colour() };
+    let mut console =
+        Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()), default_hint: help_hint, colours };
+    if let Some(exit) = kafka_tools::run_if_selected(&mut console) {
+        return exit.into();
+    }
     let cli = match Cli::try_parse_from(host::arguments()) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() => {
@@ -92,6 +107,9 @@ pub fn main() -> ExitCode {
         CliCommand::Busy(args) => lab::run_busy(&args, &mut console),
         CliCommand::Bench(args) => bench::run(&args, &host::world(), &mut console),
         CliCommand::Admin(command) => admin::run(command, &host::world(), &mut console),
+        CliCommand::KafkaTools(args) => kafka_tools::links::run(&args, &mut console),
+        CliCommand::Completions(args) => manual::print_completions(&args, Cli::command(), &mut console),
+        CliCommand::Man(args) => manual::write_man_pages(&args, Cli::command(), &host::world(), &mut console),
         CliCommand::Secret(args) => secret::run(&args, &host::world(), &mut console),
         CliCommand::Config(args) => config::run(args, &host::world(), &mut console),
     };

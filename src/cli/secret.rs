@@ -42,7 +42,13 @@ enum SecretCommand {
         new_ca: bool,
     },
     /// Remove all but the newest peer secret from a file, once every node has loaded that secret
-    Retire(FileArg),
+    Retire {
+        #[command(flatten)]
+        file: FileArg,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
     /// Print the certificate that clients must trust, in PEM format
     Ca(FileArg),
     /// Print the client settings that log in as `admin` with its first password
@@ -72,7 +78,11 @@ pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Ex
             rotate(world, file, false),
             "Copy the file to every node. Once all of them have loaded it, run `dohle secret retire`.",
         ),
-        SecretCommand::Retire(FileArg { file }) => (retire(world, file), "Copy the file to every node."),
+        SecretCommand::Retire { file: FileArg { file }, yes } => {
+            let question = format!("Remove the old peer secrets from {}?", file.display());
+            let confirmed = console.confirm(&question, *yes).map_err(|error| error.message);
+            (confirmed.and_then(|()| retire(world, file)), "Copy the file to every node.")
+        }
     };
     let secret = match result {
         Ok(secret) => secret,

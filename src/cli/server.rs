@@ -113,7 +113,7 @@ impl ServerArgs {
 
     fn log_format(&self) -> LogFormat {
         match self.log {
-            LogFormatArg::Text => LogFormat::Text { colours: host::is_terminal() },
+            LogFormatArg::Text => LogFormat::Text { colours: host::stderr_has_colour() },
             LogFormatArg::Json => LogFormat::Json,
         }
     }

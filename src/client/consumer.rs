@@ -7,7 +7,8 @@
 //! A partition's records are returned in offset order, without duplicates. Fetching pauses while the caller does not
 //! take the fetched records.
 //!
-//! Fetch sessions, follower fetching, compressed batches and `read_committed` are not supported.
+//! Fetch sessions and follower fetching are not supported. Compressed batches and `read_committed` need a
+//! `TopicReader`, which fetches through this consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -50,30 +51,72 @@ pub struct FetchedRecords {
     pub high_watermark: Offset,
 }
 
+/// The form in which a consumer returns one partition's part of a fetch response.
+pub(super) trait Fetched: Sized + Send + 'static {
+    /// Decodes the response to a fetch at offset `from`.
+    fn decode(partition: &TopicPartition, from: Offset, part: &PartitionData) -> Result<Self, ClientError>;
+
+    /// Returns the offset to fetch next.
+    fn next_offset(&self) -> Offset;
+
+    /// Returns whether there is nothing to pass to the caller.
+    fn is_empty(&self) -> bool;
+}
+
+impl Fetched for FetchedRecords {
+    fn decode(partition: &TopicPartition, from: Offset, part: &PartitionData) -> Result<Self, ClientError> {
+        decode_records(partition, from, part)
+    }
+
+    fn next_offset(&self) -> Offset {
+        self.next
+    }
+
+    fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+}
+
 /// A consumer of manually assigned partitions. Dropping it stops the fetching.
-pub struct Consumer {
-    fetched: mpsc::Receiver<Result<FetchedRecords, ClientError>>,
+pub struct Consumer<T = FetchedRecords> {
+    fetched: mpsc::Receiver<Result<T, ClientError>>,
     _fetcher: Task,
 }
 
 impl Consumer {
     pub fn assign(cluster: &KafkaCluster, from: impl IntoIterator<Item = (TopicPartition, Offset)>) -> Self {
-        let (out, fetched) = mpsc::channel(MAX_CONSUMER_CHUNKS);
-        let fetcher = Fetcher::new(cluster.clone(), from.into_iter().collect(), out);
+        Self::start(cluster, from.into_iter().collect(), false, MAX_CONSUMER_CHUNKS)
+    }
+}
+
+impl<T> Consumer<T> {
+    /// Starts to fetch. Fetching pauses while `capacity` results wait for the caller.
+    pub(super) fn start(
+        cluster: &KafkaCluster,
+        from: BTreeMap<TopicPartition, Offset>,
+        is_read_committed: bool,
+        capacity: usize,
+    ) -> Self
+    where
+        T: Fetched,
+    {
+        let (out, fetched) = mpsc::channel(capacity);
+        let fetcher = Fetcher::new(cluster.clone(), from, is_read_committed, out);
         Self { fetched, _fetcher: cluster.runtime().executor.spawn("client.consumer", Box::pin(fetcher.run())) }
     }
 
     /// Returns the next records from any partition. If a partition returns an error, the consumer stops reading that
     /// partition. Returns `ClientError::Closed` when no partitions are left.
-    pub async fn next(&mut self) -> Result<FetchedRecords, ClientError> {
+    pub async fn next(&mut self) -> Result<T, ClientError> {
         self.fetched.recv().await.unwrap_or(Err(ClientError::Closed))
     }
 }
 
-struct Fetcher {
+struct Fetcher<T> {
     cluster: KafkaCluster,
+    is_read_committed: bool,
     positions: BTreeMap<TopicPartition, FetchPosition>,
-    out: mpsc::Sender<Result<FetchedRecords, ClientError>>,
+    out: mpsc::Sender<Result<T, ClientError>>,
     pool: ConnectionPool,
     events: FuturesUnordered<BoxFuture<'static, FetcherEvent>>,
     is_refreshing: bool,
@@ -95,15 +138,17 @@ enum FetcherEvent {
     Response { node: NodeId, partitions: Vec<TopicPartition>, result: Result<FetchResponse, ClientError> },
 }
 
-impl Fetcher {
+impl<T: Fetched> Fetcher<T> {
     fn new(
         cluster: KafkaCluster,
         from: BTreeMap<TopicPartition, Offset>,
-        out: mpsc::Sender<Result<FetchedRecords, ClientError>>,
+        is_read_committed: bool,
+        out: mpsc::Sender<Result<T, ClientError>>,
     ) -> Self {
         let position = |next| FetchPosition { next, is_in_flight: false, failures: 0, retry_at: None };
         Self {
             cluster,
+            is_read_committed,
             positions: from.into_iter().map(|(partition, next)| (partition, position(next))).collect(),
             out,
             pool: ConnectionPool::default(),
@@ -208,7 +253,8 @@ impl Fetcher {
             topics.last_mut().expect("the Fetch request should have a topic entry").partitions.push(part);
         }
         let max_wait_ms = MAX_FETCH_WAIT.as_millis() as i32;
-        FetchRequest { max_wait_ms, min_bytes: 1, max_bytes: MAX_CONSUMER_FETCH_BYTES, topics, ..Default::default() }
+        let (max_bytes, isolation_level) = (MAX_CONSUMER_FETCH_BYTES, i8::from(self.is_read_committed));
+        FetchRequest { max_wait_ms, min_bytes: 1, max_bytes, isolation_level, topics, ..Default::default() }
     }
 
     async fn on_response(
@@ -227,8 +273,8 @@ impl Fetcher {
             match outcome {
                 Ok(fetched) => {
                     position.failures = 0;
-                    position.next = fetched.next;
-                    if !fetched.records.is_empty() {
+                    position.next = fetched.next_offset();
+                    if !fetched.is_empty() {
                         let _ = self.out.send(Ok(fetched)).await; // if the consumer is gone, `run` exits
                     }
                 }
@@ -246,7 +292,7 @@ impl Fetcher {
     }
 
     /// Extracts one partition's records from a fetch response.
-    fn extract(&self, partition: &TopicPartition, response: &FetchResponse) -> Result<FetchedRecords, ClientError> {
+    fn extract(&self, partition: &TopicPartition, response: &FetchResponse) -> Result<T, ClientError> {
         if response.error_code.is_error() {
             return Err(ClientError::rejected("Fetch", response.error_code, None));
         }
@@ -265,7 +311,7 @@ impl Fetcher {
             return Err(partition_error(partition, part.error_code));
         }
         let from = self.positions.get(partition).map_or(Offset(0), |position| position.next);
-        decode_records(partition, from, part)
+        T::decode(partition, from, part)
     }
 
     fn refresh(&mut self) {
@@ -314,7 +360,7 @@ fn decode_records(
 }
 
 /// Splits off the next complete batch, if any.
-fn next_batch(bytes: &mut Bytes) -> Result<Option<Batch>, RecordError> {
+pub(super) fn next_batch(bytes: &mut Bytes) -> Result<Option<Batch>, RecordError> {
     match Batch::split_from(bytes) {
         Ok(batch) => Ok(Some(batch)),
         Err(RecordError::Truncated { .. }) => Ok(None),

@@ -91,6 +91,11 @@ impl KafkaCluster {
 }
 
 impl Coordinator {
+    /// Returns the connection, for requests that have no method here.
+    pub fn connection(&self) -> &BrokerConnection {
+        &self.0
+    }
+
     pub fn address(&self) -> &str {
         self.0.address()
     }
@@ -102,10 +107,11 @@ impl Coordinator {
         Ok(response.groups.into_iter().map(|group| group.group_id).collect())
     }
 
-    /// Describes all of this coordinator's groups.
-    pub async fn groups(&self) -> Result<Vec<GroupView>, ClientError> {
-        let mut groups = Vec::new();
-        for ids in self.group_ids().await?.chunks(MAX_DESCRIBE_GROUPS) {
+    /// Describes those of this coordinator's groups whose ids pass `filter`.
+    pub async fn groups_where(&self, filter: impl Fn(&Text) -> bool) -> Result<Vec<GroupView>, ClientError> {
+        let (mut groups, mut selected) = (Vec::new(), self.group_ids().await?);
+        selected.retain(filter);
+        for ids in selected.chunks(MAX_DESCRIBE_GROUPS) {
             groups.extend(self.describe(ids).await?);
         }
         Ok(groups)

@@ -1,5 +1,5 @@
-//! A small Kafka client, used by `dohle lab`, the benchmarks, the CLI's group and transaction commands, and simulation
-//! tests. The server does not use it.
+//! A small Kafka client, used by `dohle lab`, the benchmarks and simulation tests, and by the admin services, which
+//! reach the brokers through their peer ports.
 //!
 //! ```text
 //!   Producer ──┐                      ┌── Connection ⇢ broker 1
@@ -18,8 +18,11 @@
 //!
 //! A `Coordinator` describes groups and transactions, changes committed offsets, and aborts transactions.
 //!
-//! The client has no group membership, transactional producer, compression, metrics or partitioner (the caller picks
-//! the partition). Backoff has no jitter, because there are few clients and runs must be repeatable.
+//! The console commands use a `RecordWriter`, which adds Java's partitioner to the producer, and a `TopicReader`, which
+//! adds decompression, `read_committed` and group membership to the consumer.
+//!
+//! The client has no transactional producer or metrics. Backoff has no jitter, because there are few clients and runs
+//! must be repeatable.
 
 mod error;
 pub use error::ClientError;
@@ -41,12 +44,26 @@ mod pool;
 
 mod producer;
 pub use producer::{Delivery, Producer, ProducerOptions};
+pub(crate) use producer::{NewRecord, WriteSettings};
+
+mod writer;
+pub(crate) use writer::{JAVA_BATCH_BYTES, RecordWriter};
 
 mod consumer;
 pub use consumer::{Consumer, FetchedRecords};
 
+mod batches;
+pub(crate) use batches::ConsumedRecord;
+
+mod membership;
+
+mod reader;
+pub(crate) use reader::{ReadOptions, StartPosition, TopicReader};
+
 mod offsets;
 pub use offsets::OffsetSpec;
+
+mod timestamps;
 
 mod admin;
 pub use admin::TopicSpec;

@@ -20,6 +20,8 @@ pub enum OffsetSpec {
     Earliest,
     /// The high watermark.
     Latest,
+    /// The last stable offset, up to which a `read_committed` consumer can read.
+    LastStable,
     /// The offset of the first record with this timestamp or a later one, or -1 if there is none.
     Timestamp(WallMillis),
 }
@@ -28,7 +30,7 @@ impl OffsetSpec {
     /// Returns the value for the `timestamp` field of a ListOffsets request.
     fn timestamp(self) -> i64 {
         match self {
-            Self::Latest => -1,
+            Self::Latest | Self::LastStable => -1,
             Self::Earliest => -2,
             Self::Timestamp(time) => time.0,
         }
@@ -99,8 +101,8 @@ impl KafkaCluster {
             partitions.iter().map(|(partition, _)| (partition.clone(), Err(error.clone()))).collect()
         };
         let mut offsets: Offsets = fail_all(&ClientError::NoResponse);
-        let request =
-            ListOffsetsRequest { replica_id: -1, topics: request_topics(&partitions, spec), ..Default::default() };
+        let (topics, isolation_level) = (request_topics(&partitions, spec), i8::from(spec == OffsetSpec::LastStable));
+        let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, ..Default::default() };
         let query = async { self.dial(leader).await?.call(&request, QUERY_TIMEOUT).await };
         let response = match query.await {
             Ok(response) => response,

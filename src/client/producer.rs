@@ -23,6 +23,7 @@ use crate::base::clock::WallMillis;
 use crate::base::executor::Task;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::limits::{MAX_PRODUCER_BUFFER_BYTES, MAX_PRODUCER_QUEUED_RECORDS};
+use crate::record::Codec;
 use crate::wire::Text;
 
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +46,39 @@ impl Default for ProducerOptions {
     }
 }
 
+/// The producer settings that only the console commands change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteSettings {
+    /// Whether to use `acks=all` instead of `acks=1`. With `acks=1`, a failover can lose acknowledged records.
+    pub waits_for_isr: bool,
+    pub codec: Codec,
+}
+
+impl Default for WriteSettings {
+    fn default() -> Self {
+        Self { waits_for_isr: true, codec: Codec::None }
+    }
+}
+
+/// A record to send.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(crate) struct NewRecord {
+    /// The record's timestamp, or `None` for the current time.
+    pub timestamp: Option<WallMillis>,
+    pub key: Option<Bytes>,
+    pub value: Option<Bytes>,
+    pub headers: Vec<(String, Option<Bytes>)>,
+}
+
+impl NewRecord {
+    /// Returns the size of the key, the value and the headers.
+    pub(super) fn size(&self) -> usize {
+        let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+        let headers = self.headers.iter().map(|(key, value)| key.len() + length(value));
+        length(&self.key) + length(&self.value) + headers.sum::<usize>()
+    }
+}
+
 /// An idempotent producer. Dropping it fails all undelivered records.
 pub struct Producer {
     cluster: KafkaCluster,
@@ -56,8 +90,12 @@ pub struct Producer {
 
 impl Producer {
     pub fn new(cluster: &KafkaCluster, options: ProducerOptions) -> Self {
+        Self::with_settings(cluster, options, WriteSettings::default())
+    }
+
+    pub(super) fn with_settings(cluster: &KafkaCluster, options: ProducerOptions, settings: WriteSettings) -> Self {
         let (inbox, records) = mpsc::channel(MAX_PRODUCER_QUEUED_RECORDS);
-        let sender = sender::Sender::new(cluster.clone(), options, records);
+        let sender = sender::Sender::new(cluster.clone(), options, settings, records);
         Self {
             cluster: cluster.clone(),
             options,
@@ -69,14 +107,18 @@ impl Producer {
 
     /// Queues a record and returns a future for its offset.
     pub fn send(&self, topic: &Text, partition: PartitionIndex, key: Option<Bytes>, value: Option<Bytes>) -> Delivery {
+        self.send_record(topic, partition, NewRecord { key, value, ..NewRecord::default() })
+    }
+
+    /// Like `send`, for a record that may have headers or a timestamp.
+    pub(super) fn send_record(&self, topic: &Text, partition: PartitionIndex, record: NewRecord) -> Delivery {
         let (sender, delivery) = oneshot::channel();
-        let size = key.as_ref().map_or(0, Bytes::len) + value.as_ref().map_or(0, Bytes::len);
+        let size = record.size();
         let permit = u32::try_from(size).ok().and_then(|size| self.capacity.clone().try_acquire_many_owned(size).ok());
         let Some(permit) = permit else { return Delivery::failed(ClientError::BufferFull) };
         let record = PendingRecord {
-            timestamp: self.cluster.runtime().clock.now(),
-            key,
-            value,
+            timestamp: record.timestamp.unwrap_or_else(|| self.cluster.runtime().clock.now()),
+            content: record,
             deadline: Instant::now() + self.options.delivery_timeout,
             completion: Completion { sender, _permit: permit },
         };
@@ -92,16 +134,9 @@ impl Producer {
 /// A record that has not been added to a batch yet.
 struct PendingRecord {
     timestamp: WallMillis,
-    key: Option<Bytes>,
-    value: Option<Bytes>,
+    content: NewRecord,
     deadline: Instant,
     completion: Completion,
-}
-
-impl PendingRecord {
-    fn size(&self) -> usize {
-        self.key.as_ref().map_or(0, Bytes::len) + self.value.as_ref().map_or(0, Bytes::len)
-    }
 }
 
 /// The sender for one record's result. Also reserves the record's space in the producer's buffer until dropped.

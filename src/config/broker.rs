@@ -11,7 +11,10 @@ pub(super) const STATIC: &[Key] = &scoped(
     [
         // Topics.
         int("num.partitions", 1).at_least(1).doc("Default number of partitions for a new topic."),
-        int("default.replication.factor", 1).at_least(1).doc("Default replication factor for a new topic."),
+        int("default.replication.factor", 3).at_least(1).kafka_default("1").doc(
+            "Default replication factor for a new topic. If this key is not set, the factor is 3 or the number of \
+             registered brokers that are not draining, whichever is lower. Kafka's default is 1.",
+        ),
         boolean("auto.create.topics.enable", true)
             .doc("Whether a missing topic is created when a client requests its metadata."),
         boolean("delete.topic.enable", true).doc("Whether clients are allowed to delete topics."),

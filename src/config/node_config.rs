@@ -114,6 +114,7 @@ impl NodeConfig {
         let is_default = settings.optional_text(DATA_DIR).is_some() || data_dir == Path::new(DEFAULT_DATA_DIR);
         let legacy_data_dir = (!is_default).then(|| PathBuf::from(DEFAULT_DATA_DIR));
         validator.check_inter_broker_protocol();
+        validator.check_min_isr();
         let is_secure = validator.is_secure(&listeners);
         validator.problems.extend(unsupported_security::validate(&settings));
         validator.problems.extend(super::authorizer::validate(&settings));
@@ -524,6 +525,19 @@ impl<'a> Validator<'a> {
                     "seed {seed} has this node's client port {port}; use the port of {PEER_LISTEN}, as in {suggested}"
                 ),
             );
+        }
+    }
+
+    /// Warns if topics with the default replication factor would have fewer replicas than `min.insync.replicas`.
+    fn check_min_isr(&mut self) {
+        let (min_isr_key, factor_key) = (key!("min.insync.replicas"), key!("default.replication.factor"));
+        let (min_isr, factor) = (self.settings.number(min_isr_key), self.settings.number(factor_key));
+        if min_isr > factor {
+            let text = format!(
+                "{min_isr_key}={min_isr} exceeds {factor_key}={factor}, so new topics acknowledge writes with fewer \
+                 than {min_isr} replicas"
+            );
+            self.warn(min_isr_key, text);
         }
     }
 

@@ -39,8 +39,14 @@ struct KeyDetails {
     #[serde(flatten)]
     key: KeySummary,
     value: String,
-    set_by: Origin,
-    overrides: Vec<OverriddenValue>,
+    set_by: String,
+    overrides: Vec<SourcedValue>,
+    /// Whether the value is that of the running `cluster` or only the `local` one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<&'static str>,
+    /// The reason why the running cluster's value is not shown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    local_because: Option<String>,
     /// The reason why the key is ignored, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     ignored: Option<&'static str>,
@@ -59,10 +65,11 @@ struct KeyDetails {
     default_of: Vec<&'static str>,
 }
 
+/// A value, and a phrase that says who set it, or `default`.
 #[derive(Serialize)]
-struct OverriddenValue {
-    value: String,
-    set_by: Origin,
+pub(crate) struct SourcedValue {
+    pub value: String,
+    pub set_by: String,
 }
 
 /// The JSON output of `dohle config check`.
@@ -98,9 +105,38 @@ pub fn list(scope: Option<Scope>, format: Format) -> Report {
 
 /// Describes a key: its meaning, its effective value and the origin of that value.
 pub fn explain(name: &str, settings: &ResolvedConfig, format: Format) -> Report {
+    explain_with(name, settings, format, |_, details| Some(details))
+}
+
+/// Like [`explain`], but shows the values of a running cluster. For each meaning of the name, `look_up` returns the
+/// values, starting with the one in effect, or the reason why they are unknown. A meaning without values is left out.
+pub(crate) fn explain_running(
+    name: &str,
+    settings: &ResolvedConfig,
+    format: Format,
+    look_up: impl Fn(&'static Key) -> Result<Vec<SourcedValue>, String>,
+) -> Report {
+    explain_with(name, settings, format, |key, details| match look_up(key) {
+        Ok(values) => {
+            let mut values = values.into_iter();
+            let SourcedValue { value, set_by } = values.next()?;
+            let overrides = values.filter(|it| it.set_by != Origin::Default.to_string()).collect();
+            Some(KeyDetails { value, set_by, overrides, source: Some("cluster"), ..details })
+        }
+        Err(reason) => Some(KeyDetails { source: Some("local"), local_because: Some(reason), ..details }),
+    })
+}
+
+fn explain_with(
+    name: &str,
+    settings: &ResolvedConfig,
+    format: Format,
+    amend: impl Fn(&'static Key, KeyDetails) -> Option<KeyDetails>,
+) -> Report {
     let server = table::server_key(name);
     let keys = [server, table::topic_key(name), table::group_key(name)].into_iter().flatten();
-    let found: Vec<(KeyDetails, &Key)> = keys.map(|key| (describe_key(key, name, settings), key)).collect();
+    let found: Vec<(KeyDetails, &Key)> =
+        keys.filter_map(|key| Some((amend(key, describe_key(key, name, settings))?, key))).collect();
     let output = match (found.is_empty(), format) {
         (true, _) => return explain_undeclared(name),
         (false, Format::Json) => to_json(&found.iter().map(|(details, _)| details).collect::<Vec<_>>()),
@@ -150,13 +186,15 @@ fn describe_key(key: &'static Key, name: &str, settings: &ResolvedConfig) -> Key
     let overridden = setting.map_or(&[][..], |setting| &setting.overridden);
     let overrides = overridden
         .iter()
-        .map(|(value, set_by)| OverriddenValue { value: key.display_value(value), set_by: set_by.clone() });
+        .map(|(value, set_by)| SourcedValue { value: key.display_value(value), set_by: set_by.to_string() });
     let falls_back = |other: &&Key| is_server_key && other.synonyms.iter().any(|synonym| synonym.name == key.name);
     KeyDetails {
         key: summarize_key(key),
         value: key.display_value(&value),
-        set_by: set_by.clone(),
+        set_by: set_by.to_string(),
         overrides: overrides.collect(),
+        source: None,
+        local_because: None,
         ignored: ignore_reason(key.name),
         not_served: unsupported_reason(key),
         kafka_default: key.kafka_default,
@@ -174,11 +212,15 @@ fn format_details(details: &KeyDetails, key: &Key) -> String {
         let words = key.parse(text).ok().and_then(|value| key.humanize(&value));
         words.map_or_else(|| dash_if_empty(text.to_owned()), |words| format!("{text} ({words})"))
     };
-    let set_by = |value: &str, origin: &Origin| match origin {
-        Origin::Default => format!("{}, the default", humanize(value)),
+    let set_by = |value: &str, origin: &str| match origin {
+        "default" => format!("{}, the default", humanize(value)),
         origin => format!("{}, set by {origin}", humanize(value)),
     };
     let mut fields = vec![("value", set_by(&details.value, &details.set_by))];
+    fields.extend(details.source.map(|_| match &details.local_because {
+        Some(reason) => ("source", format!("the local configuration only: {reason}")),
+        None => ("source", "the running cluster".to_owned()),
+    }));
     fields.extend(details.ignored.map(|reason| ("ignored", reason.to_owned())));
     fields.extend(details.not_served.map(|reason| ("unsupported", reason.to_owned())));
     fields.extend(details.overrides.iter().map(|old| ("overrides", set_by(&old.value, &old.set_by))));

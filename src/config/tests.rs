@@ -124,6 +124,13 @@ fn topic_key_is_ignored_if_its_server_key_is() {
     assert_eq!(ignore_reason("segment.bytes"), None);
 }
 
+#[test]
+fn warns_if_min_isr_exceeds_the_default_replication_factor() {
+    let report = check_text("default.replication.factor=1\nmin.insync.replicas=2");
+    assert!(report.contains(":2: warning: min.insync.replicas=2 exceeds default.replication.factor=1"), "{report}");
+    assert!(!check_text("min.insync.replicas=3").contains("exceeds"));
+}
+
 // Supported, ignored and unknown keys.
 
 #[test]

@@ -161,4 +161,6 @@ pub struct Defaults {
     pub partitions: usize,
     /// The default replication factor (`default.replication.factor`).
     pub replication_factor: usize,
+    /// Whether the default replication factor is lowered to the number of brokers. It is if the key is not set.
+    pub is_factor_capped: bool,
 }

@@ -14,7 +14,8 @@
 //! different nodes and added partitions continue the sequence.
 //!
 //! Nodes without a rack are treated as one rack. If there are enough active nodes with free disk space, only those are
-//! used. A fenced node is never the leader. Nodes that are shutting down or draining get no replicas.
+//! used. A fenced node is never the leader. Draining nodes get no replicas. Nodes that are shutting down get none
+//! either, unless the topic needs them to reach a replication factor that the cluster has chosen by itself.
 
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{NodeId, TopicId};
@@ -37,8 +38,30 @@ impl Assignment {
         partitions: Range<usize>,
         replication_factor: usize,
     ) -> Result<Self, Rejection> {
-        let usable = |node: &&Node| node.is_broker() && node.state != NodeState::ShuttingDown && !node.draining;
-        let usable: Vec<&Node> = image.nodes().iter().filter(usable).collect();
+        let usable = image.nodes().assignable().filter(|node| node.state != NodeState::ShuttingDown);
+        Self::place(image, topic, partitions, replication_factor, usable.collect())
+    }
+
+    /// Like [`Self::automatic`], for a replication factor that was derived from the number of brokers. That number
+    /// includes brokers that are shutting down, so that a rolling restart neither fails nor weakens a new topic.
+    pub fn with_capped_factor(
+        image: &Image,
+        topic: TopicId,
+        partitions: Range<usize>,
+        replication_factor: usize,
+    ) -> Result<Self, Rejection> {
+        Self::automatic(image, topic, partitions.clone(), replication_factor).or_else(|_| {
+            Self::place(image, topic, partitions, replication_factor, image.nodes().assignable().collect())
+        })
+    }
+
+    fn place(
+        image: &Image,
+        topic: TopicId,
+        partitions: Range<usize>,
+        replication_factor: usize,
+        usable: Vec<&Node>,
+    ) -> Result<Self, Rejection> {
         let active: Vec<&Node> = usable.iter().copied().filter(|node| node.is_active()).collect();
         if usable.len() < replication_factor {
             let count = usable.len();

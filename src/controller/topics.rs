@@ -74,9 +74,7 @@ pub struct DeletedTopic {
 
 pub(super) fn create(draft: &mut Draft<'_>, request: &CreateTopics) -> Result<Vec<CreatedTopic>, Rejection> {
     placement::check_active_broker(draft.image())?;
-    let defaults = draft.env.defaults;
-    let counts =
-        request.topics.iter().map(|topic| TopicSize::resolve(topic, defaults).map_or(0, |size| size.partitions));
+    let counts = request.topics.iter().map(|topic| TopicSize::resolve(topic, draft).map_or(0, |size| size.partitions));
     let total: usize = counts.sum();
     if total > MAX_PARTITIONS_PER_REQUEST {
         return Err(RejectionCode::too_many_partitions(total));
@@ -103,7 +101,7 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreateTopics) -> Result<Ve
 fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, Rejection> {
     check_new_name(draft, &topic.name)?;
     check_no_internal_strays(draft.image(), &topic.name)?;
-    let size = TopicSize::resolve(topic, draft.env.defaults)?;
+    let size = TopicSize::resolve(topic, draft)?;
     let id = draft.generate_topic_id();
     for (key, value) in &topic.configs {
         let invalid = |reason: String| RejectionCode::InvalidConfig.because(reason);
@@ -111,6 +109,9 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
     }
     let assignment = match manual_replicas(topic)? {
         Some(replicas) => Assignment::manual(draft.image(), &replicas, None)?,
+        None if topic.replication_factor == -1 && draft.env.defaults.is_factor_capped => {
+            Assignment::with_capped_factor(draft.image(), id, 0..size.partitions, size.replication_factor)?
+        }
         None => Assignment::automatic(draft.image(), id, 0..size.partitions, size.replication_factor)?,
     };
     draft.record(MetadataRecord::TopicCreated { topic: id, name: topic.name.clone() });
@@ -215,7 +216,8 @@ struct TopicSize {
 
 impl TopicSize {
     /// Validates a new topic's partition count and replication factor, and fills in the defaults.
-    fn resolve(topic: &NewTopic, defaults: super::Defaults) -> Result<Self, Rejection> {
+    fn resolve(topic: &NewTopic, draft: &Draft<'_>) -> Result<Self, Rejection> {
+        let defaults = draft.env.defaults;
         if let Some((_, replicas)) = topic.assignments.first() {
             let (has_factor, has_count) = (topic.replication_factor != -1, topic.partitions != -1);
             let given = [("replication factor", has_factor), ("numPartitions", has_count)];
@@ -234,6 +236,9 @@ impl TopicSize {
             }
         };
         let replication_factor = match topic.replication_factor {
+            -1 if defaults.is_factor_capped => {
+                draft.image().nodes().cap_replication_factor(defaults.replication_factor)
+            }
             -1 => defaults.replication_factor,
             factor @ 1.. => factor as usize,
             _ => {

@@ -7,10 +7,13 @@
 mod children;
 mod disk;
 mod executor;
+mod links;
 mod network;
 mod process;
 mod reserve;
+mod stdin;
 mod store;
+mod terminal;
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -21,12 +24,15 @@ use crate::base::entropy::Entropy;
 
 pub(crate) use children::{Child, ChildExit, die_with_parent};
 pub(crate) use executor::control_runtime;
+pub(crate) use links::link_executable;
 pub(crate) use process::{
-    absolute, arguments, cpu_count, environment, handle_sighup, hostname, is_interactive, is_running, is_terminal,
+    absolute, arguments, cpu_count, environment, handle_sighup, hostname, is_interactive, is_running,
     notify_supervisor, raise_open_files_limit, resident_bytes, stdin_lines, temp_dir, terminate, wait_for_stop_signal,
     write_back_times,
 };
 pub use process::{cpu_time, id};
+pub(crate) use stdin::stdin_line_batches;
+pub(crate) use terminal::{is_stdin_terminal, read_stdin_line, stderr_has_colour, stdout_has_colour};
 
 /// Returns a [`World`] backed by this machine's network, disk, threads, clock and randomness.
 pub fn world() -> World {

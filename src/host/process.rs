@@ -33,11 +33,6 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Returns whether standard error is a terminal.
-pub(crate) fn is_terminal() -> bool {
-    io::stderr().is_terminal()
-}
-
 /// Returns whether both standard input and standard output are terminals.
 pub(crate) fn is_interactive() -> bool {
     io::stdout().is_terminal() && io::stdin().is_terminal()

@@ -182,6 +182,16 @@ pub struct Nodes {
 }
 
 impl Nodes {
+    /// Returns the brokers that may be assigned new replicas, including those that are down.
+    pub(crate) fn assignable(&self) -> impl Iterator<Item = &Node> {
+        self.iter().filter(|node| node.is_broker() && !node.draining)
+    }
+
+    /// Lowers a replication factor to the number of [assignable](Self::assignable) brokers, but not below 1.
+    pub(crate) fn cap_replication_factor(&self, factor: usize) -> usize {
+        factor.min(self.assignable().count()).max(1)
+    }
+
     pub fn get(&self, id: NodeId) -> Option<&Node> {
         self.registered.get(&id).map(Arc::as_ref)
     }

@@ -1,4 +1,5 @@
-//! Traffic classes (lanes) between nodes: control, replication and reassignment. A connection's first byte selects one.
+//! Traffic classes (lanes) between nodes: control, replication, reassignment and relayed admin requests. A connection's
+//! first byte selects one.
 //!
 //! One further byte value marks a liveness probe, to which the node replies with the same byte (`probe.rs`).
 //!
@@ -28,6 +29,8 @@ pub enum Lane {
     Live,
     /// Replication to replicas added by a reassignment, until they are in sync.
     CatchUp,
+    /// Kafka requests that an admin port sends for its caller. This lane does not use HTTP/2 (`server/relay.rs`).
+    Relay,
 }
 
 impl fmt::Display for Lane {
@@ -36,16 +39,18 @@ impl fmt::Display for Lane {
             Self::Control => "control",
             Self::Live => "live",
             Self::CatchUp => "catch-up",
+            Self::Relay => "relay",
         })
     }
 }
 
-/// The first byte that a node sends on a connection to another node, to say what the connection is for. These four
+/// The first byte that a node sends on a connection to another node, to say what the connection is for. These
 /// values are unlikely to be the first byte from a Kafka, HTTP, TLS or SSH client that connects by mistake.
 const CONTROL: u8 = 0xd0;
 const LIVE: u8 = 0xd1;
 const CATCH_UP: u8 = 0xd2;
 const PROBE: u8 = 0xd3;
+const RELAY: u8 = 0xd7; // `peer_tls.rs` uses the values in between
 
 /// The message sent to a client that connects to the peer port by mistake.
 const WRONG_PORT_MESSAGE: &[u8] = b"This is the peer port of a Dohle node, which is only for other nodes. \
@@ -57,6 +62,7 @@ impl Lane {
             Self::Control => CONTROL,
             Self::Live => LIVE,
             Self::CatchUp => CATCH_UP,
+            Self::Relay => RELAY,
         }
     }
 
@@ -72,6 +78,7 @@ impl Lane {
             CONTROL => Ok(Some(Self::Control)),
             LIVE => Ok(Some(Self::Live)),
             CATCH_UP => Ok(Some(Self::CatchUp)),
+            RELAY => Ok(Some(Self::Relay)),
             PROBE => connection.write_u8(PROBE).await.map(|()| None),
             byte => {
                 // The connection is about to be closed, so a failure to send the explanation does not matter.
@@ -87,7 +94,7 @@ impl Lane {
         // The URI is a placeholder: the connection already exists, but HTTP/2 requires an authority.
         let endpoint = Endpoint::from_static("http://peer");
         match self {
-            Self::Control => endpoint,
+            Self::Control | Self::Relay => endpoint,
             Self::Live | Self::CatchUp => endpoint
                 .initial_stream_window_size(REPLICATION_STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(REPLICATION_CONNECTION_WINDOW_BYTES)
@@ -102,7 +109,7 @@ impl Lane {
     /// Returns the HTTP/2 server settings for this class of traffic between nodes.
     pub(crate) fn server(self) -> Server {
         match self {
-            Self::Control => Server::builder(),
+            Self::Control | Self::Relay => Server::builder(),
             Self::Live | Self::CatchUp => Server::builder()
                 .initial_stream_window_size(REPLICATION_STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(REPLICATION_CONNECTION_WINDOW_BYTES)

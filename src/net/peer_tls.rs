@@ -48,8 +48,8 @@ const GREETING: u8 = 0xd4;
 const NO_SECRET: u8 = 0xd5;
 const OTHER_SECRET: u8 = 0xd6;
 
-/// The reply to a plaintext connection if TLS is required. A node recognises it by its first byte, because an HTTP/2
-/// server always starts with a zero.
+/// The reply to a plaintext connection if TLS is required. A node recognises it by its first bytes, because every
+/// lane's server starts with a zero.
 const SECRET_REQUIRED: &[u8] = b"This Dohle node accepts only nodes that have the cluster's secret file.\n";
 
 /// A node's TLS keys for connections to and from other nodes, and whether TLS is required. Clones share this state.
@@ -218,7 +218,10 @@ impl PeerTls {
         let connection = network.connect(address).await?;
         let closed = self.register(None).ok_or_else(revocable::revoked_error)?;
         let (tls, address) = (self.clone(), address.to_owned());
-        let check = move |first| if first == SECRET_REQUIRED[0] { Err(tls.report(failure, &address)) } else { Ok(()) };
+        let check = move |first: &[u8]| {
+            let is_rejected = first.iter().zip(SECRET_REQUIRED).all(|(received, expected)| received == expected);
+            if is_rejected { Err(tls.report(failure, &address)) } else { Ok(()) }
+        };
         Ok(Revocable::wrap(connection, closed, Some(Box::new(check))))
     }
 

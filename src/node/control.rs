@@ -17,7 +17,7 @@ use crate::base::executor::Task;
 use crate::base::ids::{DirectoryId, NodeId};
 use crate::base::limits::{BOOTSTRAP_STAGGER, QUORUM_JOIN_INTERVAL};
 use crate::base::mutants::Mutant;
-use crate::config::{NodeConfig, SeedConfig, cluster_settings, key};
+use crate::config::{NodeConfig, Origin, SeedConfig, cluster_settings, key};
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::controller::{CreateCluster, Defaults, SetSecurityStage};
 use crate::metadata::record::FeatureLevel;
@@ -369,6 +369,7 @@ impl Startup<'_> {
             defaults: Defaults {
                 partitions: count(key!("num.partitions")),
                 replication_factor: count(key!("default.replication.factor")),
+                is_factor_capped: *settings.origin::<i64>(key!("default.replication.factor")) == Origin::Default,
             },
             settings: settings.clone(),
         }

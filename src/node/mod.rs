@@ -98,7 +98,7 @@ impl RunningNode {
         let startup = Startup { world, config, health: &health, peer_address: &peer_address, initial_stage };
         let plane = startup.control_services(known.as_ref())?;
         let control = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
-        let control = control.add_service(admin.security_service());
+        let control = control.add_service(admin.security_service()).add_service(admin.diagnostics_service());
         let (leading, broker) = (SetOnce::default(), SetOnce::default());
         let reactors = if config.roles.broker { data::create_reactors(world) } else { Vec::new() };
         let services =

@@ -64,6 +64,11 @@ impl BrokerContext {
         Self { reactors: reactors.iter().map(Arc::downgrade).collect(), ..self }
     }
 
+    /// Returns all event loops that are still running.
+    pub(crate) fn reactors(&self) -> Vec<Arc<dyn Reactor>> {
+        self.reactors.iter().filter_map(Weak::upgrade).collect()
+    }
+
     /// Returns the next event loop in round-robin order, or `None` if there are none.
     pub(crate) fn next_reactor(&self) -> Option<Arc<dyn Reactor>> {
         let cursor = self.cursor.fetch_add(1, Ordering::Relaxed);

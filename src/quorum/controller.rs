@@ -16,6 +16,7 @@ use super::liveness::sessions::{Session, SessionEvent, SessionId, SessionMonitor
 use super::liveness::stats::{FailoverStats, LastContacts};
 use super::membership::raft_members::{MemberProgress, VoterSets};
 use super::membership::reconciler::VoterReconciler;
+use super::raft::counters::RaftCounts;
 use super::raft::handle::{LeaderTerm, Quorum};
 use super::raft::log::RaftLog;
 use super::raft::types::{Member, RaftId};
@@ -175,6 +176,20 @@ impl Controller {
 
     pub(crate) fn leader_term(&self) -> LeaderTerm {
         self.quorum.leader_term()
+    }
+
+    /// Returns the member that this controller voted for, or accepted as the leader, in the current term.
+    pub(crate) fn voted_for(&self) -> Option<RaftId> {
+        self.log.vote_and_last_id().0.map(|vote| vote.leader_id.node_id)
+    }
+
+    /// Returns the index of the next entry of this controller's Raft log.
+    pub(crate) fn raft_log_end(&self) -> MetadataIndex {
+        self.log.end()
+    }
+
+    pub(crate) fn raft_counts(&self) -> RaftCounts {
+        self.quorum.connections.counters.get()
     }
 
     /// Returns the current Raft leader, if it is known.

@@ -35,6 +35,7 @@ pub(crate) use bootstrap::recovery::{create_store, find_recovery};
 pub use controller::{Controller, ControllerTasks};
 pub use image::{ImageReceiver, ImageState};
 pub use membership::raft_members::VoterSets;
+pub(crate) use raft::counters::RaftCounts;
 pub use raft::handle::{LeaderTerm, ProposeError, Quorum, QuorumError, RaftTuning};
 pub(crate) use raft::hard_state::HARD_STATE_FILE;
 pub use raft::hard_state::HardState;

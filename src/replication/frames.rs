@@ -40,7 +40,7 @@ pub(super) fn encode_lane(lane: Lane) -> proto::Lane {
     match lane {
         Lane::Live => proto::Lane::Live,
         Lane::CatchUp => proto::Lane::CatchUp,
-        Lane::Control => proto::Lane::Unspecified,
+        Lane::Control | Lane::Relay => proto::Lane::Unspecified,
     }
 }
 

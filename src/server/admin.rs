@@ -13,6 +13,7 @@ use super::{admin_auth, grpc, http};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::network::Listener;
+use crate::rpc::controller::diagnostics_server::{Diagnostics, DiagnosticsServer};
 use crate::rpc::controller::security_server::{Security, SecurityServer};
 use crate::telemetry::Health;
 
@@ -42,6 +43,11 @@ impl AdminPort {
     /// Returns the service for the peer port through which other nodes ask for this node's security state.
     pub(crate) fn security_service(&self) -> SecurityServer<impl Security + use<>> {
         SecurityServer::new(self.admin.clone())
+    }
+
+    /// Returns the service for the peer port through which other nodes ask about the groups that this node coordinates.
+    pub(crate) fn diagnostics_service(&self) -> DiagnosticsServer<impl Diagnostics + use<>> {
+        DiagnosticsServer::new(self.admin.clone())
     }
 
     /// Connects the admin services to the node's components and starts recording events.

@@ -30,7 +30,18 @@ use crate::telemetry::Exposition;
 
 /// A node's authorizer. Clones share the same state.
 #[derive(Clone)]
-pub struct NodeAuthorizer(Arc<AuthorizerState>);
+pub struct NodeAuthorizer(Arc<AuthorizerState>, Enforcement);
+
+/// How one handle to the authorizer departs from the node's mode. Relayed connections follow the admin port's rules.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Enforcement {
+    /// The node's mode applies.
+    Normal,
+    /// ACLs are enforced even during an audit.
+    Strict,
+    /// Everything is allowed.
+    Unrestricted,
+}
 
 struct AuthorizerState {
     /// Whether `authorizer.class.name` is set.
@@ -62,7 +73,13 @@ impl NodeAuthorizer {
     pub(crate) fn with_policy(is_configured: bool, configured: Policy, stage: watch::Receiver<SecurityStage>) -> Self {
         let mut secured = configured.clone();
         secured.super_users.insert(Principal::user(ADMIN_USER).as_str().to_owned());
-        Self(Arc::new(AuthorizerState { is_configured, configured, secured, stage, denials: Mutex::default() }))
+        let state = AuthorizerState { is_configured, configured, secured, stage, denials: Mutex::default() };
+        Self(Arc::new(state), Enforcement::Normal)
+    }
+
+    /// Returns a handle that shares this authorizer's state, and applies it as `enforcement` says.
+    pub(crate) fn with_enforcement(&self, enforcement: Enforcement) -> Self {
+        Self(Arc::clone(&self.0), enforcement)
     }
 
     /// Returns whether ACLs are evaluated, either to enforce them or only to report violations.
@@ -77,7 +94,7 @@ impl NodeAuthorizer {
 
     /// Returns whether the principal may do everything, whatever the ACLs say.
     pub(crate) fn is_super_user(&self, principal: &Principal) -> bool {
-        self.policy(self.stage()).super_users.contains(principal.as_str())
+        self.1 == Enforcement::Unrestricted || self.policy(self.stage()).super_users.contains(principal.as_str())
     }
 
     /// Returns whether `principal` may perform `operation` on the resource. A denial is logged and counted. It is
@@ -187,7 +204,10 @@ impl NodeAuthorizer {
     }
 
     pub(crate) fn mode(&self, stage: SecurityStage) -> AuthorizerMode {
-        if self.0.is_configured || stage == SecurityStage::Locked {
+        let enforced_from = if self.1 == Enforcement::Strict { SecurityStage::Audit } else { SecurityStage::Locked };
+        if self.1 == Enforcement::Unrestricted {
+            AuthorizerMode::Off
+        } else if self.0.is_configured || stage >= enforced_from {
             AuthorizerMode::Enforced
         } else if stage >= SecurityStage::Audit {
             AuthorizerMode::Audited

@@ -9,4 +9,5 @@ pub mod http;
 pub mod kafka;
 pub mod login;
 pub mod peer;
+mod relay;
 pub mod security;

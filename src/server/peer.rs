@@ -49,6 +49,8 @@ struct LaneRouter {
     next_reactor: usize,
     /// An event loop thread for followers that are catching up, so that their bulk reads do not delay clients.
     catch_up: Option<Arc<dyn Reactor>>,
+    /// The handshakes of the Kafka connections that admin ports relay.
+    relays: Handshakes<io::Result<()>>,
 }
 
 impl PeerPort {
@@ -56,8 +58,10 @@ impl PeerPort {
         let PeerServices { control: router, leader, broker, reactors } = services;
         let (control, incoming) = Incoming::queue();
         let catch_up = reactors.first().map(|_| world.executor.reactor("catch-up-out"));
-        let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up };
-        let acceptor = accept(listener, lanes, tls, world.handshake_capacity(MAX_PEER_HANDSHAKES));
+        let capacity = world.handshake_capacity(MAX_PEER_HANDSHAKES);
+        let relays = Handshakes::new(capacity);
+        let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up, relays };
+        let acceptor = accept(listener, lanes, tls, capacity);
         Self {
             _acceptor: world.executor.spawn_essential("peer.accept", Box::pin(acceptor)),
             _control: world.executor.spawn_essential("peer.serve", Box::pin(serve(router, incoming))),
@@ -71,6 +75,12 @@ impl LaneRouter {
             // A send fails only if the control server is shutting down together with this task.
             Lane::Control => drop(self.control.send(connection).await),
             Lane::Live | Lane::CatchUp => self.route_replication(lane, connection).await,
+            // A node whose broker is not running closes the connection.
+            Lane::Relay => {
+                if let (Ok(broker), Ok(from)) = (self.broker.get(), connection.peer_addr()) {
+                    self.relays.push(from.ip(), broker.clone().accept_relayed(connection));
+                }
+            }
         }
     }
 
@@ -88,6 +98,7 @@ impl LaneRouter {
             Ok(connection) => {
                 let services = lane.server().add_service(grpc::peer::replication_service(self.leader.clone()));
                 let services = services.add_service(grpc::peer::kafka_service(self.broker.clone()));
+                let services = services.add_service(grpc::log_stats::service(self.broker.clone()));
                 reactor.run(Box::new(move || Box::pin(serve_replication(services, connection)))).await;
             }
             Err(error) => debug!(event = "peer.connection_lost", %error, "failed to hand off a peer connection"),
@@ -113,6 +124,7 @@ async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter, tls: Pee
         let result = tokio::select! {
             biased;
             result = handshakes.next() => result,
+            result = lanes.relays.next() => result.map(|()| None),
             greeting = greetings.next() => match greeting {
                 Ok(Greeting::Probe) => Ok(None),
                 Ok(Greeting::Plaintext(lane, connection)) => Ok(Some((lane, connection))),
@@ -136,7 +148,7 @@ async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter, tls: Pee
         };
         match result {
             Ok(Some((lane, connection))) => lanes.route(lane, connection).await,
-            Ok(None) => {} // a liveness probe, which opens no lane
+            Ok(None) => {} // a liveness probe, or a relayed connection that is already being served
             Err(error) => debug!(event = "peer.handshake_failed", %error, "the handshake on the peer port failed"),
         }
     }

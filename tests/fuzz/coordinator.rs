@@ -203,6 +203,7 @@ fn with_group_env(log: &mut TestLog, now: u64, step: impl FnOnce(&mut group::Env
         log,
         new_id: &mut || Uuid([1; 16]),
         replies: &mut Vec::new(),
+        events: &mut Vec::new(),
     });
 }
 

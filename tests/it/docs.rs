@@ -38,7 +38,7 @@ const SCOPES: [(&str, &str, &str); 5] = [
 
 const METRICS_INTRO: &str = "\
 Each node serves its metrics in the Prometheus text format at `GET /metrics` on the admin port. A node reports only the
-metrics that apply to its roles. Metrics that Kafka lacks start with `dohle_`.
+metrics that apply to its roles. Metrics that both Kafka and kafka_exporter lack start with `dohle_`.
 ";
 
 const EVENTS_INTRO: &str = "\

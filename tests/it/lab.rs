@@ -76,7 +76,7 @@ fn a_rolling_restart_restarts_every_node_and_waits_for_all_replicas() {
         stderr.find_map(|line| Some(line.strip_prefix("admin")?.trim().to_owned())).expect("no admin addresses");
     let admin: Vec<&str> = admin.split(',').collect();
 
-    let restart = ["cluster", "restart", "--rolling", "-o", "json", "--admin", admin[0]];
+    let restart = ["lab", "restart", "--rolling", "-o", "json", "--admin", admin[0]];
     let output = Command::new(DOHLE).args(restart).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8(output.stdout).unwrap();

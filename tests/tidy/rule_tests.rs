@@ -110,9 +110,9 @@ fn reports_modules_missing_from_the_layer_table() {
 }
 
 #[test]
-fn only_the_cli_may_import_host_and_client() {
+fn only_the_listed_modules_may_import_host_and_client() {
     assert_marked_lines("src/node/roles.rs", "\nuse crate::host::World; //~\nuse crate::server::Door;\n");
-    assert_marked_lines("src/server/door.rs", "\nuse crate::client::Client; //~\nuse crate::broker::Broker;\n");
+    assert_marked_lines("src/broker/door.rs", "\nuse crate::client::Client; //~\nuse crate::log::Log;\n");
     assert_tidy("src/cli/serve.rs", "//! A file.\nuse crate::host::World;\n");
 }
 

@@ -31,7 +31,7 @@ const MODULES: &str = "
     5      client       async   base wire record metadata security net
     6      replication  async   base wire record rpc metadata replica log net partition
     7      broker       async   ..6 -host -client -quorum
-    8      server       async   ..7 -host -client
+    8      server       async   ..7 -host
     9      node         async   ..8 -host -client
     9      cli          async   base telemetry config wire record rpc metadata security host log net client node
     10     main         async   cli

@@ -17,6 +17,8 @@
 
 mod alarm;
 mod driver;
+mod group_events;
+mod group_report;
 pub(crate) mod internal_topics;
 mod requests;
 mod shard;
@@ -36,6 +38,7 @@ use alarm::{Alarm, locked};
 pub use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 pub(super) use alarm::ChangedTopics;
 pub(super) use driver::run;
+pub(crate) use group_report::GroupReport;
 pub use internal_topics::HostedCoordinator;
 pub use shard::Shard;
 pub use state_machine::{GroupContext, ShardStateMachine, StepContext};

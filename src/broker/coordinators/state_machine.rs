@@ -1,10 +1,12 @@
 //! Defines the state machine trait for group and transaction coordinators, and implements it for groups.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
-use super::alarm::ChangedTopics;
+use super::alarm::{ChangedTopics, locked};
+use super::group_events::{GroupEventLog, log_event};
 use super::{CONSUMER_OFFSETS, InternalTopic};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
 use crate::base::limits::GROUP_MEMORY_WARNING_INTERVAL_MS;
@@ -81,12 +83,18 @@ pub struct GroupContext {
     member_budget: MemberBudget,
     /// The earliest time, in ms, at which to warn again that group members have used up their memory budget.
     next_warning_ms: AtomicU64,
+    pub(super) events: Mutex<GroupEventLog>,
 }
 
 impl GroupContext {
     pub(in crate::broker) fn new(node: &ResolvedConfig) -> Self {
         let member_budget = MemberBudget::new(usize::try_from(node.number(MEMBER_MEMORY)).unwrap_or(usize::MAX));
-        Self { settings: group_settings(node), member_budget, next_warning_ms: AtomicU64::new(0) }
+        Self {
+            settings: group_settings(node),
+            member_budget,
+            next_warning_ms: AtomicU64::new(0),
+            events: Mutex::default(),
+        }
     }
 
     fn log_rejections(&self, now: Millis) {
@@ -109,6 +117,7 @@ impl ShardStateMachine for GroupCoordinatorShard {
     type Response = GroupResponse;
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
+        let mut events = Vec::new();
         let mut env = Env {
             now: step.moment.now,
             wall: step.moment.wall,
@@ -118,9 +127,16 @@ impl ShardStateMachine for GroupCoordinatorShard {
             log: step.log,
             new_id: &mut || step.broker.world.entropy.uuid(),
             replies: step.responses,
+            events: &mut events,
         };
         let outcome = action(self, &mut env);
         step.context.log_rejections(step.moment.now);
+        for event in &events {
+            let suppressed = locked(&step.context.events).record(event, step.moment.now, step.moment.wall);
+            if let Some(suppressed) = suppressed {
+                log_event(event, suppressed);
+            }
+        }
         outcome
     }
 

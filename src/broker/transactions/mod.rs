@@ -13,7 +13,7 @@
 
 mod completion;
 mod markers;
-mod peer_requests;
+pub(super) mod peer_requests;
 mod state_machine;
 mod verification;
 

@@ -1,4 +1,4 @@
-//! Sends and handles transaction-related Kafka requests between brokers. A broker may send a request to itself.
+//! Sends and handles Kafka requests between brokers, mostly for transactions. A broker may send a request to itself.
 
 use std::error::Error;
 use std::future::Future;
@@ -12,11 +12,12 @@ use crate::base::limits::PEER_REQUEST_TIMEOUT;
 use crate::broker::Broker;
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
+use crate::wire::messages::list_offsets::ListOffsetsRequest;
 use crate::wire::messages::write_txn_markers::WriteTxnMarkersRequest;
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
 
 /// A Kafka request that brokers send to each other. One handler serves both brokers and clients.
-pub(super) trait PeerRequest: Request {
+pub(in crate::broker) trait PeerRequest: Request {
     /// The version that brokers use.
     const VERSION: i16;
 
@@ -25,7 +26,11 @@ pub(super) trait PeerRequest: Request {
 
 impl Broker {
     /// Sends a request to `node`, which may be this broker. Returns `None` on a timeout or if `node` gets fenced.
-    pub(super) async fn send_to_broker<R: PeerRequest>(&self, node: NodeId, request: R) -> Option<R::Response> {
+    pub(in crate::broker) async fn send_to_broker<R: PeerRequest>(
+        &self,
+        node: NodeId,
+        request: R,
+    ) -> Option<R::Response> {
         if node == self.node() {
             let max_wait = PEER_REQUEST_TIMEOUT;
             return timeout(max_wait, request.handle(R::VERSION, self)).await.ok();
@@ -41,6 +46,7 @@ impl Broker {
             RequestHeader::decode(frame).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let response = match header.api {
             ApiKey::AddPartitionsToTxn => self.decode_and_handle::<AddPartitionsToTxnRequest>(&header, body).await,
+            ApiKey::ListOffsets => self.decode_and_handle::<ListOffsetsRequest>(&header, body).await,
             ApiKey::WriteTxnMarkers => self.decode_and_handle::<WriteTxnMarkersRequest>(&header, body).await,
             api => return Err(Status::unimplemented(format!("{api} is not supported between brokers"))),
         };

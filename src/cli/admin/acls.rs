@@ -61,6 +61,9 @@ pub(in crate::cli) enum AclCommand {
         /// Delete the ACLs that `deny` creates instead
         #[arg(long)]
         deny: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// List ACLs
     #[command(after_help = "Examples:\n  dohle acl list\n  dohle acl list alice")]
@@ -197,8 +200,10 @@ pub(super) async fn run(
         AclCommand::Grant(rules) => create(rules.to_acls("allow")?, admin, console).await?,
         AclCommand::Deny(rules) => create(rules.to_acls("deny")?, admin, console).await?,
         AclCommand::List { user } => admin.call_stream(client.list(ListAclsRequest { principal: user })).await?,
-        AclCommand::Revoke { rules, deny } => {
-            let deleted = admin.call(client.delete(rules.to_acls(if deny { "deny" } else { "allow" })?)).await?.acls;
+        AclCommand::Revoke { rules, deny, yes } => {
+            let selected = rules.to_acls(if deny { "deny" } else { "allow" })?;
+            console.confirm(&format!("{}Delete these ACLs?", format_acls(&selected.acls)), yes)?;
+            let deleted = admin.call(client.delete(selected)).await?.acls;
             if deleted.is_empty() {
                 let message = "none of these ACLs exists\nhint: run `dohle acl list`; to delete a DENY, add --deny";
                 return Err(CliError { exit: Exit::NotFound, message: message.to_owned() });

@@ -21,7 +21,7 @@ pub(super) fn format_utc(ms: i64) -> String {
 
 /// Parses a timestamp into milliseconds since the Unix epoch. The default time zone is UTC, as in Kafka's tools.
 /// Uses the TOML parser, because TOML dates are RFC 3339 timestamps in which parts may be omitted.
-pub(super) fn parse_time(text: &str) -> Result<i64, String> {
+pub(in crate::cli) fn parse_time(text: &str) -> Result<i64, String> {
     let expected = || "expected a timestamp such as 2024-03-01T12:30:00 or 2024-03-01T12:30:00+02:00".to_owned();
     let Ok(Datetime { date: Some(date), time, offset }) = text.parse() else { return Err(expected()) };
     let Time { hour, minute, second, nanosecond } = time.unwrap_or(MIDNIGHT);
@@ -40,7 +40,7 @@ pub(super) fn parse_time(text: &str) -> Result<i64, String> {
 const MIDNIGHT: Time = Time { hour: 0, minute: 0, second: None, nanosecond: None };
 
 /// Parses a duration into milliseconds. Accepts `1d12h`, and the ISO 8601 form `P1DT12H` that Kafka's tools use.
-pub(super) fn parse_duration(text: &str) -> Result<i64, String> {
+pub(in crate::cli) fn parse_duration(text: &str) -> Result<i64, String> {
     const DAYS: (char, i64) = ('D', DAY_MS);
     const TIMES: [(char, i64); 3] = [('H', HOUR_MS), ('M', MINUTE_MS), ('S', SECOND_MS)];
     let text = text.to_ascii_uppercase();

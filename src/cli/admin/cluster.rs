@@ -1,12 +1,12 @@
-//! `dohle cluster status|restart|upgrade|secure`.
+//! `dohle cluster status|upgrade|secure`, and `dohle status`.
 
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use super::nodes::format_nodes;
 use super::target::{AdminClient, CliError, Target};
-use super::{join_ids, quorum, readiness, render, restart, secure};
+use super::{join_ids, quorum, readiness, render, secure};
 use crate::base::World;
 use crate::cli::console::TextTable;
 use crate::cli::{Console, Output};
@@ -22,32 +22,7 @@ pub(in crate::cli) enum ClusterCommand {
   dohle cluster status --admin node-2:9094               # Query another node
   dohle cluster status --wait --timeout 120              # Wait until the cluster is healthy
   dohle cluster status -o json | jq .partitions.offline  # Count offline partitions")]
-    Status {
-        /// Wait until all voters and brokers are active and all replicas are in sync; exit with status 1 on timeout
-        #[arg(long)]
-        wait: bool,
-        /// Maximum time to wait, in seconds
-        #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "wait")]
-        timeout: u64,
-        /// Also wait until at least this many brokers have joined
-        #[arg(long, value_name = "N", default_value_t = 1, requires = "wait")]
-        brokers: usize,
-    },
-    /// Restart the nodes of a running `dohle lab` one at a time
-    #[command(after_help = "\
-Sends SIGTERM to each node, lets the lab start it again, and waits until all replicas are in sync before moving on.
-The active controller is restarted last.
-
-Examples:
-  dohle cluster restart --rolling                          # Restart the only lab on this machine
-  dohle cluster restart --rolling --admin 127.0.0.1:21003  # Restart the lab that this node belongs to
-
-Outside a lab, restart each node with your service manager, and check health through another node in between:
-  for n in 1 2 3; do
-    dohle cluster status --wait --timeout 120 --admin node-$((n % 3 + 1)):9094 || break
-    ssh node-$n sudo systemctl restart dohle
-  done")]
-    Restart(restart::RestartArgs),
+    Status(StatusArgs),
     /// Check or finalize a rolling upgrade, after restarting each node with the new release
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
@@ -64,27 +39,67 @@ Examples:
     Secure(secure::SecureArgs),
 }
 
+#[derive(Args)]
+pub(in crate::cli) struct StatusArgs {
+    /// Wait until all voters and brokers are active and all replicas are in sync; exit with status 1 on timeout
+    #[arg(long)]
+    wait: bool,
+    /// Maximum time to wait, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "wait")]
+    timeout: u64,
+    /// Also wait until at least this many brokers have joined
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "wait")]
+    brokers: usize,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+This is a short form of `dohle cluster status`.
+
+Examples:
+  dohle status
+  dohle status --admin node-1:9094,node-2:9094  # Query the first of these nodes that is ready
+  dohle status --wait --brokers 3               # Wait until three brokers are healthy")]
+pub(in crate::cli) struct StatusCommand {
+    #[command(flatten)]
+    pub(super) args: StatusArgs,
+    #[command(flatten)]
+    pub(super) target: Target,
+}
+
 pub(super) async fn run(
     command: ClusterCommand,
     target: &Target,
     world: &World,
     console: &mut Console,
 ) -> Result<(), CliError> {
-    let address = || target.address(host::environment());
-    let status = match command {
-        ClusterCommand::Restart(arguments) => return restart::run(&arguments, target, world, console).await,
-        ClusterCommand::Secure(arguments) => return secure::run(&arguments, target, world, console).await,
+    match command {
+        ClusterCommand::Status(arguments) => print_status(&arguments, target, world, console).await,
+        ClusterCommand::Secure(arguments) => secure::run(&arguments, target, world, console).await,
         ClusterCommand::Upgrade(command) => {
-            let node = AdminClient::connect(address(), world).await?;
-            return run_upgrade(command, &node, target.output).await.map(|text| console.print(&text));
+            let node = AdminClient::connect(target.address(host::environment()), world).await?;
+            if let UpgradeCommand::Finalize { yes } = command {
+                console.confirm("Finalize the upgrade? Older releases cannot join the cluster afterwards.", yes)?;
+            }
+            run_upgrade(command, &node, target.output).await.map(|text| console.print_report(&text))
         }
-        ClusterCommand::Status { wait: false, .. } => readiness::fetch_status(&address(), world).await?,
-        ClusterCommand::Status { wait: true, timeout, brokers } => {
-            let broker_check = |status: &ClusterStatus| readiness::check_broker_count(status, brokers);
-            readiness::wait(&address(), world, Duration::from_secs(timeout), broker_check).await?
-        }
+    }
+}
+
+pub(super) async fn print_status(
+    args: &StatusArgs,
+    target: &Target,
+    world: &World,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    let address = target.address(host::environment());
+    let status = if args.wait {
+        let broker_check = |status: &ClusterStatus| readiness::check_broker_count(status, args.brokers);
+        readiness::wait(&address, world, Duration::from_secs(args.timeout), broker_check).await?
+    } else {
+        readiness::fetch_status(&address, world).await?
     };
-    console.print(&render(&status, target.output, format_status));
+    console.print_report(&render(&status, target.output, format_status));
     status.quorum.as_ref().map_or(Ok(()), quorum::check_leader)
 }
 
@@ -162,7 +177,11 @@ Exits with status 5 if any node, including a stopped one, does not support the n
 
 Examples:
   dohle cluster upgrade finalize")]
-    Finalize,
+    Finalize {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 pub(super) async fn run_upgrade(
@@ -173,7 +192,7 @@ pub(super) async fn run_upgrade(
     let mut client = ClusterClient::new(admin.channel());
     let upgrade = match command {
         UpgradeCommand::Status => admin.call(client.describe_upgrade(DescribeUpgradeRequest {})).await?,
-        UpgradeCommand::Finalize => admin.call(client.finalize_upgrade(FinalizeUpgradeRequest {})).await?,
+        UpgradeCommand::Finalize { .. } => admin.call(client.finalize_upgrade(FinalizeUpgradeRequest {})).await?,
     };
     Ok(render(&upgrade, output, format_upgrade))
 }

@@ -14,7 +14,8 @@ use crate::cli::Exit;
 #[derive(Args)]
 #[command(after_help = "\
 Runs the same check as GET /readyz on the admin port. Exits with status 0 if the node is ready and 3 if it is
-unreachable. Otherwise, prints the unmet conditions and exits with status 1.
+unreachable. Otherwise, prints the unmet conditions and exits with status 1. If --admin lists several nodes, only the
+first is checked.
 
 Examples:
   dohle health                      # Check the node on this machine or in this container
@@ -57,7 +58,7 @@ pub(super) fn format_not_ready(readiness: &Readiness) -> String {
 }
 
 /// Requests `/readyz` over the existing gRPC connection. The admin port serves both gRPC and plain HTTP.
-async fn get_readiness(admin: &AdminClient) -> Result<Response<Readiness>, Status> {
+pub(super) async fn get_readiness(admin: &AdminClient) -> Result<Response<Readiness>, Status> {
     let request = Request::get("/readyz").body(tonic::body::Body::empty()).expect("/readyz should be a valid URI");
     let response = admin.channel().oneshot(request).await.map_err(|error| Status::from_error(Box::new(error)))?;
     let body = to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await;

@@ -50,8 +50,6 @@ impl Service<Request<Body>> for AdminChannel {
 /// An open connection to a node's admin port, with the credentials that were found and advice in case they fail.
 pub(super) struct Login {
     pub channel: AdminChannel,
-    /// The credentials to try for Kafka listeners.
-    pub properties: Vec<ClientProperties>,
     /// The text to show the operator if the server asks for credentials or rejects them. It ends with a hint.
     pub advice: String,
     /// Whether the connection fell back to plaintext without credentials because the server could not be verified. For
@@ -69,12 +67,7 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
         let mut authorization = header.map(HeaderValue::try_from).transpose().map_err(io::Error::other)?;
         authorization.iter_mut().for_each(|value| value.set_sensitive(true));
         let channel = net::channel_over(connection, net::Lane::Control).await.map_err(io::Error::other)?;
-        Ok(Login {
-            channel: AdminChannel { channel, authorization },
-            properties: properties.clone(),
-            advice,
-            is_downgraded,
-        })
+        Ok(Login { channel: AdminChannel { channel, authorization }, advice, is_downgraded })
     };
     for token in &tokens {
         if let Ok(connection) = token_tls::connect(world, world.network.connect(address).await?, token).await {

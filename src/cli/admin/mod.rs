@@ -1,15 +1,18 @@
 //! The commands that manage a cluster through the admin port of any node. Each command group has its own module.
 //!
 //! JSON output mirrors the messages and field names of `proto/admin.proto`, and streams print one object per line.
-//! The group and transaction commands use the Kafka protocol instead, and define their own JSON types.
 
-mod calendar;
+pub(super) mod calendar;
+mod confirm;
+mod failover;
 mod login;
 mod target;
 
 mod acls;
 mod cluster;
+mod configs;
 mod events;
+mod explain;
 mod groups;
 mod health;
 mod nodes;
@@ -18,12 +21,19 @@ mod quorum;
 mod quotas;
 mod readiness;
 mod rebalance;
+mod record_format;
+mod records;
 mod recovery;
 mod restart;
 mod secure;
 mod strays;
+mod top;
+mod topic_changes;
+mod topic_views;
 mod topics;
 mod transactions;
+mod tree;
+mod usage;
 mod users;
 
 #[cfg(test)]
@@ -31,7 +41,9 @@ mod tests;
 
 use clap::{Args, Subcommand};
 
+pub(super) use self::configs::{ClusterAccess, Owner, SettingCommand};
 pub(super) use self::operator::Operator;
+pub(super) use self::restart::RestartArgs;
 pub(super) use self::target::CliError;
 
 use super::{Console, Exit};
@@ -43,18 +55,25 @@ use target::{AdminClient, Target, id_or_none, join_ids, render, to_json};
 
 #[derive(Subcommand)]
 pub(super) enum AdminCommand {
-    /// Check, restart, upgrade and secure the cluster
+    /// Show the cluster's nodes, active controller and partition health
+    Status(cluster::StatusCommand),
+    /// Runs `dohle lab restart`, which is parsed as a subcommand of `dohle lab`.
+    #[command(skip)]
+    RestartLab(RestartArgs),
+    /// Check, upgrade and secure the cluster
     Cluster(WithTarget<cluster::ClusterCommand>),
     /// Manage the controller quorum that replicates the cluster metadata
     Quorum(WithTarget<QuorumCommand>),
-    /// Back up or restore the cluster metadata
+    /// Browse, back up or restore the cluster metadata
     Metadata(WithTarget<MetadataCommand>),
     /// List, drain and remove nodes
     Node(WithTarget<nodes::NodeCommand>),
     /// Balance partition replicas across brokers
     Rebalance(WithTarget<rebalance::RebalanceCommand>),
-    /// Create, list, describe and delete topics
+    /// Create, list, describe, alter and delete topics
     Topic(WithTarget<topics::TopicCommand>),
+    /// Show the busiest topics and partitions, live
+    Top(top::TopArgs),
     /// List, adopt or purge replicas whose topic is missing from the metadata
     Stray(WithTarget<strays::StrayCommand>),
     /// List, describe, reset and delete consumer groups
@@ -67,6 +86,8 @@ pub(super) enum AdminCommand {
     Acl(WithTarget<acls::AclCommand>),
     /// Limit the throughput and request rate of clients
     Quota(WithTarget<quotas::QuotaCommand>),
+    /// Find out why a consumer group is rebalancing or stuck
+    Explain(WithTarget<explain::ExplainCommand>),
     /// Print changes to leaders, ISRs, nodes, topics and the active controller
     Events(events::EventsArgs),
     /// Check whether a node is ready; exit with status 1 if it is not
@@ -108,6 +129,10 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
     let output = command.target().output;
     // These commands either work offline or open their own connections.
     match command {
+        AdminCommand::Status(cluster::StatusCommand { args, target }) => {
+            return cluster::print_status(&args, &target, world, console).await;
+        }
+        AdminCommand::RestartLab(args) => return restart::run(&args, world, console).await,
         AdminCommand::Cluster(WithTarget { command, target }) => {
             return cluster::run(command, &target, world, console).await;
         }
@@ -119,31 +144,42 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         }
         _ => {}
     }
-    let admin = AdminClient::connect(command.target().address(host::environment()), world).await?;
+    let address = command.target().address(host::environment());
+    // A health check must not report the readiness of another node.
+    let address = if matches!(command, AdminCommand::Health(_)) { address.first() } else { address };
+    let admin = AdminClient::connect(address, world).await?;
     let text = match command {
         AdminCommand::Metadata(WithTarget { command: MetadataCommand::Backup { file }, .. }) => {
             recovery::backup(&file, &admin, world, output).await?
         }
-        AdminCommand::Cluster(_) | AdminCommand::Metadata(_) => {
-            unreachable!("cluster and metadata commands should have been handled earlier in `dispatch`")
+        AdminCommand::Metadata(WithTarget { command: MetadataCommand::Tree(command), .. }) => {
+            tree::run(&command, &admin, output).await?
+        }
+        AdminCommand::Status(_)
+        | AdminCommand::RestartLab(_)
+        | AdminCommand::Cluster(_)
+        | AdminCommand::Metadata(_) => {
+            unreachable!("this command should have been handled earlier in `dispatch`")
         }
         AdminCommand::Quorum(args) => quorum::run(args.command, &admin, output, console).await?,
         AdminCommand::Node(args) => nodes::run(args.command, &admin, output, console).await?,
-        AdminCommand::Rebalance(args) => rebalance::run(args.command, &admin, world, output, console).await?,
-        AdminCommand::Topic(args) => topics::run(args.command, &admin, output).await?,
+        AdminCommand::Rebalance(args) => rebalance::run(args.command, &admin, output, console).await?,
+        AdminCommand::Topic(args) => topics::run(args.command, &admin, world, output, console).await?,
+        AdminCommand::Top(args) => return top::run(&args, &admin, world, console).await,
         AdminCommand::Stray(args) => strays::run(args.command, &admin, output).await?,
-        AdminCommand::Group(args) => groups::run(args.command, &admin, world, output).await?,
-        AdminCommand::Transaction(args) => transactions::run(args.command, &admin, world, output).await?,
+        AdminCommand::Group(args) => groups::run(args.command, &admin, world, output, console).await?,
+        AdminCommand::Transaction(args) => transactions::run(args.command, &admin, output, console).await?,
         AdminCommand::User(args) => {
             admin.reject_downgrade()?; // the request may contain a new user's credentials
             users::run(args.command, &admin, world, output, console).await?
         }
         AdminCommand::Acl(args) => acls::run(args.command, &admin, output, console).await?,
         AdminCommand::Quota(args) => quotas::run(args.command, &admin, output).await?,
+        AdminCommand::Explain(args) => explain::run(args.command, &admin, output).await?,
         AdminCommand::Events(args) => return events::run(&args, &admin, console).await,
         AdminCommand::Health(args) => health::run(&args, &admin).await?,
     };
-    console.print(&text);
+    console.print_report(&text);
     admin.warn_if_stale(console);
     Ok(())
 }
@@ -157,29 +193,36 @@ impl AdminCommand {
             // `dohle group reset` creates the group if needed, so its "not found" errors are always about a topic.
             Self::Topic(_) | Self::Group(WithTarget { command: groups::GroupCommand::Reset(_), .. }) => Some("topic"),
             Self::Group(_) => Some("group"),
+            Self::Explain(args) => Some(args.command.resource()),
+            Self::Top(_) => Some("topic"),
             Self::Stray(_) => Some("stray"),
             Self::Transaction(_) => Some("transaction"),
             Self::User(_) => Some("user"),
             Self::Acl(_) => Some("acl"),
             Self::Quota(_) => Some("quota"),
+            Self::Status(_) | Self::RestartLab(_) => None,
             Self::Cluster(_) | Self::Metadata(_) | Self::Rebalance(_) | Self::Events(_) | Self::Health(_) => None,
         }
     }
 
     fn target(&self) -> &Target {
         match self {
+            Self::Status(args) => &args.target,
+            Self::RestartLab(args) => &args.target,
             Self::Cluster(args) => &args.target,
             Self::Quorum(args) => &args.target,
             Self::Metadata(args) => &args.target,
             Self::Node(args) => &args.target,
             Self::Rebalance(args) => &args.target,
             Self::Topic(args) => &args.target,
+            Self::Top(args) => &args.target,
             Self::Stray(args) => &args.target,
             Self::Group(args) => &args.target,
             Self::Transaction(args) => &args.target,
             Self::User(args) => &args.target,
             Self::Acl(args) => &args.target,
             Self::Quota(args) => &args.target,
+            Self::Explain(args) => &args.target,
             Self::Events(args) => &args.target,
             Self::Health(args) => &args.target,
         }

@@ -73,6 +73,9 @@ Examples:
         node: i32,
         #[command(flatten)]
         pace: MoveLimit,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Unregister a node that is permanently down
     #[command(after_help = "\
@@ -90,7 +93,7 @@ pub(in crate::cli) struct RemoveArgs {
     /// Id of the node to remove
     #[arg(value_name = "NODE")]
     node: i32,
-    /// Remove the node even if replicas are still assigned to it
+    /// Do not ask for confirmation, and remove the node even if replicas are still assigned to it
     #[arg(long)]
     yes: bool,
 }
@@ -115,7 +118,6 @@ pub(super) async fn run(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    let mut progress = Progress::new(console, output);
     match command {
         NodeCommand::CanStop { node: node_id } => {
             let request = CanStopRequest { node_id };
@@ -134,7 +136,7 @@ pub(super) async fn run(
         NodeCommand::Drain(DrainArgs { node: node_id, leaders_only, pace }) => {
             let mut drained = drain(admin, node_id, true).await?;
             if !leaders_only {
-                drained = move_replicas(admin, node_id, pace, &mut progress).await?;
+                drained = move_replicas(admin, node_id, pace, &mut Progress::new(console, output)).await?;
             }
             Ok(render(&drained, output, format_drained))
         }
@@ -142,8 +144,10 @@ pub(super) async fn run(
             let undrained = drain(admin, node_id, false).await?;
             Ok(render(&undrained, output, |n| format!("node {} is no longer draining\n", n.node_id)))
         }
-        NodeCommand::Decommission { node: node_id, pace } => {
+        NodeCommand::Decommission { node: node_id, pace, yes } => {
             ensure_other_node(admin, node_id).await?;
+            console.confirm(&format!("Move all replicas off node {node_id} and remove it from the cluster?"), yes)?;
+            let mut progress = Progress::new(console, output);
             evacuate(admin, node_id, pace, &mut progress).await?;
             let removed = unregister(admin, node_id, &mut progress).await?;
             Ok(render(&removed, output, format_removed))
@@ -158,6 +162,7 @@ pub(super) async fn run(
                 let dry_run = RemoveNodeRequest { node_id, validate_only: true };
                 ensure_no_replicas(&admin.call(client.remove(dry_run)).await?)?;
             }
+            console.confirm(&format!("Remove node {node_id} from the cluster?"), yes)?;
             let removed = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
             Ok(render(&removed, output, format_removed))
         }

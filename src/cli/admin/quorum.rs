@@ -44,6 +44,9 @@ Examples:
     Remove {
         /// Node id of the voter to remove
         node: i32,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Replace one voter with another in a single step
     #[command(after_help = "Examples:\n  dohle quorum replace 1 4  # Replace node 1 with node 4")]
@@ -52,6 +55,9 @@ Examples:
         old: i32,
         /// Id of the node that replaces it, which must have the controller role
         new: i32,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Make a stopped controller the only voter after a permanent loss of quorum
     #[command(after_help = "\
@@ -79,8 +85,14 @@ pub(super) async fn run(
             return check_leader(&status).inspect_err(|_| console.print(&text)).map(|()| text);
         }
         QuorumCommand::Add { node } => ChangeQuorumRequest { add: vec![node], remove: Vec::new() },
-        QuorumCommand::Remove { node } => ChangeQuorumRequest { add: Vec::new(), remove: vec![node] },
-        QuorumCommand::Replace { old, new } => ChangeQuorumRequest { add: vec![new], remove: vec![old] },
+        QuorumCommand::Remove { node, yes } => {
+            console.confirm(&format!("Remove node {node} from the quorum?"), yes)?;
+            ChangeQuorumRequest { add: Vec::new(), remove: vec![node] }
+        }
+        QuorumCommand::Replace { old, new, yes } => {
+            console.confirm(&format!("Replace node {old} with node {new} in the quorum?"), yes)?;
+            ChangeQuorumRequest { add: vec![new], remove: vec![old] }
+        }
         QuorumCommand::Recover(_) => {
             unreachable!("`quorum recover` should have been handled before connecting to a node")
         }

@@ -11,21 +11,18 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::target::{AdminClient, CliError, RETRY_TIMEOUT, connect_kafka};
+use super::target::{AdminClient, CliError};
 use super::{join_ids, render};
-use crate::base::World;
-use crate::base::ids::NodeId;
 use crate::base::limits::MAX_REBALANCE_SIZES;
 use crate::cli::console::TextTable;
 use crate::cli::{Console, Exit, Output};
-use crate::client::{ClientError, KafkaCluster};
+use crate::rpc::admin::logs_client::LogsClient;
 use crate::rpc::admin::nodes_client::NodesClient;
 use crate::rpc::admin::partitions_client::PartitionsClient;
 use crate::rpc::admin::{
-    Condition, ListNodesRequest, ListPartitionsRequest, Node as Broker, Partition, PartitionSize, PlanRequest,
-    ReassignRequest, Reassignment,
+    Condition, DescribeLogsRequest, ListNodesRequest, ListPartitionsRequest, Node as Broker, Partition, PartitionSize,
+    PlanRequest, ReassignRequest, Reassignment,
 };
-use crate::wire::messages::describe_log_dirs::{DescribeLogDirsPartition, DescribeLogDirsRequest};
 
 /// The interval between polls for reassignments in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -125,20 +122,19 @@ pub(super) struct RebalanceResult {
 pub(super) async fn run(
     command: RebalanceCommand,
     admin: &AdminClient,
-    world: &World,
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
     match command {
         RebalanceCommand::Plan => {
-            let sizes = fetch_sizes(admin, world).await?;
+            let sizes = fetch_sizes(admin).await?;
             let plan = fetch_plan(admin, &[], &sizes).await?;
             let moves: Vec<PlannedMove> = plan.into_iter().map(|m| PlannedMove::new(m, &sizes)).collect();
             let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
             Ok(render(&RebalancePlan::new(moves, &nodes), output, format_plan))
         }
         RebalanceCommand::Apply(limit) => {
-            let sizes = fetch_sizes(admin, world).await.unwrap_or_else(|error| {
+            let sizes = fetch_sizes(admin).await.unwrap_or_else(|error| {
                 console.eprintln(&format!("warning: partition sizes are unavailable: {}", error.message));
                 Sizes::new()
             });
@@ -236,31 +232,14 @@ async fn start_moves(admin: &AdminClient, partitions: Vec<Reassignment>) -> Resu
 
 type Sizes = BTreeMap<(String, i32), u64>;
 
-/// Fetches the size of each partition, defined as the size of its largest replica.
-async fn fetch_sizes(admin: &AdminClient, world: &World) -> Result<Sizes, CliError> {
-    let cluster = connect_kafka(admin, world, "dohle-rebalance").await?;
-    cluster.refresh(&[]).await?;
+/// Fetches the size of each partition at its leader. Omits the topics that the caller may not describe.
+async fn fetch_sizes(admin: &AdminClient) -> Result<Sizes, CliError> {
+    let request = DescribeLogsRequest { topic: None, include_internal: true };
     let mut sizes = Sizes::new();
-    for broker in cluster.brokers().into_keys() {
-        for (partition, size) in fetch_broker_sizes(&cluster, broker).await? {
-            let largest = sizes.entry(partition).or_default();
-            *largest = size.max(*largest);
-        }
+    for topic in admin.call_stream(LogsClient::new(admin.channel()).describe(request)).await? {
+        sizes.extend(topic.logs.iter().map(|log| ((topic.name.clone(), log.partition), log.size_bytes)));
     }
     Ok(sizes)
-}
-
-async fn fetch_broker_sizes(cluster: &KafkaCluster, broker: NodeId) -> Result<Sizes, ClientError> {
-    let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
-    let dirs = cluster.dial(broker).await?.call(&request, RETRY_TIMEOUT).await?.results;
-    let topics = dirs.into_iter().flat_map(|dir| dir.topics);
-    let sizes = topics.flat_map(|topic| {
-        let size = |p: &DescribeLogDirsPartition| {
-            ((topic.name.to_string(), p.partition_index), u64::try_from(p.partition_size).unwrap_or(0))
-        };
-        topic.partitions.iter().map(size).collect::<Vec<_>>()
-    });
-    Ok(sizes.collect())
 }
 
 impl PlannedMove {

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::calendar::format_utc;
 use super::target::{AdminClient, CliError};
+use super::tree::TreeCommand;
 use super::{join_ids, render};
 use crate::base::World;
 use crate::base::ids::NodeId;
@@ -21,6 +22,8 @@ use crate::rpc::admin::metadata_client::MetadataClient;
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum MetadataCommand {
+    #[command(flatten)]
+    Tree(TreeCommand),
     /// Back up the metadata of a running cluster to a file
     #[command(after_help = "\
 The backup contains topics, replica assignments, configuration and nodes, but no records or group offsets.

@@ -1,4 +1,4 @@
-//! `dohle cluster restart --rolling`: restarts each `dohle lab` node in turn, waiting for replicas to catch up.
+//! `dohle lab restart --rolling`: restarts each `dohle lab` node in turn, waiting for replicas to catch up.
 //!
 //! The command sends SIGTERM to local processes, and relies on the lab to start each node again. Other clusters can
 //! follow the same steps with systemd or Kubernetes as the supervisor.
@@ -19,7 +19,20 @@ use crate::host;
 /// The interval between checks of whether a node's process has been restarted.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-#[derive(Args)]
+#[derive(Args, Clone)]
+#[command(after_help = "\
+Sends SIGTERM to each node, lets the lab start it again, and waits until all replicas are in sync before moving on.
+The active controller is restarted last.
+
+Examples:
+  dohle lab restart --rolling                          # Restart the only lab on this machine
+  dohle lab restart --rolling --admin 127.0.0.1:21003  # Restart the lab that this node belongs to
+
+Outside a lab, restart each node with your service manager, and check health through another node in between:
+  for n in 1 2 3; do
+    dohle cluster status --wait --timeout 120 --admin node-$((n % 3 + 1)):9094 || break
+    ssh node-$n sudo systemctl restart dohle
+  done")]
 pub(in crate::cli) struct RestartArgs {
     /// Restart one node at a time, so that the cluster stays available
     #[arg(long, required = true)]
@@ -27,6 +40,8 @@ pub(in crate::cli) struct RestartArgs {
     /// Maximum time to wait for all replicas to be in sync after each restart, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
+    #[command(flatten)]
+    pub(super) target: Target,
 }
 
 /// The timings of one node's restart.
@@ -39,21 +54,17 @@ struct RestartReport {
     recovery_ms: u64,
 }
 
-pub(super) async fn run(
-    args: &RestartArgs,
-    target: &Target,
-    world: &World,
-    console: &mut Console,
-) -> Result<(), CliError> {
-    let lab = LabManifest::find(world, target.explicit_address(host::environment()).as_deref()).map_err(|reason| {
-        not_found(format!(
-            "{reason}\nhint: this command only restarts lab nodes; see --help for how to restart other clusters"
-        ))
-    })?;
+pub(super) async fn run(args: &RestartArgs, world: &World, console: &mut Console) -> Result<(), CliError> {
+    let lab =
+        LabManifest::find(world, args.target.explicit_address(host::environment()).as_deref()).map_err(|reason| {
+            not_found(format!(
+                "{reason}\nhint: this command only restarts lab nodes; see --help for how to restart other clusters"
+            ))
+        })?;
     let timeout = Duration::from_secs(args.timeout);
     for node in restart_order(&lab, world, timeout).await? {
         let report = restart(&lab, node, world, timeout).await?;
-        let line = match target.output {
+        let line = match args.target.output {
             Output::Json => to_json(&report, serde_json::to_string),
             Output::Table => {
                 let (node, downtime, recovery) = (report.node, report.downtime_ms, report.recovery_ms);

@@ -43,6 +43,9 @@ pub(in crate::cli) struct SecureArgs {
     /// Continue even if clients would be cut off
     #[arg(long)]
     force: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
     /// Maximum time to wait for the nodes, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
@@ -54,6 +57,10 @@ pub(super) async fn run(
     world: &World,
     console: &mut Console,
 ) -> Result<(), CliError> {
+    if args.require_tls || args.enforce_acls {
+        let clients = if args.enforce_acls { "without TLS or without a matching ACL" } else { "without TLS" };
+        console.confirm(&format!("Reject clients {clients} from now on? This cannot be undone."), args.yes)?;
+    }
     let status = if args.status {
         let admin = connect(target, world).await?;
         admin.call(cluster_client(&admin).describe_security(DescribeSecurityRequest {})).await?
@@ -68,8 +75,9 @@ pub(super) async fn run(
     Ok(())
 }
 
+/// Connects without failover, because the node that receives the first request may create the cluster secret.
 async fn connect(target: &Target, world: &World) -> Result<AdminClient, CliError> {
-    AdminClient::connect(target.address(host::environment()), world).await
+    AdminClient::connect(target.address(host::environment()).first(), world).await
 }
 
 fn cluster_client(admin: &AdminClient) -> ClusterClient<AdminChannel> {

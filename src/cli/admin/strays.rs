@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use super::target::{AdminClient, CliError};
-use super::{join_ids, render, topics};
+use super::{join_ids, render, topic_views, topics};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::console::TextTable;
 use crate::cli::{Exit, Output};
@@ -54,7 +54,7 @@ pub(super) async fn run(command: StrayCommand, admin: &AdminClient, output: Outp
         }
         StrayCommand::Adopt { topic_id, name, config } => {
             let request = AdoptStraysRequest { topic_id, name, configs: config.into_iter().collect() };
-            Ok(render(&admin.call(client.adopt(request)).await?, output, topics::format_topic))
+            Ok(topic_views::measure_and_render(&admin.call(client.adopt(request)).await?, false, admin, output).await)
         }
         StrayCommand::Purge { topic_id, yes: false } => {
             let message =

@@ -1,12 +1,10 @@
-//! Helpers shared by all admin commands: connecting to the admin port or the brokers, mapping errors to messages and
+//! Helpers shared by all admin commands: connecting to the admin port, mapping errors to messages and
 //! exit codes, and formatting output as text or JSON.
 
-use std::collections::BTreeSet;
 use std::error::Error;
 use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
@@ -16,23 +14,20 @@ use tonic::{Code, Response, Status, Streaming};
 use super::login::{AdminChannel, Login, log_in};
 use crate::base::World;
 use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_REQUEST_TIMEOUT};
-use crate::base::spelling::nearest;
-use crate::cli::credentials::{ClientProperties, CredentialArgs};
+use crate::cli::credentials::CredentialArgs;
 use crate::cli::{Console, Exit, Output};
-use crate::client::{ClientError, ClientRuntime, ClientSecurity, KafkaCluster};
+use crate::client::ClientError;
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::rpc::STALE_HEADER;
-use crate::rpc::admin::nodes_client::NodesClient;
-use crate::rpc::admin::{ListNodesRequest, Node, NodeState};
-use crate::wire::Text;
 
 const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";
 const DEFAULT_ADDRESS: &str = "localhost:9094";
 
 #[derive(Args, Clone, PartialEq, Eq, Debug)]
 pub(super) struct Target {
-    /// Admin address of any node [env: DOHLE_ADMIN] [default: DOHLE_ADMIN_LISTEN if set, otherwise localhost:9094]
+    /// Admin address of any node, or a comma-separated list of addresses to try in order [env: DOHLE_ADMIN] [default:
+    /// DOHLE_ADMIN_LISTEN if set, otherwise localhost:9094]
     #[arg(long, global = true, value_name = "HOST:PORT")]
     admin: Option<String>,
     #[command(flatten)]
@@ -42,7 +37,7 @@ pub(super) struct Target {
     pub(super) output: Output,
 }
 
-/// The address of an admin port, with the credentials that the command line names for it.
+/// The address of an admin port, or a comma-separated list of them, with the credentials from the command line.
 #[derive(Clone)]
 pub(super) struct AdminAddress {
     pub(super) address: String,
@@ -82,7 +77,7 @@ fn local_address(env: Vec<(String, String)>) -> String {
 /// A failed command's error message and exit code.
 #[derive(PartialEq, Eq, Debug)]
 pub(in crate::cli) struct CliError {
-    pub(super) exit: Exit,
+    pub(in crate::cli) exit: Exit,
     pub(in crate::cli) message: String,
 }
 
@@ -95,7 +90,8 @@ pub(super) struct AdminClient {
 }
 
 impl AdminClient {
-    pub(super) async fn connect(target: AdminAddress, world: &World) -> Result<Self, CliError> {
+    /// Connects to a single address. Commands call [`Self::connect`], which also accepts a list.
+    pub(super) async fn connect_to_node(target: AdminAddress, world: &World) -> Result<Self, CliError> {
         let AdminAddress { address, credentials } = target;
         let address = strip_scheme(&address)?.to_owned();
         let explicit = credentials.explicit(world).map_err(|message| CliError { exit: Exit::Usage, message })?;
@@ -178,6 +174,7 @@ impl AdminClient {
             return CliError { exit: Exit::CannotConnect, message };
         }
         let exit = match status.code() {
+            Code::InvalidArgument => Exit::Usage,
             Code::NotFound => Exit::NotFound,
             Code::FailedPrecondition => Exit::Unsafe,
             Code::Unavailable | Code::DeadlineExceeded => Exit::CannotConnect,
@@ -203,7 +200,7 @@ impl AdminClient {
 }
 
 /// Converts `http://HOST:PORT/`, as used by health probes and browsers, to `HOST:PORT`. Rejects other schemes.
-fn strip_scheme(address: &str) -> Result<&str, CliError> {
+pub(super) fn strip_scheme(address: &str) -> Result<&str, CliError> {
     match address.split_once("://") {
         None => Ok(address),
         Some(("http", rest)) => Ok(rest.trim_end_matches('/')),
@@ -211,7 +208,7 @@ fn strip_scheme(address: &str) -> Result<&str, CliError> {
     }
 }
 
-fn invalid_address(text: &str) -> CliError {
+pub(super) fn invalid_address(text: &str) -> CliError {
     let message = format!(
         "invalid admin address {text:?}\nhint: set --admin or {ADMIN_ENV_VAR} to HOST:PORT, such as {DEFAULT_ADDRESS}"
     );
@@ -235,55 +232,6 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
     cause
 }
 
-/// How long to retry a request while coordinators or partition leaders are changing.
-pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Connects to the brokers, through the listeners whose security protocol matches the credentials.
-pub(super) async fn connect_kafka(
-    admin: &AdminClient,
-    world: &World,
-    client_id: &str,
-) -> Result<KafkaCluster, CliError> {
-    let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
-    let brokers = nodes.iter().filter(|node| node.is_broker && node.state() == NodeState::Active);
-    let brokers: Vec<&Node> = brokers.collect();
-    let candidates = admin.login.properties.iter().map(|ClientProperties { security, .. }| security.clone());
-    // A command that has found a local token may have found the `client.properties` of another cluster as well.
-    let mut last_error = None;
-    for security in candidates.chain([ClientSecurity::default()]) {
-        let protocol = security.protocol();
-        let addresses: Vec<_> = brokers.iter().filter_map(|node| kafka_address(node, protocol)).collect();
-        // After a failed login, anonymous access would hide the failure behind an empty result.
-        if (addresses.is_empty() && !brokers.is_empty()) || (protocol == "PLAINTEXT" && last_error.is_some()) {
-            continue;
-        }
-        let cluster = KafkaCluster::new(ClientRuntime { security, ..world.into() }, addresses, client_id);
-        match if protocol == "PLAINTEXT" { Ok(()) } else { cluster.refresh(&[]).await } {
-            Err(error @ ClientError::Authentication { .. }) => last_error = Some(error),
-            _ => return Ok(cluster),
-        }
-    }
-    Err(last_error.map_or_else(|| no_matching_listener(&brokers), CliError::from))
-}
-
-fn no_matching_listener(brokers: &[&Node]) -> CliError {
-    let listeners = brokers.iter().flat_map(|node| &node.listeners);
-    let offered = Vec::from_iter(BTreeSet::from_iter(listeners.map(|it| it.security_protocol.as_str()))).join(" or ");
-    let message = format!(
-        "this command uses the Kafka protocol, and has no credentials for any of the brokers' listeners\nhint: pass \
-         --command-config FILE, with security.protocol={offered}"
-    );
-    CliError { exit: Exit::Failed, message }
-}
-
-/// Returns the address of the node's first listener with this security protocol.
-fn kafka_address(node: &Node, protocol: &str) -> Option<String> {
-    // Older releases have only plaintext listeners, and do not report the protocol.
-    let matches = |offered: &str| offered == protocol || (offered.is_empty() && protocol == "PLAINTEXT");
-    let listener = node.listeners.iter().find(|listener| matches(&listener.security_protocol))?;
-    Some(Address { host: listener.host.clone(), port: u16::try_from(listener.port).ok()? }.to_string())
-}
-
 impl From<ClientError> for CliError {
     fn from(error: ClientError) -> Self {
         let exit = match &error {
@@ -298,13 +246,6 @@ impl From<ClientError> for CliError {
         }
         Self { exit, message }
     }
-}
-
-/// Returns a "does not exist" error for `id` that suggests the most similar name in `existing`, if any.
-pub(super) fn not_found(kind: &str, id: &str, existing: &[Text]) -> CliError {
-    let hint = nearest(id, existing.iter().map(Text::as_str)).map(|hint| format!("\nhint: did you mean {hint}?"));
-    let message = format!("{kind} {id} does not exist{hint}", hint = hint.unwrap_or_default());
-    CliError { exit: Exit::NotFound, message }
 }
 
 /// Formats `value` as JSON or as text, depending on `output`. `as_text` produces the text form.

@@ -237,18 +237,16 @@ topic               orders
 id                  BwcHBwcHBwcHBwcHBwcHBw
 partitions          2
 replication factor  3
+size                ?
 config              retention.ms=1000
 
-PARTITION  LEADER  EPOCH  REPLICAS  ISR    ELR  OFFLINE
-0          1       5      1,2,3     1,2,3  -    -
-1          none    5      1,2,3     -      2    3
+PARTITION  LEADER  EPOCH  REPLICAS  ISR    ELR  OFFLINE  START  END  SIZE
+0          1       5      1,2,3     1,2,3  -    -        5      30   2.0KiB
+1          none    5      1,2,3     -      2    3        ?      ?    ?
 ";
-    assert_eq!(topics::format_topic(&orders()), expected);
-    let expected = "\
-TOPIC   PARTITIONS  REPLICAS  UNDER-REPLICATED  UNDER-MIN-ISR  OFFLINE
-orders  2           3         1                 1              1
-";
-    assert_eq!(topics::format_list(&[orders().summary.expect("the fixture has a summary")]), expected);
+    let latest = super::usage::tests::sample("BwcHBwcHBwcHBwcHBwcHBw", tokio::time::Instant::now(), &[(0, 5, 2048)]);
+    let measurement = super::usage::Measurement { earlier: None, latest };
+    assert_eq!(super::topic_views::render_topic(&orders(), &measurement, Output::Table), expected);
 }
 
 #[test]

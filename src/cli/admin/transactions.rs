@@ -1,17 +1,16 @@
-//! `dohle transaction list|describe|abort`. These commands query transaction coordinators over the Kafka protocol.
+//! `dohle transaction list|describe|abort`, which call the `Transactions` service.
 
 use clap::Subcommand;
-use serde::Serialize;
 
-use super::calendar::format_utc;
 use super::render;
-use super::target::{AdminClient, CliError, RETRY_TIMEOUT, connect_kafka, not_found};
-use crate::base::World;
-use crate::base::clock::WallMillis;
-use crate::cli::Output;
-use crate::cli::console::TextTable;
-use crate::client::{ClientError, Coordinator, KafkaCluster, TransactionView, TxnStartOffsets};
-use crate::wire::Text;
+use super::target::{AdminClient, CliError};
+use crate::cli::console::{TextTable, printable};
+use crate::cli::{Console, Output};
+use crate::rpc::admin::transactions_client::TransactionsClient;
+use crate::rpc::admin::{
+    AbortTransactionRequest, DescribeTransactionRequest, ListTransactionsRequest, TransactionDetails,
+    TransactionPartition, TransactionSummary,
+};
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum TransactionCommand {
@@ -50,145 +49,47 @@ Examples:
         /// Transactional id of the producer, as shown by `dohle transaction list`
         #[arg(value_name = "TRANSACTIONAL_ID")]
         id: String,
+        /// Run the checks without changing anything
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
-}
-
-/// One row of `dohle transaction list`.
-#[derive(Serialize)]
-struct TxnSummary {
-    transactional_id: String,
-    state: String,
-    producer_id: i64,
-    producer_epoch: i16,
-    /// How long the current transaction has been open, or `None` if there is no open transaction.
-    duration_ms: Option<i64>,
-    partitions: usize,
-}
-
-#[derive(Serialize)]
-struct TxnDetails {
-    #[serde(flatten)]
-    summary: TxnSummary,
-    start_time: Option<String>,
-    timeout_ms: i32,
-    /// The address of the transaction's coordinator.
-    coordinator: String,
-    /// A description of what must happen before the transaction can complete.
-    waiting_for: String,
-    topic_partitions: Vec<TxnPartition>,
-}
-
-/// A partition that is part of a transaction.
-#[derive(Serialize)]
-struct TxnPartition {
-    topic: String,
-    partition: i32,
-    /// The transaction's first offset in this partition, or `None` if the transaction is not open there.
-    start_offset: Option<i64>,
-    /// The error that prevented looking up the start offset, if any.
-    problem: Option<String>,
 }
 
 pub(super) async fn run(
     command: TransactionCommand,
     admin: &AdminClient,
-    world: &World,
     output: Output,
+    console: &mut Console,
 ) -> Result<String, CliError> {
-    let (cluster, now) = (connect_kafka(admin, world, "dohle-transaction").await?, world.clock.now());
+    let mut client = TransactionsClient::new(admin.channel());
     match command {
         TransactionCommand::List => {
-            let mut all = cluster.with_all_coordinators(RETRY_TIMEOUT, Coordinator::transactions).await?;
-            all.sort_by(|a, b| a.id.cmp(&b.id));
-            let all: Vec<_> = all.iter().map(|transaction| TxnSummary::new(transaction, now)).collect();
+            let all = admin.call_stream(client.list(ListTransactionsRequest {})).await?;
             Ok(render(&all, output, |all| format_list(all)))
         }
         TransactionCommand::Describe { id } => {
-            let transaction = require_transaction(&cluster, &id).await?;
-            let open = cluster.txn_start_offsets(transaction.producer, &transaction.partitions).await?;
-            Ok(render(&TxnDetails::new(&transaction, &open, now), output, format_details))
+            let transaction = admin.call(client.describe(DescribeTransactionRequest { transactional_id: id })).await?;
+            Ok(render(&transaction, output, format_details))
         }
-        TransactionCommand::Abort { id } => {
-            let before = require_transaction(&cluster, &id).await?;
-            let fence = async |coordinator: &Coordinator| coordinator.fence(&before.id).await;
-            cluster.with_txn_coordinator(&before.id, RETRY_TIMEOUT, fence).await?;
-            Ok(render(&TxnSummary::new(&before, now), output, format_aborted))
-        }
-    }
-}
-
-async fn require_transaction(cluster: &KafkaCluster, id: &str) -> Result<TransactionView, CliError> {
-    let id = Text::from(id);
-    let describe = async |coordinator: &Coordinator| coordinator.describe_transactions(vec![id.clone()]).await;
-    match cluster.with_txn_coordinator(&id, RETRY_TIMEOUT, describe).await?.pop() {
-        Some(transaction) => Ok(transaction),
-        None => {
-            let known_ids = cluster.with_all_coordinators(RETRY_TIMEOUT, Coordinator::transactional_ids).await?;
-            Err(not_found("transactional id", &id, &known_ids))
+        TransactionCommand::Abort { id, dry_run, yes } => {
+            let question = format!("Abort the transaction of {} and fence its producer?", printable(&id));
+            console.confirm(&question, yes || dry_run)?;
+            let request = AbortTransactionRequest { transactional_id: id, validate_only: dry_run };
+            let before = admin.call(client.abort(request)).await?;
+            Ok(render(&before, output, |before| format_aborted(before, dry_run)))
         }
     }
 }
 
-impl TxnSummary {
-    fn new(transaction: &TransactionView, now: WallMillis) -> Self {
-        Self {
-            transactional_id: transaction.id.to_string(),
-            state: transaction.state.to_string(),
-            producer_id: transaction.producer.0,
-            producer_epoch: transaction.epoch,
-            duration_ms: open_duration_ms(transaction, now),
-            partitions: transaction.partitions.len(),
-        }
-    }
-}
-
-fn open_duration_ms(transaction: &TransactionView, now: WallMillis) -> Option<i64> {
-    let is_open = matches!(transaction.state.as_str(), "Ongoing" | "PrepareCommit" | "PrepareAbort");
-    transaction.started.filter(|_| is_open).map(|started| now.0.saturating_sub(started).max(0))
-}
-
-impl TxnDetails {
-    fn new(transaction: &TransactionView, open: &TxnStartOffsets, now: WallMillis) -> Self {
-        let partition = |key| {
-            let result = open.get(key).cloned().unwrap_or(Err(ClientError::NoResponse));
-            TxnPartition {
-                topic: key.topic.to_string(),
-                partition: key.index.0,
-                start_offset: result.as_ref().ok().and_then(|from| from.map(|offset| offset.0)),
-                problem: result.err().map(|error| error.to_string()),
-            }
-        };
-        let topic_partitions: Vec<TxnPartition> = transaction.partitions.iter().map(partition).collect();
-        Self {
-            summary: TxnSummary::new(transaction, now),
-            start_time: transaction.started.map(format_utc),
-            timeout_ms: transaction.timeout_ms,
-            coordinator: transaction.coordinator.clone(),
-            waiting_for: describe_wait(transaction, &topic_partitions, now),
-            topic_partitions,
-        }
-    }
-}
-
-fn describe_wait(transaction: &TransactionView, partitions: &[TxnPartition], now: WallMillis) -> String {
-    let left_ms = i64::from(transaction.timeout_ms) - open_duration_ms(transaction, now).unwrap_or(0);
-    match transaction.state.as_str() {
-        "Ongoing" => format!("the producer to commit or abort (times out in {}s)", left_ms.max(0) / 1_000),
-        "PrepareCommit" | "PrepareAbort" => {
-            let open = partitions.iter().filter(|p| p.start_offset.is_some() || p.problem.is_some());
-            let open: Vec<_> = open.map(|p| format!("{}-{}", p.topic, p.partition)).collect();
-            format!("partition leaders to write transaction markers: {}", open.join(", "))
-        }
-        _ => "nothing".to_owned(),
-    }
-}
-
-fn format_list(all: &[TxnSummary]) -> String {
+fn format_list(all: &[TransactionSummary]) -> String {
     let mut table = TextTable::new(["TRANSACTIONAL-ID", "STATE", "PRODUCER-ID", "EPOCH", "DURATION", "PARTITIONS"]);
-    for TxnSummary { transactional_id, state, producer_id, producer_epoch, duration_ms, partitions } in all {
+    for TransactionSummary { transactional_id, state, producer_id, producer_epoch, duration_ms, partitions } in all {
         let [producer, epoch] = [producer_id.to_string(), producer_epoch.to_string()];
         let duration = format_seconds(*duration_ms);
-        table.push([transactional_id.clone(), state.clone(), producer, epoch, duration, partitions.to_string()]);
+        table.push([printable(transactional_id), state.clone(), producer, epoch, duration, partitions.to_string()]);
     }
     table.render()
 }
@@ -197,10 +98,12 @@ fn format_seconds(ms: Option<i64>) -> String {
     ms.map(|ms| format!("{}s", ms / 1_000)).unwrap_or_default()
 }
 
-fn format_details(transaction: &TxnDetails) -> String {
-    let TxnDetails { summary, start_time, timeout_ms, coordinator, waiting_for, topic_partitions } = transaction;
+fn format_details(transaction: &TransactionDetails) -> String {
+    let TransactionDetails { summary, start_time, timeout_ms, coordinator, waiting_for, topic_partitions } =
+        transaction;
+    let summary = summary.clone().unwrap_or_default();
     let mut info = TextTable::default();
-    info.push(["transactional id".into(), summary.transactional_id.clone()]);
+    info.push(["transactional id".into(), printable(&summary.transactional_id)]);
     info.push(["state".into(), summary.state.clone()]);
     info.push(["producer".into(), format!("{}, epoch {}", summary.producer_id, summary.producer_epoch)]);
     info.push(["coordinator".into(), coordinator.clone()]);
@@ -211,63 +114,59 @@ fn format_details(transaction: &TxnDetails) -> String {
         return info.render();
     }
     let mut table = TextTable::new(["TOPIC", "PARTITION", "START-OFFSET", "PROBLEM"]);
-    for TxnPartition { topic, partition, start_offset, problem } in topic_partitions {
+    for TransactionPartition { topic, partition, start_offset, problem } in topic_partitions {
         let start_offset = start_offset.map(|offset| offset.to_string()).unwrap_or_default();
         table.push([topic.clone(), partition.to_string(), start_offset, problem.clone().unwrap_or_default()]);
     }
     format!("{}\n{}", info.render(), table.render())
 }
 
-fn format_aborted(before: &TxnSummary) -> String {
-    let TxnSummary { transactional_id, producer_id, duration_ms, .. } = before;
-    match duration_ms {
-        Some(_) => format!("aborted the transaction of {transactional_id} and fenced producer {producer_id}\n"),
-        None => format!("{transactional_id} had no open transaction; fenced producer {producer_id}\n"),
+fn format_aborted(before: &TransactionSummary, is_dry_run: bool) -> String {
+    let (id, producer) = (printable(&before.transactional_id), before.producer_id);
+    match (before.duration_ms, is_dry_run) {
+        (Some(_), false) => format!("aborted the transaction of {id} and fenced producer {producer}\n"),
+        (None, false) => format!("{id} had no open transaction; fenced producer {producer}\n"),
+        (Some(_), true) => format!("dry run: would abort the transaction of {id} and fence producer {producer}\n"),
+        (None, true) => format!("dry run: {id} has no open transaction; would fence producer {producer}\n"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
-    use crate::base::ids::{Offset, PartitionIndex, ProducerId};
-    use crate::client::TopicPartition;
 
-    const NOW: WallMillis = WallMillis(100_000);
-
-    fn payments(state: &'static str) -> TransactionView {
-        let partition = |index| TopicPartition::new(&Text::from_static("orders"), PartitionIndex(index));
-        TransactionView {
-            id: "payments-1".into(),
-            state: Text::from_static(state),
-            producer: ProducerId(4000),
-            epoch: 3,
-            timeout_ms: 60_000,
-            started: Some(88_000),
-            partitions: vec![partition(0), partition(1)],
-            coordinator: "node-2:9092".into(),
-        }
+    fn payments(state: &str, duration_ms: Option<i64>) -> TransactionSummary {
+        let (transactional_id, state) = ("payments-1".into(), state.into());
+        TransactionSummary { transactional_id, state, producer_id: 4000, producer_epoch: 3, duration_ms, partitions: 2 }
     }
 
     #[test]
     fn formats_transaction_list() {
-        let all = [payments("Ongoing"), payments("CompleteCommit")];
+        let all = [payments("Ongoing", Some(12_000)), payments("CompleteCommit", None)];
         let expected = "\
 TRANSACTIONAL-ID  STATE           PRODUCER-ID  EPOCH  DURATION  PARTITIONS
 payments-1        Ongoing         4000         3      12s       2
 payments-1        CompleteCommit  4000         3      -         2
 ";
-        assert_eq!(format_list(&all.map(|transaction| TxnSummary::new(&transaction, NOW))), expected);
+        assert_eq!(format_list(&all), expected);
     }
 
     #[test]
     fn hanging_transaction_shows_the_blocking_partitions() {
-        let transaction = payments("PrepareCommit");
-        let no_leader = ClientError::NoLeader("orders-1".to_owned());
-        let partitions = transaction.partitions.iter().cloned();
-        let open: TxnStartOffsets = BTreeMap::from_iter(partitions.zip([Ok(None), Err(no_leader)]));
-        let details = format_details(&TxnDetails::new(&transaction, &open, NOW));
+        let partition = |partition, problem: Option<&str>| TransactionPartition {
+            topic: "orders".into(),
+            partition,
+            start_offset: None,
+            problem: problem.map(str::to_owned),
+        };
+        let details = format_details(&TransactionDetails {
+            summary: Some(payments("PrepareCommit", Some(12_000))),
+            start_time: Some("1970-01-01T00:01:28.000Z".into()),
+            timeout_ms: 60_000,
+            coordinator: "node-2:9092".into(),
+            waiting_for: "partition leaders to write transaction markers: orders-1".into(),
+            topic_partitions: vec![partition(0, None), partition(1, Some("the leader of orders-1 is not known"))],
+        });
         let expected = "\
 transactional id  payments-1
 state             PrepareCommit
@@ -282,15 +181,5 @@ orders  0          -             -
 orders  1          -             the leader of orders-1 is not known
 ";
         assert_eq!(details, expected);
-    }
-
-    #[test]
-    fn open_transaction_shows_its_start_offsets() {
-        let transaction = payments("Ongoing");
-        let open: TxnStartOffsets =
-            transaction.partitions.iter().cloned().map(|key| (key, Ok(Some(Offset(7))))).collect();
-        let details = TxnDetails::new(&transaction, &open, NOW);
-        assert_eq!(details.waiting_for, "the producer to commit or abort (times out in 48s)");
-        assert_eq!(details.topic_partitions.iter().map(|p| p.start_offset).collect::<Vec<_>>(), [Some(7), Some(7)]);
     }
 }

@@ -38,6 +38,9 @@ pub(in crate::cli) enum UserCommand {
         /// Name of the user
         #[arg(value_parser = parse_user_name)]
         name: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// List users
     #[command(after_help = "Examples:\n  dohle user list")]
@@ -87,7 +90,8 @@ pub(super) async fn run(
             let users = admin.call_stream(client.list(ListUsersRequest {})).await?;
             return Ok(render(&users, output, |users| format_users(users)));
         }
-        UserCommand::Delete { name } => {
+        UserCommand::Delete { name, yes } => {
+            console.confirm(&format!("Delete the credentials of user {}?", printable(&name)), yes)?;
             let user = admin.call(client.delete(DeleteUserRequest { name })).await?;
             return Ok(render(&user, output, |user| format!("deleted user {}\n", printable(&user.name))));
         }

@@ -27,13 +27,14 @@ mod view;
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 
 pub(super) use self::faults::{BusyArguments, run_busy};
 
 use self::load::Load;
 use self::processes::{LabError, LabNodes};
 use self::report::FaultReport;
+use super::admin::{self, AdminCommand, RestartArgs};
 use super::{Console, Exit, Output};
 use crate::base::World;
 use crate::client::KafkaCluster;
@@ -46,7 +47,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const TOPIC_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Interactive commands, shown for node 2 (press Enter after each):
   2    Kill the node with SIGKILL, or restart it if it is down
   -2   Drain the node and remove it from the cluster
@@ -55,8 +58,11 @@ Interactive commands, shown for node 2 (press Enter after each):
   +    Add a node
   q    Quit
 
-The lab checks that no acknowledged record is lost, duplicated or reordered.")]
+The lab checks that no acknowledged record is lost, duplicated or reordered."
+)]
 pub(super) struct LabArguments {
+    #[command(subcommand)]
+    command: Option<LabCommand>,
     /// Run a scripted scenario and print a report; exit with 1 if a record is lost or another check fails
     #[arg(long, value_enum, value_name = "SCENARIO")]
     headless: Option<Scenario>,
@@ -79,6 +85,12 @@ pub(super) struct LabArguments {
     /// Output format of the report
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
+}
+
+#[derive(Subcommand)]
+enum LabCommand {
+    /// Restart the nodes of a running lab one at a time
+    Restart(RestartArgs),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -123,6 +135,9 @@ impl Scenario {
 }
 
 pub(super) fn run(arguments: &LabArguments, world: &World, console: &mut Console) -> Exit {
+    if let Some(LabCommand::Restart(args)) = &arguments.command {
+        return admin::run(AdminCommand::RestartLab(args.clone()), world, console);
+    }
     let result = match host::control_runtime() {
         Ok(runtime) => runtime.block_on(run_until_signal(arguments, world, console)),
         Err(cause) => Err(LabError::Io { action: "start the async runtime", cause }),

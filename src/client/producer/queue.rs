@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
-use super::{Completion, PendingRecord};
+use super::{Completion, NewRecord, PendingRecord};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
 use crate::client::{ClientError, LeaderAndEpoch, backoff};
@@ -180,10 +180,13 @@ impl PartitionQueue {
         let deadline = self.waiting.front()?.deadline;
         let mut builder = BatchBuilder::idempotent(identity.id, identity.epoch, self.next_sequence.0);
         let mut completions = Vec::new();
-        while let Some(record) =
-            self.waiting.pop_front_if(|record| completions.is_empty() || builder.size() + record.size() <= batch_bytes)
+        while let Some(record) = self
+            .waiting
+            .pop_front_if(|record| completions.is_empty() || builder.size() + record.content.size() <= batch_bytes)
         {
-            builder.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &[]);
+            let NewRecord { key, value, headers, .. } = &record.content;
+            let headers: Vec<_> = headers.iter().map(|(key, value)| (key.as_str(), value.as_deref())).collect();
+            builder.push(record.timestamp, key.as_deref(), value.as_deref(), &headers);
             completions.push(record.completion);
         }
         let count = builder.count();
@@ -248,6 +251,11 @@ impl PartitionQueue {
             record.completion.complete(Err(self.expiry_error()));
         }
         self.finish_recovery();
+    }
+
+    /// Fails the records that are not in a batch yet.
+    pub(super) fn fail_waiting(&mut self, error: &ClientError) {
+        self.waiting.drain(..).for_each(|record| record.completion.complete(Err(error.clone())));
     }
 
     fn expiry_error(&self) -> ClientError {

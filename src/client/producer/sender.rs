@@ -13,18 +13,20 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::queue::{BaseSequence, PartitionQueue, ProducerIdentity};
-use super::{PendingRecord, ProducerOptions};
+use super::{PendingRecord, ProducerOptions, WriteSettings};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
 use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
 use crate::client::metadata::is_same_topic;
 use crate::client::pool::ConnectionPool;
 use crate::client::{BrokerConnection, ClientError, KafkaCluster, TopicPartition};
-use crate::wire::Text;
+use crate::record::compression::Compression;
+use crate::record::{Batch, Codec};
 use crate::wire::messages::init_producer_id::InitProducerIdRequest;
 use crate::wire::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
 };
+use crate::wire::{ErrorCode, Text};
 
 /// The interval for checking backoffs and delivery timeouts while records are undelivered.
 const TICK: Duration = Duration::from_millis(10);
@@ -39,6 +41,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
 const ACKS_ALL: i16 = -1;
+const ACKS_LEADER: i16 = 1;
 
 /// The maximum number of records that the task takes from its input channel in one loop iteration.
 const MAX_INBOX_DRAIN: usize = 1024;
@@ -46,6 +49,7 @@ const MAX_INBOX_DRAIN: usize = 1024;
 pub(super) struct Sender {
     cluster: KafkaCluster,
     options: ProducerOptions,
+    settings: WriteSettings,
     inbox: mpsc::Receiver<(TopicPartition, PendingRecord)>,
     queues: BTreeMap<TopicPartition, PartitionQueue>,
     pool: ConnectionPool,
@@ -74,11 +78,13 @@ impl Sender {
     pub(super) fn new(
         cluster: KafkaCluster,
         options: ProducerOptions,
+        settings: WriteSettings,
         inbox: mpsc::Receiver<(TopicPartition, PendingRecord)>,
     ) -> Self {
         Self {
             cluster,
             options,
+            settings,
             inbox,
             queues: BTreeMap::new(),
             pool: ConnectionPool::default(),
@@ -163,6 +169,10 @@ impl Sender {
                 let waiting = self.queues.values_mut().filter(|queue| queue.needs_identity());
                 waiting.for_each(|queue| queue.set_identity(identity));
             }
+            // The user may write to no topic, so there is no reason to wait for the delivery timeout.
+            Err(error) if error.code() == Some(ErrorCode::ClusterAuthorizationFailed) => {
+                self.queues.values_mut().for_each(|queue| queue.fail_waiting(&error));
+            }
             Err(error) => self.queues.values_mut().for_each(|queue| queue.record_error(&error)),
         }
     }
@@ -238,12 +248,13 @@ impl Sender {
                 let topic_id = self.cluster.topic_id(topic);
                 topics.push(TopicProduceData { name: topic.clone(), topic_id, ..Default::default() });
             }
-            let records = Some(batch.records.clone().into());
+            let records = Some(compress(batch.records.clone(), self.settings.codec).into());
             let data = PartitionProduceData { index: batch.partition.index.0, records, ..Default::default() };
             topics.last_mut().expect("the Produce request should have a topic").partition_data.push(data);
         }
         let timeout_ms = i32::try_from(self.options.request_timeout.as_millis()).unwrap_or(i32::MAX);
-        ProduceRequest { acks: ACKS_ALL, timeout_ms, topic_data: topics, ..Default::default() }
+        let acks = if self.settings.waits_for_isr { ACKS_ALL } else { ACKS_LEADER };
+        ProduceRequest { acks, timeout_ms, topic_data: topics, ..Default::default() }
     }
 
     fn on_response(&mut self, sent: Vec<SentBatch>, result: Result<ProduceResponse, ClientError>, now: Instant) {
@@ -287,6 +298,15 @@ impl Sender {
             ProducerEvent::Refreshed
         }));
     }
+}
+
+/// Compresses an encoded, uncompressed batch.
+fn compress(mut bytes: Bytes, codec: Codec) -> Bytes {
+    if codec == Codec::None {
+        return bytes;
+    }
+    let batch = Batch::split_from(&mut bytes).and_then(|batch| batch.recompress(Compression::new(codec), usize::MAX));
+    batch.expect("the producer's own batch should be valid").parts().map(|part| &part[..]).concat().into()
 }
 
 fn find_partition<'a>(

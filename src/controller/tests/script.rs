@@ -112,6 +112,10 @@ impl ScriptRunner {
                 self.world.recover(&nodes(args.named.get("lost").unwrap_or(&"")));
                 Some(Vec::new())
             }
+            "unset-default-factor" => {
+                (self.world.defaults.replication_factor, self.world.defaults.is_factor_capped) = (3, true);
+                Some(Vec::new())
+            }
             "connected" => {
                 self.world.connected = nodes(args.plain.first().unwrap_or(&""));
                 Some(Vec::new())

@@ -31,6 +31,7 @@ pub(crate) struct World {
     /// The simulated time between commands. The default is long enough that no node counts as recently registered.
     pub step_ms: i64,
     pub recovery: RecoveryId,
+    pub defaults: Defaults,
     commands: u128,
 }
 
@@ -45,6 +46,7 @@ impl World {
             now: WallMillis(1_000_000),
             step_ms: 60_000,
             recovery: RecoveryId::default(),
+            defaults: Defaults { partitions: 1, replication_factor: 1, is_factor_capped: false },
             commands: 0,
         }
     }
@@ -106,7 +108,7 @@ impl World {
             index: at,
             now: self.now,
             seed: self.commands.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835),
-            defaults: Defaults { partitions: 1, replication_factor: 1 },
+            defaults: self.defaults,
             recovery: self.recovery,
             controllers: &self.controllers,
             is_connected: &|node| self.connected.contains(&node.id),

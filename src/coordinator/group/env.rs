@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::events::GroupEvent;
 use super::memory::MemberBudget;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
@@ -25,6 +26,8 @@ pub struct Env<'a> {
     pub new_id: &'a mut dyn FnMut() -> Uuid,
     /// The JoinGroup and SyncGroup responses that are ready to send, including responses to earlier requests.
     pub replies: &'a mut Vec<DelayedGroupReply>,
+    /// The joins, leaves, evictions and rebalance steps that have occurred, for the caller to log.
+    pub events: &'a mut Vec<GroupEvent>,
 }
 
 /// A delayed response to a JoinGroup or SyncGroup request.

@@ -3,7 +3,9 @@
 mod assignor;
 mod classic;
 mod consumer;
+mod diagnosis;
 mod env;
+mod events;
 mod kind;
 mod members;
 mod memory;
@@ -15,9 +17,14 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use diagnosis::{AwaitedAction, Diagnosis, MemberStatus};
 pub use env::{
     ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy, TopicFilter,
 };
+pub use events::GroupEvent;
+#[cfg(test)]
+pub(crate) use events::Reason;
+pub(crate) use events::{Cause, GroupEventKind, MemberLabel};
 pub use memory::MemberBudget;
 pub use shard::GroupCoordinatorShard;
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::classic::ClassicGroup;
 use super::consumer::{Change, ConsumerGroup};
+use super::diagnosis::Diagnosis;
 use super::env::Env;
 use super::kind::{Group, GroupKind};
 use super::records::{self, OffsetCommitKey, OffsetsRecord, RETRY_BACKOFF_MS};
@@ -177,6 +178,15 @@ impl GroupCoordinatorShard {
         self.by_id.iter().map(|(id, group)| to_listed_group(id, group)).filter(is_match).collect()
     }
 
+    /// Returns the ID and the number of members of each group.
+    pub(crate) fn group_sizes(&self) -> Vec<(Text, usize)> {
+        let size = |group: &Group| match &group.kind {
+            GroupKind::Classic(group) => group.size(),
+            GroupKind::Consumer(group) => group.size(),
+        };
+        self.by_id.iter().map(|(id, group)| (id.clone(), size(group))).collect()
+    }
+
     /// Returns the committed offsets of all groups.
     pub fn committed_offsets(&self) -> Vec<(OffsetCommitKey, i64)> {
         let all = self.by_id.iter().flat_map(|(id, group)| {
@@ -185,6 +195,16 @@ impl GroupCoordinatorShard {
             })
         });
         all.collect()
+    }
+
+    /// Reports what a group is waiting for. Returns `None` if the group does not exist.
+    pub(crate) fn diagnose(&self, id: &Text) -> Option<Reply<Diagnosis>> {
+        let group = self.by_id.get(id)?;
+        let response = match &group.kind {
+            GroupKind::Classic(group) => group.diagnose(),
+            GroupKind::Consumer(group) => group.diagnose(),
+        };
+        Some(Reply { response, after: group.written_at() })
     }
 
     /// Describes a classic group and its members. A missing group is reported as `Dead`.

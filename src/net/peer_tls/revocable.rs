@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 
 use crate::base::network::{ByteStream, Connection, DetachedStream};
 
-/// A function that can reject a connection because of the first byte that it receives.
-type FirstByteCheck = Box<dyn FnOnce(u8) -> io::Result<()> + Send>;
+/// A function that can reject a connection because of the first bytes that it receives.
+type FirstByteCheck = Box<dyn FnOnce(&[u8]) -> io::Result<()> + Send>;
 
 /// A stream that can be closed through a oneshot channel, after which all its reads fail. HTTP/2 always has a read
 /// pending, so it notices the failure and drops the stream.
@@ -44,10 +44,10 @@ impl AsyncRead for Revocable<Connection> {
         }
         let start = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        if let Some(&first) = buffer.filled().get(start)
+        if buffer.filled().len() > start
             && let Some(check) = self.check.take()
         {
-            check(first).inspect_err(|_| buffer.set_filled(start))?;
+            check(&buffer.filled()[start..]).inspect_err(|_| buffer.set_filled(start))?;
         }
         Poll::Ready(Ok(()))
     }

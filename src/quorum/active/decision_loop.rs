@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tracing::{info, warn};
 
-use super::dynamic_config;
+use super::{dynamic_config, min_isr};
 use crate::base::World;
 use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
 use crate::base::limits::{
@@ -279,6 +279,7 @@ impl DecisionLoop {
     ) -> Result<ControllerEpoch, ProposeError> {
         let PendingEntry { state_hash, image: draft, records, origins, replies, .. } = entry;
         let epoch = draft.cluster().controller.map(|controller| controller.epoch).unwrap_or_default();
+        let topics = min_isr::affected_topics(&draft, &records);
         let committed = if records.is_empty() {
             self.catch_up(leader_term).await.map(|()| self.image.borrow().applied())
         } else {
@@ -287,6 +288,9 @@ impl DecisionLoop {
             let header = MetadataHeader { controller_epoch: epoch, sequence, wall, state_hash, feature_level, origins };
             self.quorum.propose(leader_term, codec::encode(&MetadataBatch { header, records })).await
         };
+        if committed.is_ok() {
+            min_isr::warn_if_capped(&draft, &topics);
+        }
         for (pending, reply) in replies {
             pending.respond(match &committed {
                 Ok(index) => match reply {

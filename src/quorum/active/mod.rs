@@ -4,3 +4,4 @@ pub(crate) mod decision_loop;
 pub(crate) mod dynamic_config;
 pub(crate) mod internal_topics;
 pub(crate) mod maintenance;
+mod min_isr;

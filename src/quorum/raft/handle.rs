@@ -184,6 +184,7 @@ impl Quorum {
             return Err(self.not_leader());
         }
         let (responder, committed) = ProgressResponder::complete_only();
+        let proposed_at = Instant::now();
         let unknown = |error: String| ProposeError::Unknown(error);
         self.raft
             .write(EncodedRecords(records.clone()))
@@ -192,7 +193,13 @@ impl Quorum {
             .await
             .map_err(|error| unknown(error.to_string()))?;
         match committed.await.map_err(|_| unknown("the controller is shutting down".to_owned()))? {
-            Ok(committed) => Ok(MetadataIndex(committed.log_id.index())),
+            Ok(committed) => {
+                self.connections.counters.update(|counts| {
+                    counts.committed_entries += 1;
+                    counts.commit_time += proposed_at.elapsed();
+                });
+                Ok(MetadataIndex(committed.log_id.index()))
+            }
             Err(ClientWriteError::ForwardToLeader(_)) if Mutant::StaleProposal.is_enabled() => {
                 Box::pin(self.propose(self.next_term_as_leader(leader_term).await, records)).await
             }
@@ -357,7 +364,11 @@ impl Quorum {
         if Some(request.vote) >= self.log.vote_and_last_id().0 {
             self.connections.timeouts.lock().on_leader_contact(term, Instant::now());
         }
+        let entries = request.entries.len() as u64;
         let reply = self.raft.append_entries(request).await.map_err(unavailable)?;
+        if matches!(reply, AppendEntriesResponse::Success) {
+            self.connections.counters.update(|counts| counts.received_entries += entries);
+        }
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
             self.connections.timeouts.lock().on_leader_contact(term, Instant::now());
             let applied = self.raft.metrics().borrow_watched().last_applied.map_or(0, |last| last.index());

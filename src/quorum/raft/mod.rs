@@ -1,6 +1,7 @@
 //! Connects openraft to the metadata store, the network and the state machine.
 
 pub(crate) mod codec;
+pub(crate) mod counters;
 pub(crate) mod handle;
 pub(crate) mod hard_state;
 pub(crate) mod log;

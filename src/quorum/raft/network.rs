@@ -30,6 +30,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::codec;
+use super::counters::RaftCounters;
 use super::timeouts::SharedTimeouts;
 use super::types::{Member, RaftId, Types};
 use crate::base::ids::ClusterIdentity;
@@ -50,6 +51,7 @@ pub(crate) struct RaftConnections {
     network: Arc<dyn Network>,
     pub(crate) sender: Arc<codec::RequestSender>,
     pub(crate) timeouts: SharedTimeouts,
+    pub(crate) counters: RaftCounters,
     peers: Arc<Mutex<PeerMap>>,
     /// Separate connections for large appends and snapshots.
     bulk: Arc<Mutex<PeerMap>>,
@@ -68,6 +70,7 @@ impl RaftConnections {
             network,
             sender: Arc::new(sender),
             timeouts,
+            counters: RaftCounters::default(),
             peers: Arc::default(),
             bulk: Arc::default(),
             addresses: watch::Sender::default(),
@@ -111,9 +114,38 @@ impl RaftConnections {
         let request = codec::encode_vote_request(to, request, &self.sender);
         // Triple the timeout: while there is no leader, pre-vote replies are the only way to measure a slow link.
         let (timeout, sent_at) = (3 * self.timeouts.lock().request(Instant::now()), Instant::now());
-        let reply = call(peer, timeout, |mut client| async move { client.pre_vote(request).await }).await?;
+        let bytes = request.encoded_len();
+        let send = |mut client: RaftPeerClient| async move { client.pre_vote(request).await };
+        let reply = self.call(peer, timeout, bytes, send).await?;
         self.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
         or_unreachable(codec::decode_vote_reply(reply))
+    }
+
+    /// Makes one RPC with a request of `bytes` bytes. Every failure is reported as `Unreachable`, so that Raft backs
+    /// off before it retries.
+    async fn call<T: Message, F>(
+        &self,
+        peer: &Peer,
+        max_wait: Duration,
+        bytes: usize,
+        call: impl FnOnce(RaftPeerClient) -> F,
+    ) -> Result<T, Unreachable<Types>>
+    where
+        F: Future<Output = Result<tonic::Response<T>, Status>>,
+    {
+        let send = |channel| {
+            self.counters.update(|counts| {
+                counts.requests += 1;
+                counts.request_bytes += bytes as u64;
+            });
+            call(client(channel))
+        };
+        let reply = peer.call(max_wait, send).await.map_err(|error| Unreachable::<Types>::new(&error))?;
+        self.counters.update(|counts| {
+            counts.responses += 1;
+            counts.response_bytes += reply.encoded_len() as u64;
+        });
+        Ok(reply)
     }
 
     /// Returns the connection to a member that is used for large messages.
@@ -160,19 +192,6 @@ fn transfer_timeout(bytes: usize, min_bytes_per_second: u64) -> Duration {
     Duration::from_millis(bytes as u64 * 1_000 / min_bytes_per_second)
 }
 
-/// Makes one RPC. Every failure is reported as `Unreachable`, so that Raft backs off before it retries.
-async fn call<T, F>(
-    peer: &Peer,
-    max_wait: Duration,
-    call: impl FnOnce(RaftPeerClient) -> F,
-) -> Result<T, Unreachable<Types>>
-where
-    F: Future<Output = Result<tonic::Response<T>, Status>>,
-{
-    let result = peer.call(max_wait, |channel| call(client(channel))).await;
-    result.map_err(|error| Unreachable::new(&error))
-}
-
 type RaftPeerClient = RaftClient<Channel>;
 
 fn client(channel: Channel) -> RaftPeerClient {
@@ -200,7 +219,8 @@ impl RaftNetworkV2<Types> for MemberClient {
         let max_wait = self.connections.timeouts.lock().request(Instant::now())
             + transfer_timeout(bytes, MIN_RAFT_BYTES_PER_SECOND);
         let sent_at = Instant::now();
-        let reply = call(&peer, max_wait, |mut client| async move { client.append(request).await }).await?;
+        let send = |mut client: RaftPeerClient| async move { client.append(request).await };
+        let reply = self.connections.call(&peer, max_wait, bytes, send).await?;
         if is_heartbeat {
             self.connections.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
         }
@@ -217,7 +237,9 @@ impl RaftNetworkV2<Types> for MemberClient {
         let request = codec::encode_vote_request(self.to, &request, &self.connections.sender);
         // A voter syncs its disk twice before it replies, so use the longest timeout that openraft allows.
         let (peer, max_wait) = (self.peer(), option.soft_ttl());
-        let reply = call(&peer, max_wait, |mut client| async move { client.vote(request).await }).await?;
+        let bytes = request.encoded_len();
+        let send = |mut client: RaftPeerClient| async move { client.vote(request).await };
+        let reply = self.connections.call(&peer, max_wait, bytes, send).await?;
         or_unreachable(codec::decode_vote_reply(reply))
     }
 
@@ -236,7 +258,9 @@ impl RaftNetworkV2<Types> for MemberClient {
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let message = codec::encode_transfer(self.to, &request, &self.connections.sender);
         let (peer, max_wait) = (self.peer(), option.soft_ttl());
-        let reply = call(&peer, max_wait, |mut client| async move { client.transfer(message).await }).await?;
+        let bytes = message.encoded_len();
+        let send = |mut client: RaftPeerClient| async move { client.transfer(message).await };
+        let reply = self.connections.call(&peer, max_wait, bytes, send).await?;
         or_unreachable(codec::decode_transfer_reply(&request, reply))
     }
 
@@ -248,7 +272,8 @@ impl RaftNetworkV2<Types> for MemberClient {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let unreachable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
-        let (progress, stalled) = watch_for_stall(snapshot.snapshot.len());
+        let bytes = snapshot.snapshot.len();
+        let (progress, stalled) = watch_for_stall(bytes);
         // gRPC takes the next part only when the connection can send more, so each part taken counts as progress.
         let parts = codec::encode_install(self.to, &vote, snapshot, &self.connections.sender)
             .inspect(move |_| progress.send_replace(()));
@@ -256,7 +281,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         let bulk = self.bulk();
         let reply = tokio::select! {
             biased;
-            reply = call(&bulk, Duration::MAX, install) => reply?,
+            reply = self.connections.call(&bulk, Duration::MAX, bytes, install) => reply?,
             error = stalled => {
                 bulk.disconnect();
                 return Err(unreachable(error));

@@ -7,6 +7,7 @@ use tonic::{Request, Status};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::security::AclVersion;
+use crate::rpc::peer::RelayAccess;
 use crate::security::Principal;
 use crate::server::authorizer::NodeAuthorizer;
 
@@ -35,6 +36,16 @@ impl Caller {
     pub(crate) fn local_operator() -> Self {
         let (principal, address) = (Principal::anonymous(), SocketAddr::from(([127, 0, 0, 1], 0)));
         Self { principal, address, is_local_operator: true, acl_version: None, authorizer: None }
+    }
+
+    /// Returns how a broker must treat the requests that this node relays for the caller.
+    pub(crate) fn relay_access(&self) -> RelayAccess {
+        match &self.authorizer {
+            Some(authorizer) if authorizer.is_enabled() => RelayAccess::Acls,
+            Some(_) => RelayAccess::Login,
+            None if self.is_local_operator => RelayAccess::Token,
+            None => RelayAccess::Open,
+        }
     }
 
     pub(super) fn is_super_user(&self) -> bool {

@@ -8,6 +8,7 @@ use crate::quorum::{Bootstrap, Controller, Quorum, SetOnce};
 pub mod admin;
 pub mod controller;
 pub mod health;
+pub(crate) mod log_stats;
 pub mod peer;
 
 /// Returns the gRPC services for control traffic between nodes. They accept calls immediately, but return errors until

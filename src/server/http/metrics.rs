@@ -4,13 +4,13 @@
 //! - each partition, for produce and fetch traffic (`partition/traffic.rs`);
 //! - `PortMetrics`, for client requests and connections (`server/kafka/metrics.rs`);
 //! - `ChangeCounts`, for metadata changes (`server/grpc/admin/events.rs`);
-//! - the quorum, for failovers;
+//! - the quorum, for failovers and Raft traffic;
 //! - the coordinators, which `CoordinatorSnapshot::collect` queries before the other metrics are gathered.
 //!
 //! To add a metric, extend one of the `write` functions, or add one and call it from `gather`. Use the name that the
 //! JMX exporter derives from Kafka's: `kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec` becomes
-//! `kafka_server_brokertopicmetrics_bytesin_total`. Metrics that Kafka lacks start with `dohle_`. Tests are in
-//! `tests/it/kafka_api/metrics.rs`.
+//! `kafka_server_brokertopicmetrics_bytesin_total`. Metrics that Kafka lacks start with `dohle_`, unless kafka_exporter
+//! has a name for them. Tests are in `tests/it/kafka_api/metrics.rs` and `tests/it/kafka_api/monitoring.rs`.
 //!
 //! Metrics are gathered on a worker, because the admin port shares its thread with Raft. Gathering is slow with many
 //! partitions, and takes each partition's lock, which may be held during slow disk I/O.
@@ -18,6 +18,10 @@
 //! As in Kafka, each broker reports the partitions that it leads, so that sums across brokers are correct.
 
 mod cluster;
+mod group_events;
+mod groups;
+mod rates;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,12 +34,13 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::join_all;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
+use tokio::time::Instant;
 
 use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::executor::{LocalFuture, Worker};
-use crate::base::limits::{MAX_METRIC_LABEL_BYTES, MAX_METRIC_OFFSETS};
+use crate::base::executor::{LocalFuture, Reactor, Worker};
 use crate::broker::{Broker, HostedCoordinator};
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
@@ -47,8 +52,11 @@ use crate::server::grpc::admin::AdminServices;
 use crate::server::kafka::PortMetrics;
 use crate::server::kafka::metrics::LoginEvent;
 use crate::telemetry::Exposition;
-use crate::wire::internal_topics::consumer_offsets::offset_commit::OffsetCommitKey;
+use crate::wire::Text;
 use crate::wire::messages::list_groups::ListedGroup;
+use crate::wire::messages::list_offsets::ListOffsetsResponse;
+use groups::{CommittedOffset, EndOffsetCache, LeaderQuery};
+use rates::{RateWindow, Reading};
 
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -61,42 +69,105 @@ struct MetricSources {
     worker: Arc<dyn Worker>,
     /// Allows one scrape at a time, because each scrape copies all committed offsets. A waiting scrape is cancelled if
     /// its client disconnects.
-    scrapes: Arc<Semaphore>,
+    scrapes: Arc<Mutex<ScrapeState>>,
+}
+
+/// The state that is kept from one scrape to the next.
+#[derive(Default)]
+struct ScrapeState {
+    end_offsets: EndOffsetCache,
+    rates: RateWindow,
+}
+
+/// A scrape in progress, with the data that it has collected from the reactors and from other brokers.
+struct Scrape {
+    state: OwnedMutexGuard<ScrapeState>,
+    snapshot: CoordinatorSnapshot,
+    /// The end offsets that this scrape fetched, or `None` if it uses the cached ones.
+    end_offsets: Option<Vec<ListOffsetsResponse>>,
+    reactor_busy: Option<Duration>,
 }
 
 pub(crate) fn routes(admin: AdminServices, gate: Arc<AdminGate>, world: &World) -> Router {
     let worker = world.executor.worker("metrics");
-    let sources =
-        MetricSources { admin, gate, disk: Arc::clone(&world.disk), worker, scrapes: Arc::new(Semaphore::new(1)) };
+    let sources = MetricSources { admin, gate, disk: Arc::clone(&world.disk), worker, scrapes: Arc::default() };
     Router::new().route("/metrics", get(scrape)).with_state(sources)
 }
 
 async fn scrape(State(sources): State<MetricSources>) -> Response {
-    let permit = Arc::clone(&sources.scrapes).acquire_owned().await.expect("the scrape semaphore should stay open");
-    let snapshot = match sources.admin.metric_sources().and_then(|(services, _)| services.broker.as_ref()) {
-        Some(broker) => CoordinatorSnapshot::collect(broker).await,
-        None => CoordinatorSnapshot::default(),
-    };
+    let state = Arc::clone(&sources.scrapes).lock_owned().await;
+    let mut scrape = Scrape { state, snapshot: CoordinatorSnapshot::default(), end_offsets: None, reactor_busy: None };
     let worker = Arc::clone(&sources.worker);
-    let job = move || {
-        let _permit = permit;
-        gather(&sources, snapshot)
+    if let Some(broker) = sources.admin.metric_sources().and_then(|(services, _)| services.broker.as_ref()) {
+        scrape.snapshot = CoordinatorSnapshot::collect(broker).await;
+        let image = broker.image();
+        let plan = move || {
+            groups::apply_limits(&mut scrape.snapshot.offsets);
+            (scrape.state.end_offsets.plan(&image, &scrape.snapshot.offsets), scrape)
+        };
+        let queries;
+        (queries, scrape) = worker.call(plan).await;
+        if let Some(queries) = queries {
+            scrape.end_offsets = fetch_end_offsets(broker, queries).await;
+        }
+        scrape.reactor_busy = measure_reactors(broker).await;
+    }
+    ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(move || gather(&sources, scrape)).await).into_response()
+}
+
+/// Sends the queries to all leaders at once, and returns the responses that arrived in time.
+async fn fetch_end_offsets(broker: &Broker, queries: Vec<LeaderQuery>) -> Option<Vec<ListOffsetsResponse>> {
+    let (reactor, broker) = (broker.reactor()?, broker.clone());
+    let fetch = move || async move {
+        let fetches = queries.into_iter().map(|(leader, partitions)| broker.fetch_end_offsets(leader, partitions));
+        join_all(fetches).await.into_iter().flatten().collect::<Vec<_>>()
     };
-    ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(job).await).into_response()
+    run_on(reactor, fetch).await
+}
+
+/// Returns the total time for which the average reactor has been busy.
+async fn measure_reactors(broker: &Broker) -> Option<Duration> {
+    let measure = || async { Handle::current().metrics().worker_total_busy_duration(0) };
+    let times = join_all(broker.reactors().into_iter().map(|reactor| run_on(reactor, measure))).await;
+    let count = u32::try_from(times.len()).ok()?;
+    times.into_iter().sum::<Option<Duration>>()?.checked_div(count)
+}
+
+/// Runs a task on a reactor and returns its result, or `None` if the reactor stops first.
+async fn run_on<T, F>(reactor: Arc<dyn Reactor>, task: impl FnOnce() -> F + Send + 'static) -> Option<T>
+where
+    T: Send + 'static,
+    F: Future<Output = T> + 'static,
+{
+    let (sender, receiver) = oneshot::channel();
+    // Sending fails if the scrape has been cancelled.
+    let start = move || -> LocalFuture { Box::pin(async move { drop(sender.send(task().await)) }) };
+    reactor.run(Box::new(start)).await;
+    receiver.await.ok()
 }
 
 /// Renders all metrics of this node. Only process metrics exist until the node has joined its cluster.
-fn gather(sources: &MetricSources, snapshot: CoordinatorSnapshot) -> String {
+fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, reactor_busy }: Scrape) -> String {
+    if let Some(responses) = end_offsets {
+        state.end_offsets.store(responses);
+    }
     let mut out = Exposition::default();
     write_process(&*sources.disk, &mut out);
     sources.gate.write_metrics(&mut out);
     if let Some((services, changes)) = sources.admin.metric_sources() {
         let image = Arc::clone(&services.images.borrow());
+        let raft = services.controller.get().ok().map(|controller| controller.raft_counts());
+        state.rates.write(Reading { at: Instant::now(), reactor_busy, raft }, &mut out);
         cluster::write(services, &image, &changes, &mut out);
+        topics::write(services, &image, &mut out);
         services.security.write_metrics(&mut out);
         services.security.authorizer.write_metrics(&mut out);
         if let Some(broker) = &services.broker {
             write_topics(broker, &image, &mut out);
+            group_events::write(broker, &mut out);
+            groups::write_members(&snapshot.sizes, &mut out);
+            groups::write_offsets(&snapshot.offsets, &state.end_offsets, &mut out);
+            groups::write_sums(&snapshot.offsets, &state.end_offsets, &mut out);
             write_coordinators(snapshot, &mut out);
         }
         if let Some(port) = &services.kafka {
@@ -128,6 +199,11 @@ pub(crate) fn write_process(disk: &dyn Disk, out: &mut Exposition) {
         let seconds = (user + system) as f64 / TICKS_PER_SECOND;
         out.counter("process_cpu_seconds_total", "User and system CPU time in seconds.").value(seconds);
     }
+    // The first four numbers count system calls and their bytes, including those that the page cache served.
+    if let Some([read, written]) = read_numbers(disk, "/proc/self/io").as_ref().and_then(|all| all.get(4..6)) {
+        out.gauge("kafka_server_kafkaserver_linux_disk_read_bytes", "Total bytes read from disks.").value(read);
+        out.gauge("kafka_server_kafkaserver_linux_disk_write_bytes", "Total bytes written to disks.").value(written);
+    }
 }
 
 /// Parses the numbers in a short `/proc` file. Uses a fixed-size buffer, because `/proc` does not report file sizes.
@@ -146,6 +222,11 @@ const QUANTILES: [(&str, u64); 6] =
 pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
     let by_api = port.times.by_api();
     let mut count = out.counter("kafka_network_requestmetrics_requests_total", "Completed requests.");
+    by_api.iter().for_each(|(api, times)| count.sample(&[("request", api)], times.count));
+    let mut count = out.gauge(
+        "kafka_network_requestmetrics_requestspersec",
+        "Completed requests, as Grafana's dashboards name them. Despite its name, this is a total.",
+    );
     by_api.iter().for_each(|(api, times)| count.sample(&[("request", api)], times.count));
     let mut quantiles = out.gauge(
         "kafka_network_requestmetrics_totaltimems",
@@ -296,13 +377,12 @@ fn write_logs(partitions: &[Arc<Partition>], image: &Image, out: &mut Exposition
 }
 
 /// A snapshot of the groups, committed offsets and transaction states in a broker's coordinators.
-///
-/// Consumer lag is not reported, because the log end offsets may be on other brokers. `docs/monitor.md` shows how to
-/// compute it in Prometheus.
 #[derive(Default)]
 pub(crate) struct CoordinatorSnapshot {
     groups: Vec<ListedGroup>,
-    offsets: Vec<(OffsetCommitKey, i64)>,
+    /// The number of members of each group.
+    sizes: Vec<(Text, usize)>,
+    offsets: Vec<CommittedOffset>,
     states: Vec<&'static str>,
 }
 
@@ -310,6 +390,7 @@ impl CoordinatorSnapshot {
     pub async fn collect(broker: &Broker) -> Self {
         Self {
             groups: read_all(broker, |groups: &GroupCoordinatorShard| groups.list(&Default::default())).await,
+            sizes: read_all(broker, GroupCoordinatorShard::group_sizes).await,
             offsets: read_all(broker, GroupCoordinatorShard::committed_offsets).await,
             states: read_all(broker, TxnCoordinatorShard::states).await,
         }
@@ -317,18 +398,13 @@ impl CoordinatorSnapshot {
 }
 
 pub(crate) fn write_coordinators(
-    CoordinatorSnapshot { groups, offsets, states }: CoordinatorSnapshot,
+    CoordinatorSnapshot { groups, states, .. }: CoordinatorSnapshot,
     out: &mut Exposition,
 ) {
     let mut metric =
         out.gauge("kafka_server_group_coordinator_metrics_group_count", "Groups that this broker coordinates.");
     for ((protocol, state), count) in count_by_key(groups.into_iter().map(|it| (it.group_type, it.group_state))) {
         metric.sample(&[("protocol", &protocol), ("state", &state)], count);
-    }
-    let mut metric = out.gauge("kafka_consumergroup_current_offset", "A group's committed offset.");
-    let offsets = offsets.into_iter().filter(|(key, _)| key.group.as_bytes().len() <= MAX_METRIC_LABEL_BYTES);
-    for (key, offset) in offsets.take(MAX_METRIC_OFFSETS) {
-        metric.sample(&[("consumergroup", &key.group), ("topic", &key.topic), ("partition", &key.partition)], offset);
     }
     let mut metric = out.gauge("dohle_transactions", "Transactional ids that this broker coordinates, by state.");
     count_by_key(states).into_iter().for_each(|(state, count)| metric.sample(&[("state", &state)], count));
@@ -338,16 +414,14 @@ pub(crate) fn write_coordinators(
 /// would block the admin port's thread, which also runs Raft, so this runs on a reactor thread instead.
 async fn read_all<C: HostedCoordinator, T: Send + 'static>(broker: &Broker, read: fn(&C) -> Vec<T>) -> Vec<T> {
     let Some(reactor) = broker.reactor() else { return Vec::new() };
-    let (shards, (sender, receiver)) = (broker.coordinators::<C>(), oneshot::channel());
-    let query = move || -> LocalFuture {
-        Box::pin(async move {
-            let results =
-                join_all(shards.iter().map(|shard| shard.submit(move |machine, _| Reply::now(read(machine))))).await;
-            drop(sender.send(results.into_iter().flatten().flatten().collect())); // the scrape may have been cancelled
-        })
+    let shards = broker.coordinators::<C>();
+    let query = move || async move {
+        // A coordinator that is still loading may be waiting for a dead broker, so it is skipped.
+        let active = shards.iter().filter(|shard| shard.check_active().is_ok());
+        let results = join_all(active.map(|shard| shard.submit(move |machine, _| Reply::now(read(machine))))).await;
+        results.into_iter().flatten().flatten().collect::<Vec<T>>()
     };
-    reactor.run(Box::new(query)).await;
-    receiver.await.unwrap_or_default()
+    run_on(reactor, query).await.unwrap_or_default()
 }
 
 fn count_by_key<K: Ord>(keys: impl IntoIterator<Item = K>) -> BTreeMap<K, usize> {

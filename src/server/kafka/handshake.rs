@@ -26,6 +26,8 @@ pub(super) enum Identity {
     /// A client of an `SSL` listener. It is anonymous if it presented no certificate.
     Tls(Principal),
     Sasl(SaslSession),
+    /// A caller of an admin port, which has relayed the connection through the peer port.
+    Relayed(Principal),
 }
 
 /// Returns the `SecurityStage` to enforce on clients. This is the later of the stage saved on this node and the stage

@@ -5,6 +5,8 @@
 //!         └─ handshake slot ─► handshake reactor: TLS, SASL ┘
 //! ```
 
+mod relayed;
+
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -19,6 +21,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
+use self::relayed::RelayAcceptor;
 use super::configs::lookup::ConfigLookup;
 use super::dispatch::Dispatcher;
 use super::handshake::{Identity, current_stage, negotiate, wait_for_metadata};
@@ -35,7 +38,7 @@ use super::transport::connection_quotas::{
 };
 use super::transport::disconnect::DisconnectReason;
 use super::transport::handshake_slots::{HandshakeSlot, HandshakeSlots};
-use crate::base::executor::{LocalFuture, Reactor, Task};
+use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Task};
 use crate::base::limits::{
     ACCEPT_RETRY, CLIENT_HANDSHAKE_TIMEOUT, MAX_CLIENT_HANDSHAKES, MAX_REQUEST_MEMORY_BYTES, SHUTDOWN_DRAIN_TIMEOUT,
 };
@@ -54,6 +57,7 @@ pub struct KafkaPort {
     metrics: PortMetrics,
     peer_handler: PeerRequestHandler,
     acceptors: Vec<Task>,
+    relay: Arc<RelayAcceptor>,
     _watchers: [Task; 2],
     open: watch::Sender<()>,
 }
@@ -106,17 +110,18 @@ impl KafkaPort {
                     .spawn_essential("kafka.accept", Box::pin(acceptor.run(listener, handshake_reactor.clone())))
             });
         let acceptors = acceptors.collect();
-        let peer_handler = PeerRequestHandler::new(broker.clone());
+        let relay = Arc::new(RelayAcceptor::new(&shared, reactors, config, closing));
+        let peer_handler = create_peer_handler(broker, &relay);
         let limits_task = watch_limits(broker.clone(), metrics.clone(), names);
         let limits_task = world.executor.spawn_essential("kafka.limits", Box::pin(limits_task));
         let stage_task = world.executor.spawn("kafka.stage", Box::pin(close_plaintext_when_required(shared)));
-        Self { metrics, peer_handler, acceptors, _watchers: [limits_task, stage_task], open }
+        Self { metrics, peer_handler, acceptors, relay, _watchers: [limits_task, stage_task], open }
     }
 
     /// Stops accepting connections, and waits briefly so that each open connection can close right after a response.
     /// This leaves few requests unanswered; some applications treat an unanswered request as an error.
     pub async fn close(self) {
-        drop(self.acceptors);
+        drop((self.acceptors, self.relay));
         self.open.send_replace(());
         drop(timeout(SHUTDOWN_DRAIN_TIMEOUT, self.open.closed()).await);
     }
@@ -129,6 +134,16 @@ impl KafkaPort {
     pub(crate) fn metrics(&self) -> &PortMetrics {
         &self.metrics
     }
+}
+
+/// Creates the handler for the peer port. It outlives the Kafka port, so it holds only a weak reference to `relay`.
+fn create_peer_handler(broker: &Broker, relay: &Arc<RelayAcceptor>) -> PeerRequestHandler {
+    let relay = Arc::downgrade(relay);
+    let accept = move |connection: Connection| -> BoxFuture<'static, io::Result<()>> {
+        let relay = relay.upgrade();
+        Box::pin(async move { relay.ok_or(io::ErrorKind::NotConnected)?.accept(connection).await })
+    };
+    PeerRequestHandler::new(broker.clone()).with_relay(Arc::new(accept))
 }
 
 /// Updates the connection limits and the client quotas whenever the metadata changes.
@@ -284,7 +299,7 @@ async fn serve_client(
     let is_plaintext = matches!(identity, Identity::Plaintext);
     let (principal, session) = match identity {
         Identity::Plaintext => (Principal::anonymous(), None),
-        Identity::Tls(principal) => (principal, None),
+        Identity::Tls(principal) | Identity::Relayed(principal) => (principal, None),
         Identity::Sasl(session) => (session.principal(), Some(session)),
     };
     let mut client = Client::new(Arc::clone(&context), from, local_addr, principal);

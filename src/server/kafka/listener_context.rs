@@ -25,6 +25,8 @@ pub struct ListenerContext {
     pub listener: String,
     /// Whether the broker had to guess its advertised address. If so, it advertises the address the client dialled.
     pub is_address_guessed: bool,
+    /// Whether admin ports relay the connections. These get the brokers' peer addresses, and never auto-create topics.
+    pub is_relayed: bool,
     pub cold_reads: Arc<dyn Worker>,
     pub decompression: Arc<DecompressionPool>,
     /// The worker that compiles clients' regular expressions, which can take tens of milliseconds.
@@ -49,6 +51,7 @@ impl ListenerContext {
         Self {
             listener: String::new(),
             is_address_guessed: false,
+            is_relayed: false,
             cold_reads: executor.worker("cold-read"),
             decompression: Arc::new(DecompressionPool::new(&**executor)),
             regex_worker: executor.worker("regex"),

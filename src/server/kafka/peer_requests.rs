@@ -1,18 +1,43 @@
-//! Handles the Kafka requests that other brokers send to the peer port on their own behalf.
+//! Handles the Kafka requests that other brokers send to the peer port on their own behalf, and the connections
+//! that admin ports relay for their callers.
+
+use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tonic::Status;
 
+use crate::base::executor::BoxFuture;
+use crate::base::network::Connection;
 use crate::broker::Broker;
 use crate::rpc::peer::KafkaRequest;
 
+/// A function that runs the handshake of a relayed connection, and passes the connection to a reactor.
+type AcceptRelayed = Arc<dyn Fn(Connection) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
+
 /// The handler of requests from other brokers.
 #[derive(Clone)]
-pub struct PeerRequestHandler(Broker);
+pub struct PeerRequestHandler {
+    broker: Broker,
+    relay: Option<AcceptRelayed>,
+}
 
 impl PeerRequestHandler {
     pub fn new(broker: Broker) -> Self {
-        Self(broker)
+        Self { broker, relay: None }
+    }
+
+    pub(crate) fn broker(&self) -> &Broker {
+        &self.broker
+    }
+
+    pub(super) fn with_relay(self, relay: AcceptRelayed) -> Self {
+        Self { relay: Some(relay), ..self }
+    }
+
+    /// Accepts a relayed connection. Closes it if the broker has no Kafka port.
+    pub(crate) async fn accept_relayed(self, connection: Connection) -> io::Result<()> {
+        self.relay.ok_or(io::ErrorKind::NotConnected)?(connection).await
     }
 
     /// Handles one request and returns the encoded response.
@@ -21,12 +46,12 @@ impl PeerRequestHandler {
     /// Rejects requests from another cluster, and client requests forwarded by a broker on an older release. That
     /// broker then returns NOT_COORDINATOR to its client.
     pub async fn handle(&self, request: KafkaRequest) -> Result<Bytes, Status> {
-        if request.cluster_id.as_ref() != self.0.cluster().0.0.as_slice() {
+        if request.cluster_id.as_ref() != self.broker.cluster().0.0.as_slice() {
             return Err(Status::failed_precondition("the request's cluster id does not match this node's"));
         }
         if request.forwarded_for.is_some() {
             return Err(Status::unimplemented("forwarded client requests are not supported"));
         }
-        self.0.handle_peer_request(request.frame).await
+        self.broker.handle_peer_request(request.frame).await
     }
 }

@@ -24,6 +24,7 @@ mod load;
 mod logs;
 mod migration;
 mod reassignments;
+mod records;
 mod recovery;
 mod security;
 pub mod tools;

@@ -54,6 +54,8 @@ fn describe_configs_returns_every_kafka_key() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     let node_id = described[0].1.iter().find(|ours| ours.name == *"node.id").unwrap();
     assert_eq!(node_id.value.as_deref(), Some("1"), "an automatically assigned node id should be described");
+    let factor = described[0].1.iter().find(|ours| ours.name == *"default.replication.factor").unwrap();
+    assert_eq!(factor.value.as_deref(), Some("1"), "the default should not exceed the number of brokers");
 }
 
 /// Returns the ids of the consumer groups that have group-level configs, according to ListConfigResources.

@@ -52,6 +52,9 @@ fn metrics_report_client_traffic_and_latency() {
         ("kafka_server_replicamanager_partitioncount", 2.0),
         ("kafka_server_replicamanager_leadercount", 2.0),
         ("kafka_controller_kafkacontroller_activecontrollercount", 1.0),
+        ("kafka_network_requestmetrics_requestspersec{request=\"Produce\"}", 4.0),
+        ("kafka_server_raftmetrics_current_vote", 1.0),
+        ("kafka_server_raftchannelmetrics_request_total", 0.0),
         ("dohle_stray_replicas", 0.0),
         ("dohle_partitions_awaiting_recovery", 0.0),
         ("dohle_failovers_total{reason=\"session_timeout\"}", 0.0),
@@ -65,6 +68,12 @@ fn metrics_report_client_traffic_and_latency() {
     assert!(value("process_open_fds").is_some_and(|open| open > 5.0));
     assert!(value("process_resident_memory_bytes").is_some_and(|bytes| bytes > 1e6));
     assert!(value("process_cpu_seconds_total").is_some());
+    let idle = value("kafka_network_socketserver_networkprocessoravgidle_percent").unwrap();
+    assert!((0.0..1.0).contains(&idle), "the scrapes should have kept the reactors busy for a while, but got {idle}");
+    create(&mut wire, vec![topic("another", 1, 1)], false);
+    let applied = value("kafka_server_raftmetrics_high_watermark").unwrap();
+    assert!(value("kafka_server_raftmetrics_log_end_offset").is_some_and(|end| end > applied));
+    assert!(value("kafka_server_raftmetrics_commit_latency_avg").is_some_and(|milliseconds| milliseconds > 0.0));
 }
 
 #[test]
@@ -151,6 +160,9 @@ fn surviving_nodes_report_a_killed_node_in_metrics() {
     cluster.wait_until("one controller is active", || {
         sum("kafka_controller_kafkacontroller_activecontrollercount") == 1.0
     });
+    for counter in ["request", "response", "outgoing_byte", "incoming_byte"] {
+        assert!(sum(&format!("kafka_server_raftchannelmetrics_{counter}_total")) > 0.0, "{counter} was not counted");
+    }
     let failover_sum = |name: &str| -> f64 {
         survivors.iter().filter_map(|admin| sample(admin, &format!("{name}{{reason=\"connection_refused\"}}"))).sum()
     };

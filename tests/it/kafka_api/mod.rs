@@ -2,9 +2,11 @@
 //!
 //! - `golden.rs`, `error_messages.rs`: responses and error messages, compared with those of Apache Kafka.
 //! - `admin.rs`, `configs.rs`, `listeners.rs`, `sessions.rs`, `metrics.rs`: behaviour that no recording covers.
+//! - `monitoring.rs`: the metrics of kafka_exporter, and the dashboard and alert rules in a real Prometheus.
 //! - `startup.rs`, `coordinators.rs`, `pipelining.rs`: requests at startup, during coordinator failover, and pipelined.
 //! - `limits.rs`, `amplification.rs`, `connection_limits.rs`, `access.rs`: abusive clients, connection limits and
 //!   authorization.
+//! - `explain.rs`: group events, and the diagnosis of a group that is stuck.
 //! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
 
 mod access;
@@ -15,10 +17,12 @@ mod connection_limits;
 pub mod coordinators;
 mod disk_failures;
 mod error_messages;
+mod explain;
 mod golden;
 mod limits;
 mod listeners;
 mod metrics;
+mod monitoring;
 mod pipelining;
 mod sessions;
 mod stale_metadata;

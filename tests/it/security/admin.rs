@@ -239,6 +239,10 @@ fn a_user_sees_and_changes_only_what_the_acls_allow() {
     let topics = alice("topic list").unwrap();
     assert!(topics.contains("orders") && !topics.contains("payroll"), "{topics}");
     assert!(!alice("topic describe orders").unwrap().contains("123456"));
+    assert_eq!(alice("metadata ls /brokers/topics").unwrap(), "orders\n");
+    assert!(!alice("metadata get /config/topics/orders").unwrap().contains("123456"));
+    assert_fails(alice("metadata get /brokers/topics/payroll"), "lacks the Describe permission");
+    assert_fails(alice("metadata get /controller"), "permission on the cluster");
     node.as_operator("acl grant alice --operation describe-configs --topic orders");
     assert!(alice("topic describe orders").unwrap().contains("123456"));
     for command in ["describe", "create", "delete"] {
@@ -266,6 +270,45 @@ fn a_user_sees_and_changes_only_what_the_acls_allow() {
     alice("cluster status").unwrap();
     assert_fails(alice("metadata backup alice.backup"), "User:alice is not a super user");
     node.run(&[("DOHLE_COMMAND_CONFIG", "data/client.properties")], "metadata backup admin.backup").unwrap();
+}
+
+#[test]
+fn explaining_a_group_needs_describe_on_that_group() {
+    let node = TestNode::start(&[SECURE]);
+    node.create_user("alice");
+    node.as_operator("acl grant alice --operation describe --group billing");
+    assert_fails(node.as_user("alice", "explain group payroll"), "lacks the Describe permission on group payroll");
+    assert_fails(node.as_user("alice", "explain group billing"), "group billing does not exist");
+}
+
+#[test]
+fn settings_sizes_and_topic_changes_need_permissions() {
+    let node = TestNode::start(&[SECURE]);
+    node.create_user("alice");
+    node.as_operator("topic create orders");
+    node.as_operator("topic create payroll");
+    node.as_operator("acl grant alice --operation describe --topic orders");
+    let alice = |args: &str| node.as_user("alice", args);
+
+    let top: Value = serde_json::from_str(&alice("top --once --interval 1s -o json").unwrap()).unwrap();
+    let topics = top["topics"].as_array().unwrap();
+    assert!(topics.len() == 1 && topics[0]["topic"] == "orders", "{top}");
+    assert_fails(alice("top --once --topic payroll"), "lacks the Describe permission on topic payroll");
+    let explained = alice("config explain num.partitions").unwrap();
+    assert!(explained.contains("the local configuration only: User:alice lacks"), "{explained}");
+    for (command, permission, grant) in [
+        ("config get --topic orders", "DescribeConfigs", "describe-configs --topic orders"),
+        ("topic alter orders --config retention.ms=1000", "AlterConfigs", "alter-configs --topic orders"),
+        ("topic add-partitions orders --count 1 --dry-run", "Alter", "alter --topic orders"),
+        ("topic trim orders --all", "Delete", "delete --topic orders"),
+        ("config get --group billing", "DescribeConfigs", "describe-configs --group billing"),
+        ("config get --node 1", "DescribeConfigs", "describe-configs --cluster"),
+        ("config set log.retention.ms=1000", "AlterConfigs", "alter-configs --cluster"),
+    ] {
+        assert_fails(alice(command), &format!("User:alice lacks the {permission} permission"));
+        node.as_operator(&format!("acl grant alice --operation {grant}"));
+        alice(command).unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -346,6 +389,64 @@ async fn locking_a_running_node_applies_to_open_requests_and_ignores_the_audit()
 }
 
 #[test]
+fn group_and_transaction_commands_enforce_acls_during_an_audit() {
+    use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+
+    let mut node = TestNode::start(&[]);
+    node.as_operator("topic create orders --partitions 1");
+    assert_fails(node.run(&[], "group describe billing"), "group billing does not exist");
+    assert_fails(node.run(&[], "topic describe __consumer_offsets"), "does not exist");
+    let mut config = rdkafka::ClientConfig::new();
+    let producer: BaseProducer =
+        config.set("bootstrap.servers", &node.kafka).set("transactional.id", "till").create().unwrap();
+    producer.init_transactions(TIMEOUT).unwrap();
+    producer.begin_transaction().unwrap();
+    producer.send(BaseRecord::<(), _>::to("orders").payload("an order").timestamp(1_000)).unwrap();
+    producer.commit_transaction(TIMEOUT).unwrap();
+    drop(producer);
+    node.run(&[], "group reset billing --topic orders --to-earliest --execute").unwrap();
+    node.as_operator("cluster secure");
+    node.create_user("alice");
+
+    let alice = |args: &str| node.as_user("alice", args);
+    let json = |args: &str| serde_json::from_str::<Value>(&alice(&format!("{args} -o json")).unwrap()).unwrap();
+    let grant = |acl: &str| node.as_operator(&format!("acl grant alice --operation {acl}"));
+    let reset = "group reset billing --topic orders --to-latest";
+    assert_eq!((json("group list"), json("transaction list")), (json!([]), json!([])));
+    assert_fails(alice("group describe billing"), "lacks the Describe permission");
+    assert_fails(alice("transaction describe till"), "lacks the Describe permission");
+    grant("describe --group billing");
+    grant("describe --transactional-id till");
+    assert_eq!(json("transaction list")[0]["transactional_id"], "till");
+    assert_eq!(json("group describe billing")["partitions"], json!([]), "the broker should hide the topic");
+    assert_fails(alice(reset), "lacks the Read permission on group");
+    assert_fails(alice("group delete billing --dry-run"), "lacks the Delete permission");
+    assert_fails(alice("transaction abort till --dry-run"), "lacks the Write permission");
+    grant("all --group billing");
+    grant("describe --topic orders");
+    assert_fails(alice(reset), "lacks the Read permission on topic");
+    let partition = || json("group describe billing")["partitions"][0].clone();
+    assert_eq!((&partition()["committed"], &partition()["lag_seconds"]), (&json!(0), &Value::Null));
+    grant("read --topic orders");
+    assert!(partition()["lag_seconds"].as_i64().unwrap() > 1_000_000_000, "the record is from 1970");
+    alice("group reset billing --topic orders --to-offset 1 --execute").unwrap();
+    assert_eq!(partition()["lag_seconds"], 0, "only a transaction marker is left");
+
+    grant("write --transactional-id till");
+    let epoch = || json("transaction describe till")["producer_epoch"].as_i64().unwrap();
+    let before = epoch();
+    alice("transaction abort till --dry-run").unwrap();
+    assert_eq!(epoch(), before);
+    alice("transaction abort till --yes").unwrap();
+    assert!(epoch() > before);
+    alice("group delete billing --dry-run").unwrap();
+    alice("group delete billing --yes").unwrap();
+    assert_eq!(node.as_operator("group list -o json"), "[]\n");
+    let logged = node.server.wait_for_event("admin.group_deleted").to_string();
+    assert!(logged.contains("User:alice"), "{logged}");
+}
+
+#[test]
 fn a_client_certificate_identifies_the_caller() {
     let (dir, ca) = (TempDir::new().unwrap(), TestCa::new("test CA"));
     ca.write(&dir.path().join("ca.pem"));
@@ -375,7 +476,7 @@ fn a_client_certificate_identifies_the_caller() {
     assert_fails(node.as_user("none", "cluster status"), "requires credentials");
     assert_fails(node.as_user("strict", "cluster status"), "certificate not valid for name");
     node.as_user("forged", "cluster status").unwrap_err();
-    assert_fails(node.as_user("carol", "group list"), "with security.protocol=SASL_SSL");
+    node.as_user("carol", "group list").unwrap(); // the Kafka listener does not accept this certificate
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::process::{DOHLE, with_timeout};
 
 /// The result of a finished program.
 #[derive(Debug)]
-pub(super) struct Outcome {
+pub struct Outcome {
     pub code: Option<i32>,
     pub out: String,
     pub err: String,
@@ -47,7 +47,7 @@ pub(super) fn run(command: &mut Command, input: &str) -> Outcome {
 }
 
 /// Runs a shell command on a node's machine, where `dohle` finds the node and its credentials by itself.
-pub(super) fn shell(cluster: &Cluster, node: usize, script: &str) -> Outcome {
+pub fn shell(cluster: &Cluster, node: usize, script: &str) -> Outcome {
     let path = format!("{}:{}", Path::new(DOHLE).parent().unwrap().display(), std::env::var("PATH").unwrap());
     let (mut command, directory) = (with_timeout("sh"), cluster.data_directory(node));
     command.args(["-ec", script]).env("PATH", path).current_dir(directory.parent().unwrap());
@@ -220,7 +220,7 @@ alice      -          producer_byte_rate  1000
     assert_eq!(sh("dohle quota list").ok(), table);
     let remaining = sh("dohle quota unset --user alice producer_byte_rate -o json").json();
     assert_eq!(remaining["limits"], json!({"consumer_byte_rate": 2000.0}));
-    sh("dohle quota set --user alice speed=1").assert_fails(1, "unknown quota");
-    sh("dohle quota set --user alice producer_byte_rate=-1").assert_fails(1, "producer_byte_rate");
+    sh("dohle quota set --user alice speed=1").assert_fails(2, "unknown quota");
+    sh("dohle quota set --user alice producer_byte_rate=-1").assert_fails(2, "producer_byte_rate");
     sh("dohle quota set producer_byte_rate=1").assert_fails(2, "--user");
 }

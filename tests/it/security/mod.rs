@@ -4,7 +4,7 @@ mod admin;
 mod apis;
 mod authorization;
 pub mod certificates;
-mod commands;
+pub mod commands;
 mod conversion;
 mod peers;
 mod quotas;

@@ -1,24 +1,21 @@
-//! `dohle group list|describe|reset|delete`.
-//!
-//! The admin API is only used to discover the brokers. Like any Kafka client, these commands then query the group
-//! coordinators and partition leaders directly, so no node has to report another node's state.
+//! `dohle group list|describe|reset|delete`, which call the `Groups` service.
 
 mod lag;
-mod lookup;
 mod reset;
 
 #[cfg(test)]
 mod tests;
 
 use clap::Subcommand;
-use serde::Serialize;
 
 use super::render;
-use super::target::{AdminClient, CliError, RETRY_TIMEOUT, connect_kafka};
+use super::target::{AdminClient, CliError};
 use crate::base::World;
-use crate::cli::Output;
-use crate::client::{Coordinator, GroupView, KafkaCluster};
-use lookup::{ensure_inactive, require_group};
+use crate::base::limits::MAX_CLIENT_RESPONSE_BYTES;
+use crate::cli::console::printable;
+use crate::cli::{Console, Output};
+use crate::rpc::admin::groups_client::GroupsClient;
+use crate::rpc::admin::{DeleteGroupsRequest, DeletedGroup, DescribeGroupRequest, ListGroupsRequest};
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum GroupCommand {
@@ -39,6 +36,7 @@ Columns:
   CURRENT-OFFSET  The committed offset, where the group resumes consuming
   LOG-END-OFFSET  The offset of the next record to be produced
   LAG             The number of records between the two
+  LAG-SECONDS     The age of the first of those records; shown only if you may read the topic
 
 Examples:
   dohle group describe billing
@@ -55,11 +53,17 @@ If any of the groups does not exist or has members, nothing is deleted. Use -o j
 
 Examples:
   dohle group delete billing
-  dohle group delete billing audit")]
+  dohle group delete billing audit --yes")]
     Delete {
         /// Ids of the consumer groups to delete
         #[arg(required = true, value_name = "GROUP")]
         groups: Vec<String>,
+        /// Run the checks without changing anything
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -68,71 +72,36 @@ pub(super) async fn run(
     admin: &AdminClient,
     world: &World,
     output: Output,
+    console: &mut Console,
 ) -> Result<String, CliError> {
-    let cluster = connect_kafka(admin, world, "dohle-group").await?;
+    let mut client = GroupsClient::new(admin.channel()).max_decoding_message_size(MAX_CLIENT_RESPONSE_BYTES);
     match command {
         GroupCommand::List => {
-            let groups = cluster.with_all_coordinators(RETRY_TIMEOUT, Coordinator::groups).await?;
-            Ok(render(&lag::summarize(&cluster, &groups).await?, output, |groups| lag::format_list(groups)))
+            let groups = admin.call_stream(client.list(ListGroupsRequest {})).await?;
+            Ok(render(&groups, output, |groups| lag::format_list(groups)))
         }
         GroupCommand::Describe { group } => {
-            let group = require_group(&cluster, &group).await?;
-            Ok(render(&lag::describe(&cluster, group).await?, output, lag::format_group))
+            let group = admin.call(client.describe(DescribeGroupRequest { group })).await?;
+            Ok(render(&group, output, lag::format_group))
         }
         GroupCommand::Reset(args) => {
-            let result = reset::run(&cluster, &args, world.clock.now()).await?;
+            let result = admin.call(client.reset(args.into_request(world.clock.now()))).await?;
             Ok(render(&result, output, reset::format_reset))
         }
-        GroupCommand::Delete { groups } => {
-            let deleted = delete_groups(&cluster, &groups).await?;
-            Ok(render(&deleted, output, |groups| format_deleted(groups)))
+        GroupCommand::Delete { groups, dry_run, yes } => {
+            let question = format!("Delete the committed offsets and the group(s) {}?", printable(&groups.join(", ")));
+            console.confirm(&question, yes || dry_run)?;
+            let request = DeleteGroupsRequest { groups, validate_only: dry_run };
+            let deleted = admin.call_stream(client.delete(request)).await?;
+            Ok(render(&deleted, output, |groups| format_deleted(groups, dry_run)))
         }
     }
 }
 
-/// A deleted group, as printed by `dohle group delete`.
-#[derive(Serialize)]
-struct DeletedGroup {
-    group: String,
-    /// The offsets that the group had committed.
-    offsets: Vec<GroupOffset>,
-}
-
-#[derive(Serialize)]
-struct GroupOffset {
-    topic: String,
-    partition: i32,
-    offset: i64,
-}
-
-/// Deletes the groups, after checking that all of them exist and have no members.
-async fn delete_groups(cluster: &KafkaCluster, ids: &[String]) -> Result<Vec<DeletedGroup>, CliError> {
-    let mut groups = Vec::new();
-    for id in ids {
-        let group = require_group(cluster, id).await?;
-        ensure_inactive(&group)?;
-        groups.push(group);
-    }
-    for GroupView { id, .. } in &groups {
-        cluster.with_coordinator(id, RETRY_TIMEOUT, async |coordinator| coordinator.delete(id).await).await?;
-    }
-    Ok(groups.iter().map(DeletedGroup::new).collect())
-}
-
-impl DeletedGroup {
-    fn new(group: &GroupView) -> Self {
-        let offsets = group.committed.iter().map(|(partition, offset)| GroupOffset {
-            topic: partition.topic.to_string(),
-            partition: partition.index.0,
-            offset: offset.0,
-        });
-        Self { group: group.id.to_string(), offsets: offsets.collect() }
-    }
-}
-
-fn format_deleted(groups: &[DeletedGroup]) -> String {
+fn format_deleted(groups: &[DeletedGroup], is_dry_run: bool) -> String {
+    let verb = if is_dry_run { "dry run: would delete" } else { "deleted" };
     let line = |DeletedGroup { group, offsets }: &DeletedGroup| {
-        format!("deleted group {group} and its {} committed offset(s)\n", offsets.len())
+        format!("{verb} group {} and its {} committed offset(s)\n", printable(group), offsets.len())
     };
     groups.iter().map(line).collect()
 }

@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::member::{ClassicMember, ParkedRequest, identity_bytes, join_error, protocol_bytes};
+use super::rebalance::because;
 use super::{ClassicGroup, ClassicState, select_protocol};
 use crate::base::limits::{MAX_KAFKA_STRING_BYTES, MAX_PENDING_GROUP_MEMBERS};
 use crate::coordinator::group::env::{ClientInfo, DelayedGroupReply, Env, GroupResponse};
+use crate::coordinator::group::events::{Cause, GroupEventKind, Reason};
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use crate::wire::{ErrorCode, Text};
@@ -33,6 +35,10 @@ impl JoinContext<'_> {
         self.respond(join_error(self.request.member_id.clone(), error), responses);
     }
 
+    fn cause(&self, reason: Reason, id: &Text, member: &ClassicMember) -> Cause {
+        Cause::new(reason, member.label(id), self.request.reason.as_ref())
+    }
+
     fn respond(&self, response: JoinGroupResponse, responses: &mut Vec<DelayedGroupReply>) {
         let response = GroupResponse::JoinGroup(response);
         responses.push(DelayedGroupReply { request_id: self.request_id, response, after: None });
@@ -50,7 +56,8 @@ impl ClassicGroup {
     fn try_join(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>) -> Result<(), ErrorCode> {
         let request = join.request;
         if !self.has_capacity(&request.member_id, env.settings.max_size) {
-            self.remove_members(env, &BTreeSet::from([request.member_id.clone()])).map_err(AppendError::code)?;
+            let ids = BTreeSet::from([request.member_id.clone()]);
+            self.remove_members(env, &ids, because(Reason::GroupFull)).map_err(AppendError::code)?;
             return Err(ErrorCode::GroupMaxSizeReached);
         }
         if !self.supports_protocols(&request.protocol_type, &request.protocols) {
@@ -123,10 +130,12 @@ impl ClassicGroup {
         if self.members.is_empty() {
             self.protocol_type = Some(join.request.protocol_type.detached());
         }
+        let cause = join.cause(Reason::NewMember, &id, &member);
         self.pending.remove(&id);
         self.members.insert(id, Box::new(member));
+        self.emit(env, GroupEventKind::MemberJoined, cause.clone());
         self.on_member_added();
-        self.rebalance(env);
+        self.rebalance(env, cause);
     }
 
     /// Handles a join from a known member, which rejoins because of a rebalance, because its metadata changed or
@@ -134,16 +143,21 @@ impl ClassicGroup {
     fn rejoin(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>) -> Result<(), ErrorCode> {
         let id = &join.request.member_id;
         self.check_member(id, join.request.group_instance_id.as_ref())?;
+        self.mark_heard(id, env.now);
         if self.can_skip_rebalance(join.request) {
             let response = GroupResponse::JoinGroup(self.join_response(id));
             env.replies.push(DelayedGroupReply { request_id: join.request_id, response, after: self.written_at });
             return Ok(());
         }
         if let Some(member) = self.members.get_mut(id) {
+            let is_changed = member.protocols != join.request.protocols;
+            // The cause is used only if this request starts a rebalance. With unchanged metadata, only the leader can.
+            let cause =
+                join.cause(if is_changed { Reason::MetadataChanged } else { Reason::LeaderRejoined }, id, member);
             member.update(join.request);
             member.park(ParkedRequest::Join(join.request_id), env.replies);
+            self.rebalance(env, cause);
         }
-        self.rebalance(env);
         Ok(())
     }
 
@@ -180,12 +194,14 @@ impl ClassicGroup {
             self.write_replacement(env, old_id, (&id, &member))?;
         }
         let leader = self.leader.clone();
+        let cause = join.cause(Reason::StaticMemberReplaced, &id, &member);
         self.swap_member(env, old_id, id.clone(), member);
+        self.emit(env, GroupEventKind::MemberJoined, cause.clone());
         if skip_rebalance {
             self.respond_to_replacement(env, join, &id, leader);
         } else if let Some(member) = self.members.get_mut(&id) {
             member.parked = Some(ParkedRequest::Join(join.request_id));
-            self.rebalance(env);
+            self.rebalance(env, cause);
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
 use crate::coordinator::group::env::{ClientInfo, DelayedGroupReply, GroupResponse};
+use crate::coordinator::group::events::MemberLabel;
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use crate::coordinator::group::records::MemberMetadata;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
@@ -33,6 +34,8 @@ pub struct ClassicMember {
     pub has_synced: bool,
     /// Whether the member is new and has not yet become part of a group generation.
     pub is_new: bool,
+    /// The time of the member's last accepted request, or `None` if it has sent none since the group was loaded.
+    pub last_heard: Option<Millis>,
     session_deadline: Millis,
 }
 
@@ -57,6 +60,7 @@ impl ClassicMember {
             parked: None,
             has_synced: false,
             is_new: true,
+            last_heard: Some(now),
             session_deadline: now.plus(NEW_MEMBER_JOIN_TIMEOUT_MS),
         };
         member.update(request);
@@ -78,6 +82,7 @@ impl ClassicMember {
             parked: None,
             has_synced: true,
             is_new: false,
+            last_heard: None,
             session_deadline: Millis::default(),
         }
     }
@@ -111,6 +116,10 @@ impl ClassicMember {
         identity_bytes(self.client_id.as_bytes(), self.instance_id.as_ref())
             + protocol_bytes(&self.protocols)
             + self.assignment.len()
+    }
+
+    pub(crate) fn label(&self, id: &Text) -> MemberLabel {
+        MemberLabel::new(id, self.instance_id.as_deref(), &self.client_id, &self.client_host)
     }
 
     pub(crate) fn supports(&self, protocol: &Text) -> bool {

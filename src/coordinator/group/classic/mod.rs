@@ -16,6 +16,7 @@
 //!   restores the previous generation, whose members then rejoin.
 //! - All members support at least one common protocol.
 
+mod diagnosis;
 mod join;
 mod member;
 mod persistence;
@@ -30,6 +31,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
 use crate::coordinator::group::env::DelayedGroupReply;
+use crate::coordinator::group::events::Rebalance;
 use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::group::offsets::TopicsInUse;
 use crate::wire::consumer_protocol::{ConsumerSubscription, PROTOCOL_TYPE};
@@ -58,6 +60,8 @@ pub(crate) struct ClassicGroup {
     sync_deadline: Option<Millis>,
     /// The log offset of the group's latest record.
     written_at: Option<Offset>,
+    /// The rebalance in progress, which is tracked only for events and diagnosis.
+    current_rebalance: Option<Box<Rebalance>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,11 +102,16 @@ impl ClassicGroup {
             pending: BTreeMap::new(),
             sync_deadline: None,
             written_at: None,
+            current_rebalance: None,
         }
     }
 
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.members.len()
     }
 
     /// Returns whether the group can be dropped: it has no members, no pending member ids and no record in the log.

@@ -8,20 +8,45 @@ use super::{ClassicGroup, ClassicState, InitialDelay, select_protocol};
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::env::{DelayedGroupReply, Env, GroupResponse};
+use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason, Rebalance};
 use crate::wire::messages::leave_group::{MemberIdentity, MemberResponse};
 use crate::wire::{ErrorCode, Text};
 
 impl ClassicGroup {
     /// Starts or continues a rebalance after a membership change. Waiting JoinGroup requests get their responses once
     /// every member has rejoined, or when `tick` ends the join phase.
-    pub(super) fn rebalance(&mut self, env: &mut Env<'_>) {
+    pub(super) fn rebalance(&mut self, env: &mut Env<'_>, cause: Cause) {
         if !matches!(self.state, ClassicState::PreparingRebalance { .. }) {
+            self.report_rebalance_start(env, cause);
             self.prepare_rebalance(env);
         }
-        let is_initial = matches!(self.state, ClassicState::PreparingRebalance { initial: Some(_), .. });
-        let have_all_joined = self.pending.is_empty() && self.members.values().all(|member| member.is_joining());
-        if !is_initial && have_all_joined {
+        self.start_generation_if_joined(env);
+    }
+
+    /// Ends the join phase early if every member has rejoined, unless the group is in its initial delay.
+    fn start_generation_if_joined(&mut self, env: &mut Env<'_>) {
+        let can_end = matches!(self.state, ClassicState::PreparingRebalance { initial: None, .. });
+        if can_end && self.pending.is_empty() && self.members.values().all(|member| member.is_joining()) {
             self.start_generation(env);
+        }
+    }
+
+    pub(super) fn emit(&self, env: &mut Env<'_>, kind: GroupEventKind, cause: Cause) {
+        env.events.push(GroupEvent::new(&self.id, self.generation, kind, cause));
+    }
+
+    /// Reports the start of a rebalance. If the group returns to the join phase before it has become stable, that
+    /// counts as the same rebalance, because its members still have no assignment.
+    fn report_rebalance_start(&mut self, env: &mut Env<'_>, cause: Cause) {
+        if self.current_rebalance.is_none() {
+            self.emit(env, GroupEventKind::RebalanceStarted, cause.clone());
+            self.current_rebalance = Some(Box::new(Rebalance { started_at: env.now, cause }));
+        }
+    }
+
+    pub(super) fn report_rebalance_end(&mut self, env: &mut Env<'_>, reason: Reason) {
+        if let Some(rebalance) = self.current_rebalance.take() {
+            env.events.push(rebalance.complete(&self.id, self.generation, env.now, reason));
         }
     }
 
@@ -61,7 +86,7 @@ impl ClassicGroup {
             return Ok(());
         }
         let is_late = |member: &ClassicMember| !member.is_joining() && member.instance_id.is_none();
-        self.evict(env, &self.ids_where(is_late))?;
+        self.evict(env, &self.ids_where(is_late), because(Reason::JoinTimeout))?;
         if self.members.values().any(|member| member.is_joining()) {
             self.start_generation(env);
         } else if !self.members.is_empty() {
@@ -110,27 +135,41 @@ impl ClassicGroup {
     }
 
     /// Removes members and pending member ids, then rebalances the remaining members if needed.
-    pub(super) fn remove_members(&mut self, env: &mut Env<'_>, ids: &BTreeSet<Text>) -> Result<(), AppendError> {
-        let members_before = self.members.len();
-        self.evict(env, ids)?;
-        let is_preparing = matches!(self.state, ClassicState::PreparingRebalance { .. });
-        if !self.members.is_empty() && (is_preparing || self.members.len() < members_before) {
-            self.rebalance(env);
+    pub(super) fn remove_members(
+        &mut self,
+        env: &mut Env<'_>,
+        ids: &BTreeSet<Text>,
+        cause_for: impl Fn(&Text, &ClassicMember) -> Cause,
+    ) -> Result<(), AppendError> {
+        match self.evict(env, ids, cause_for)? {
+            _ if self.members.is_empty() => {}
+            Some(cause) => self.rebalance(env, cause),
+            None => self.start_generation_if_joined(env),
         }
         Ok(())
     }
 
     /// Removes members and pending member ids without rebalancing. If the group would become empty, its empty state is
-    /// written to the log first, and nothing is removed if that write fails.
-    pub(super) fn evict(&mut self, env: &mut Env<'_>, ids: &BTreeSet<Text>) -> Result<(), AppendError> {
+    /// written to the log first, and nothing is removed if that write fails. Returns the cause of the first removal of
+    /// a member, if there was one.
+    fn evict(
+        &mut self,
+        env: &mut Env<'_>,
+        ids: &BTreeSet<Text>,
+        cause_for: impl Fn(&Text, &ClassicMember) -> Cause,
+    ) -> Result<Option<Cause>, AppendError> {
         let is_last = !self.members.is_empty() && self.members.keys().all(|id| ids.contains(id));
         if is_last {
             self.write_empty(env)?;
         }
+        let mut first_cause = None;
         for id in ids {
             self.pending.remove(id);
             if let Some(mut member) = self.members.remove(id) {
                 member.reject_parked(ErrorCode::UnknownMemberId, env.replies);
+                let cause = cause_for(id, &member);
+                first_cause.get_or_insert_with(|| cause.clone());
+                env.events.push(GroupEvent::removal(&self.id, self.generation, cause));
             }
         }
         if self.leader.as_ref().is_some_and(|leader| ids.contains(leader)) {
@@ -141,8 +180,9 @@ impl ClassicGroup {
             self.protocol = None;
             self.state = ClassicState::Empty { since: Some(env.wall) };
             self.sync_deadline = None;
+            self.report_rebalance_end(env, Reason::Emptied);
         }
-        Ok(())
+        Ok(first_cause)
     }
 
     /// Returns the earliest rebalance or session deadline, when `tick` must next run. Heartbeats can only postpone it.
@@ -164,10 +204,13 @@ impl ClassicGroup {
         let unused = self.pending.iter().filter(|(_, deadline)| **deadline <= now).map(|(id, _)| id.clone());
         let mut expired = self.ids_where(|member| member.expires_at().is_some_and(|expires| expires <= now));
         expired.extend(unused);
-        self.remove_members(env, &expired)?;
+        self.remove_members(env, &expired, |id, member| {
+            let reason = if member.is_new { Reason::FirstJoinTimeout } else { Reason::SessionTimeout };
+            Cause::new(reason, member.label(id), None)
+        })?;
 
         if self.sync_deadline.is_some_and(|ends| ends <= now) {
-            self.remove_members(env, &self.ids_where(|member| !member.has_synced))?;
+            self.remove_members(env, &self.ids_where(|member| !member.has_synced), because(Reason::SyncTimeout))?;
             self.sync_deadline = None;
         }
         Ok(())
@@ -180,8 +223,10 @@ impl ClassicGroup {
             member.restart_session(env.now);
         }
         let has_no_leader = self.leader.is_none() && !self.members.is_empty(); // true after a protocol downgrade
-        if has_no_leader || self.members.len() > env.settings.max_size {
-            self.rebalance(env);
+        if has_no_leader {
+            self.rebalance(env, Reason::ProtocolChanged.into());
+        } else if self.members.len() > env.settings.max_size {
+            self.rebalance(env, Reason::GroupTooLarge.into());
         }
     }
 
@@ -193,13 +238,17 @@ impl ClassicGroup {
     ) -> Result<Vec<MemberResponse>, AppendError> {
         let static_members = self.members.iter().filter_map(|(id, member)| Some((member.instance_id.as_ref()?, id)));
         let static_members: BTreeMap<&Text, &Text> = static_members.collect();
-        let mut leaving = BTreeSet::new();
+        let mut leaving = BTreeMap::new(); // the reason that the client gave for each member
         let mut results = Vec::with_capacity(identities.len());
         for identity in identities {
-            let mark_leaving = |id| if leaving.insert(id) { Ok(()) } else { Err(ErrorCode::UnknownMemberId) };
+            let mark_leaving = |id: Text| match leaving.insert(id, identity.reason.as_ref()) {
+                None => Ok(()),
+                Some(_) => Err(ErrorCode::UnknownMemberId),
+            };
             results.push(leave_result(identity, self.find_leaving(identity, &static_members).and_then(mark_leaving)));
         }
-        self.remove_members(env, &leaving)?;
+        let cause_for = |id: &Text, member: &ClassicMember| Cause::new(Reason::Left, member.label(id), leaving[id]);
+        self.remove_members(env, &leaving.keys().cloned().collect(), cause_for)?;
         Ok(results)
     }
 
@@ -219,6 +268,11 @@ impl ClassicGroup {
             _ => Err(ErrorCode::UnknownMemberId),
         }
     }
+}
+
+/// Returns a function that attributes the removal of any member to `reason`.
+pub(super) fn because(reason: Reason) -> impl Fn(&Text, &ClassicMember) -> Cause {
+    move |id, member| Cause::new(reason, member.label(id), None)
 }
 
 /// Builds one member's entry in a LeaveGroup response.

@@ -9,6 +9,7 @@ use super::{ClassicGroup, ClassicState};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::group::env::{DelayedGroupReply, Env, GroupResponse};
+use crate::coordinator::group::events::Reason;
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::heartbeat::HeartbeatRequest;
 use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
@@ -20,6 +21,7 @@ impl ClassicGroup {
     pub fn sync(&mut self, env: &mut Env<'_>, to: RequestId, request: &SyncGroupRequest) -> Result<(), ErrorCode> {
         self.check_sync(request)?;
         let id = &request.member_id;
+        self.mark_heard(id, env.now);
         match self.state {
             ClassicState::Empty { .. } => return Err(ErrorCode::UnknownMemberId),
             ClassicState::PreparingRebalance { .. } => return Err(ErrorCode::RebalanceInProgress),
@@ -72,6 +74,7 @@ impl ClassicGroup {
             member.assignment = by_member.remove(id).unwrap_or_default();
         }
         self.state = ClassicState::Stable;
+        self.report_rebalance_end(env, Reason::Assigned);
         Ok(())
     }
 
@@ -105,6 +108,14 @@ impl ClassicGroup {
     fn extend_session(&mut self, id: &Text, now: Millis) {
         if let Some(member) = self.members.get_mut(id) {
             member.extend_session(now);
+            member.last_heard = Some(now);
+        }
+    }
+
+    /// Records that a member has sent a request that does not extend its session.
+    pub(super) fn mark_heard(&mut self, id: &Text, now: Millis) {
+        if let Some(member) = self.members.get_mut(id) {
+            member.last_heard = Some(now);
         }
     }
 

@@ -8,7 +8,7 @@
 //!
 //! None of these requests waits for other members, and no member is elected leader.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::leave_result;
+use crate::coordinator::group::events::{Cause, Reason};
 use crate::coordinator::group::{ClientInfo, Env, MigrationPolicy};
 use crate::metadata::Image;
 use crate::wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
@@ -56,7 +57,7 @@ impl ConsumerGroup {
         }
         let info = info_from_join(self.stored_info(&id, instance_id), client, request, &subscription);
         let timeout_ms = info.rebalance_timeout_ms();
-        let resubscribed = self.upsert_member(env, &id, info)?;
+        let resubscribed = self.upsert_member(env, &id, info, request.reason.as_ref())?;
         self.update_assignment(env)?;
         let owned =
             subscription.owned.iter().flat_map(|(topic, indexes)| resolve_partitions(env.image, topic, indexes));
@@ -162,9 +163,11 @@ impl ConsumerGroup {
         members: &[MemberIdentity],
     ) -> Result<Vec<MemberResponse>, GroupError> {
         let found: Vec<Result<Text, ErrorCode>> = members.iter().map(|member| self.find_leaving(member)).collect();
-        let leaving: BTreeSet<Text> = found.iter().flatten().cloned().collect();
+        let leaving = found.iter().zip(members).filter_map(|(id, it)| Some((id.clone().ok()?, it.reason.as_ref())));
+        let leaving: BTreeMap<Text, Option<&Text>> = leaving.collect();
         if !leaving.is_empty() {
-            self.remove_members(env, &Vec::from_iter(leaving))?;
+            let ids: Vec<Text> = leaving.keys().cloned().collect();
+            self.remove_members(env, &ids, |_, id, it| Cause::new(Reason::Left, it.info.label(id), leaving[id]))?;
         }
         Ok(members.iter().zip(found).map(|(member, found)| leave_result(member, found.map(drop))).collect())
     }

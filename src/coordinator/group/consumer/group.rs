@@ -12,6 +12,7 @@ use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::events::{Cause, Reason, Rebalance};
 use crate::coordinator::group::{Env, TopicFilter, records};
 use crate::metadata::acls::Acls;
 use crate::metadata::configs::ConfigScope;
@@ -37,6 +38,8 @@ pub struct ConsumerGroup {
     pub(super) resolved_at: Option<Millis>,
     /// The error and time of the last attempt to write a new target assignment, if that attempt failed.
     pub(super) update_error: Option<(AppendError, Millis)>,
+    /// The rebalance in progress, which is tracked only for events and diagnosis.
+    pub(super) current_rebalance: Option<Box<Rebalance>>,
 }
 
 impl ConsumerGroup {
@@ -52,6 +55,7 @@ impl ConsumerGroup {
             topic_filter: None,
             resolved_at: None,
             update_error: None,
+            current_rebalance: None,
         }
     }
 
@@ -66,7 +70,7 @@ impl ConsumerGroup {
         self.state.reindex();
         let mut sessions = MemberSessions::default();
         for (id, member) in &self.state.members {
-            sessions.renew(id, env.now.plus(self.session_timeout_ms(env, member)));
+            sessions.renew(id, None, env.now.plus(self.session_timeout_ms(env, member)));
             // The offset of the member's own latest record is unknown, so use the group's.
             if let Some(offset) = self.written_at {
                 sessions.record_write(id, offset);
@@ -76,6 +80,9 @@ impl ConsumerGroup {
             }
         }
         self.sessions = sessions;
+        if !self.has_converged() {
+            self.report_rebalance_start(env, Reason::Resumed.into());
+        }
     }
 
     /// Returns the next time at which `tick` has work to do.
@@ -90,7 +97,9 @@ impl ConsumerGroup {
     pub fn tick(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let expired = self.sessions.expired(env.now);
         if !expired.is_empty() {
-            self.remove_members(env, &expired)?;
+            self.remove_members(env, &expired, |group, id, member| {
+                Cause::new(group.expiry_reason(id, member), member.info.label(id), None)
+            })?;
         }
         self.sessions.update_earliest();
         Ok(())
@@ -113,6 +122,10 @@ impl ConsumerGroup {
 
     pub fn is_empty(&self) -> bool {
         self.state.members.is_empty()
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.state.members.len()
     }
 
     /// Estimates the memory used by the members' metadata.

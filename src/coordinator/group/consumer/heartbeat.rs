@@ -12,6 +12,7 @@ use super::member::{CurrentAssignment, MemberInfo, STATIC_LEAVE_EPOCH, Subscript
 use super::membership::OwnedPartitions;
 use super::validation::{GroupError, JOIN_EPOCH, LEAVE_EPOCH};
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::events::{Cause, GroupEventKind, Reason};
 use crate::coordinator::group::{ClientInfo, Env};
 use crate::coordinator::{AppendError, Reply};
 use crate::wire::messages::consumer_group_heartbeat::{
@@ -58,7 +59,7 @@ impl ConsumerGroup {
         let info = merge_heartbeat(known, client, request);
         self.check_pattern_limits(&old_subscription, &info.subscription)?;
         let has_pattern = info.subscription.pattern.is_some();
-        let resubscribed = self.upsert_member(env, &id, info)?;
+        let resubscribed = self.upsert_member(env, &id, info, None)?;
         if has_pattern {
             self.set_topic_filter(env, client.topic_filter);
         }
@@ -103,8 +104,12 @@ impl ConsumerGroup {
             let left = static_leave_assignment(&self.state.members[&id].current);
             self.write(env, vec![Change::Current(id.clone(), Some(left))])?;
             self.sessions.set_deadline(&id, None);
+            let cause = Cause::new(Reason::LeftTemporarily, self.state.members[&id].info.label(&id), None);
+            self.emit(env, GroupEventKind::MemberLeft, cause);
         } else {
-            self.remove_members(env, std::slice::from_ref(&id))?;
+            self.remove_members(env, std::slice::from_ref(&id), |_, id, member| {
+                Cause::new(Reason::Left, member.info.label(id), None)
+            })?;
         }
         let member_epoch = request.member_epoch;
         let response = ConsumerGroupHeartbeatResponse { member_id: Some(id), member_epoch, ..Default::default() };

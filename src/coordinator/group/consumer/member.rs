@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::events::MemberLabel;
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use crate::wire::Text;
 
@@ -45,6 +46,10 @@ pub struct Subscription {
 impl MemberInfo {
     pub fn rebalance_timeout_ms(&self) -> u64 {
         self.rebalance_timeout_ms.max(0) as u64
+    }
+
+    pub(crate) fn label(&self, id: &Text) -> MemberLabel {
+        MemberLabel::new(id, self.instance_id.as_deref(), &self.client_id, &self.client_host)
     }
 
     /// Estimates the memory used by the member and its `id`. Excludes the subscription, which members may share.

@@ -14,6 +14,7 @@ use super::validation::GroupError;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason};
 use crate::coordinator::log::write_in_chunks;
 use crate::wire::{ErrorCode, Text};
 
@@ -61,13 +62,25 @@ impl ConsumerGroup {
     }
 
     /// Stores a member's metadata and renews its session. Returns whether its subscription changed.
-    pub(super) fn upsert_member(&mut self, env: &mut Env<'_>, id: &Text, info: MemberInfo) -> Result<bool, GroupError> {
-        let written = self.write_member(env, id, info);
+    pub(super) fn upsert_member(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        info: MemberInfo,
+        client_reason: Option<&Text>,
+    ) -> Result<bool, GroupError> {
+        let written = self.write_member(env, id, info, client_reason);
         self.renew_session(env, id); // the member is alive even if the write failed
         Ok(written?)
     }
 
-    fn write_member(&mut self, env: &mut Env<'_>, id: &Text, info: MemberInfo) -> Result<bool, AppendError> {
+    fn write_member(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        info: MemberInfo,
+        client_reason: Option<&Text>,
+    ) -> Result<bool, AppendError> {
         let replaced = self.static_member(info.instance_id.as_ref()).filter(|existing| *existing != id).cloned();
         let known = self.state.members.get(replaced.as_ref().unwrap_or(id));
         let old = known.map(|member| &member.info);
@@ -86,7 +99,19 @@ impl ConsumerGroup {
             let removed: Vec<_> = old.iter().map(|old| old.subscription.clone()).collect();
             changes.extend(self.bump_epoch(env, &removed, Some(&info.subscription)));
         }
+        let join_reason = match (&replaced, old) {
+            (Some(_), _) => Some(Reason::StaticMemberReplaced),
+            (None, None) => Some(Reason::NewMember),
+            (None, Some(_)) => None,
+        };
         self.write(env, changes)?;
+        let cause = |reason| Cause::new(reason, info.label(id), client_reason);
+        if let Some(reason) = join_reason {
+            self.emit(env, GroupEventKind::MemberJoined, cause(reason));
+        }
+        if resubscribed {
+            self.report_rebalance_start(env, cause(join_reason.unwrap_or(Reason::SubscriptionChanged)));
+        }
         self.has_new_pattern |= resubscribed && self.has_unresolved_pattern();
         Ok(resubscribed)
     }
@@ -132,6 +157,7 @@ impl ConsumerGroup {
         let deadline = must_revoke.then(|| env.now.plus(member.info.rebalance_timeout_ms()));
         self.write(env, vec![Change::Current(id.clone(), Some(next))])?;
         self.sessions.set_deadline(id, deadline);
+        self.report_rebalance_end(env);
         Ok(assignment_changed)
     }
 
@@ -161,13 +187,29 @@ impl ConsumerGroup {
     pub(super) fn renew_session(&mut self, env: &Env<'_>, id: &Text) {
         if let Some(member) = self.state.members.get(id) {
             let deadline = env.now.plus(self.session_timeout_ms(env, member));
-            self.sessions.renew(id, deadline);
+            self.sessions.renew(id, Some(env.now), deadline);
         }
     }
 
     /// Removes members from the group and releases their partitions immediately.
-    pub(super) fn remove_members(&mut self, env: &mut Env<'_>, ids: &[Text]) -> Result<(), AppendError> {
-        write_in_chunks(ids, |part| self.remove_batch(env, part))
+    pub(super) fn remove_members(
+        &mut self,
+        env: &mut Env<'_>,
+        ids: &[Text],
+        cause_for: impl Fn(&Self, &Text, &ConsumerMember) -> Cause,
+    ) -> Result<(), AppendError> {
+        write_in_chunks(ids, |part| {
+            let causes: Vec<Cause> =
+                part.iter().filter_map(|id| Some(cause_for(self, id, self.state.members.get(id)?))).collect();
+            self.remove_batch(env, part)?;
+            let epoch = self.state.group.epoch;
+            env.events.extend(causes.iter().map(|cause| GroupEvent::removal(&self.id, epoch, cause.clone())));
+            if let Some(first) = causes.into_iter().next() {
+                self.report_rebalance_start(env, first);
+            }
+            self.report_rebalance_end(env);
+            Ok(())
+        })
     }
 
     fn remove_batch(&mut self, env: &mut Env<'_>, ids: &[Text]) -> Result<(), AppendError> {

@@ -20,6 +20,7 @@ mod sessions;
 
 mod classic;
 mod describe;
+mod diagnosis;
 mod heartbeat;
 mod membership;
 mod migration;

@@ -18,9 +18,11 @@ pub(crate) struct MemberSessions {
 /// The in-memory state of a member, which is not stored in the log.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MemberSession {
-    expires_at: Option<Millis>,
+    pub expires_at: Option<Millis>,
+    /// The time of the member's last heartbeat or join, or `None` if it has sent none since the group was loaded.
+    pub last_heard: Option<Millis>,
     /// The deadline for revoking partitions or, for a classic member, for sending JoinGroup or SyncGroup.
-    rebalance_deadline: Option<Millis>,
+    pub rebalance_deadline: Option<Millis>,
     /// The log offset of the member's latest record.
     written_at: Option<Offset>,
 }
@@ -30,9 +32,13 @@ impl MemberSessions {
         self.earliest
     }
 
-    /// Extends the member's session until `expires_at`.
-    pub fn renew(&mut self, id: &Text, expires_at: Millis) {
-        self.update(id, |session| session.expires_at = Some(expires_at));
+    pub fn get(&self, id: &str) -> MemberSession {
+        self.members.get(id).copied().unwrap_or_default()
+    }
+
+    /// Extends the member's session until `expires_at`. `last_heard` is `None` if no request caused the renewal.
+    pub fn renew(&mut self, id: &Text, last_heard: Option<Millis>, expires_at: Millis) {
+        self.update(id, |session| (session.last_heard, session.expires_at) = (last_heard, Some(expires_at)));
     }
 
     pub fn set_deadline(&mut self, id: &Text, deadline: Option<Millis>) {
@@ -78,7 +84,7 @@ impl MemberSessions {
 }
 
 impl MemberSession {
-    fn deadline(&self) -> Option<Millis> {
+    pub fn deadline(&self) -> Option<Millis> {
         [self.expires_at, self.rebalance_deadline].into_iter().flatten().min()
     }
 }

@@ -14,6 +14,7 @@ use super::validation::GroupError;
 use crate::base::ids::TopicId;
 use crate::base::limits::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
 use crate::coordinator::AppendError;
+use crate::coordinator::group::events::Reason;
 use crate::coordinator::group::{Env, TopicFilter};
 use crate::coordinator::pattern::compile;
 use crate::metadata::Image;
@@ -75,7 +76,13 @@ impl ConsumerGroup {
         if !changes.is_empty() || topics_hash != self.state.group.topics_hash {
             changes.push(Change::Group(Some(GroupEpoch { epoch: self.state.group.next(), topics_hash })));
         }
+        // A group that was just upgraded from the classic protocol has no hash yet.
+        let reason = if self.state.group.topics_hash == 0 { Reason::ProtocolChanged } else { Reason::TopicsChanged };
+        let is_bumped = !changes.is_empty();
         self.write(env, changes)?;
+        if is_bumped {
+            self.report_rebalance_start(env, reason.into());
+        }
         self.topics_changed = false;
         self.has_new_pattern = false;
         self.resolved_at = Some(env.now);

@@ -29,6 +29,7 @@ pub(crate) struct TestShard {
     pub now: u64,
     pub settings: GroupSettings,
     pub member_budget: MemberBudget,
+    pub events: Vec<GroupEvent>,
     image: Image,
     last_id: u8,
     last_request: u64,
@@ -69,6 +70,7 @@ impl TestShard {
             now: 0,
             settings: settings(),
             member_budget: MemberBudget::new(usize::MAX),
+            events: Vec::new(),
             image: image(count),
             last_id: 0,
             last_request: 0,
@@ -102,6 +104,7 @@ impl TestShard {
                 log: &mut self.log,
                 new_id: &mut new_id,
                 replies: &mut replies,
+                events: &mut self.events,
             },
         );
         for reply in replies {

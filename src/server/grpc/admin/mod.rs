@@ -14,15 +14,25 @@
 
 mod changes;
 mod convert;
+mod kafka;
+mod relay_thread;
+mod session;
 
 mod acls;
 mod cluster;
+mod configs;
 mod events;
+mod explain;
+mod groups;
+mod logs;
 mod partitions;
 mod quorum;
 mod quotas;
+mod records;
+mod records_state;
 mod secure;
 mod topics;
+mod transactions;
 mod users;
 
 #[cfg(test)]
@@ -36,7 +46,7 @@ use axum::Router;
 use axum::middleware::map_response;
 use axum::response::Response;
 use http::HeaderValue;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::service::Routes;
 
@@ -45,7 +55,7 @@ use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::{ClusterIdentity, NodeId};
-use crate::base::limits::MAX_ADMIN_LOOKUP_BYTES;
+use crate::base::limits::{MAX_ADMIN_LOOKUP_BYTES, MAX_ADMIN_PRODUCE_BYTES, MAX_LOG_STATS_READERS};
 use crate::base::network::Network;
 use crate::broker::Broker;
 use crate::metadata::Image;
@@ -60,14 +70,20 @@ pub use events::ChangeCounts;
 use events::EventHistory;
 use proto::acls_server::AclsServer;
 use proto::cluster_server::ClusterServer;
+use proto::configs_server::ConfigsServer;
 use proto::events_server::EventsServer;
+use proto::explain_server::ExplainServer;
+use proto::groups_server::GroupsServer;
+use proto::logs_server::LogsServer;
 use proto::metadata_server::MetadataServer;
 use proto::nodes_server::NodesServer;
 use proto::partitions_server::PartitionsServer;
 use proto::quorum_server::QuorumServer;
 use proto::quotas_server::QuotasServer;
+use proto::records_server::RecordsServer;
 use proto::strays_server::StraysServer;
 use proto::topics_server::TopicsServer;
+use proto::transactions_server::TransactionsServer;
 use proto::users_server::UsersServer;
 
 /// The node components that the admin services use. Available once the node has joined its cluster.
@@ -114,6 +130,10 @@ struct AdminState {
     history: Arc<EventHistory>,
     changes: Arc<Mutex<ChangeCounts>>,
     world: World,
+    /// One permit for each request for log sizes that may be in progress.
+    log_readers: Arc<Semaphore>,
+    relay: relay_thread::RelayThread,
+    records: records_state::RecordsState,
     /// Set once the accesses of plaintext clients have been removed from the list of missing ACLs.
     has_forgotten_anonymous: AtomicBool,
 }
@@ -136,7 +156,21 @@ impl AdminServices {
         let (network, clock) = (Arc::clone(&world.network), Arc::clone(&world.clock));
         let worker = world.executor.worker("admin");
         let (world, has_forgotten_anonymous) = (world.clone(), AtomicBool::new(false));
-        let state = AdminState { services, network, clock, worker, history, changes, world, has_forgotten_anonymous };
+        let relay = relay_thread::RelayThread::default();
+        let log_readers = Arc::new(Semaphore::new(MAX_LOG_STATS_READERS));
+        let state = AdminState {
+            log_readers,
+            relay,
+            records: records_state::RecordsState::default(),
+            services,
+            network,
+            clock,
+            worker,
+            history,
+            changes,
+            world,
+            has_forgotten_anonymous,
+        };
         let is_first = self.0.set(state).is_ok();
         assert!(is_first, "the admin services must be attached only once");
         recording
@@ -205,9 +239,15 @@ pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
         .add_service(QuorumServer::new(admin.clone()))
         .add_service(TopicsServer::new(admin.clone()))
         .add_service(PartitionsServer::new(admin.clone()))
+        .add_service(LogsServer::new(admin.clone()))
+        .add_service(ConfigsServer::new(admin.clone()))
+        .add_service(GroupsServer::new(admin.clone()))
+        .add_service(TransactionsServer::new(admin.clone()))
+        .add_service(RecordsServer::new(admin.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
         .add_service(StraysServer::new(admin.clone()))
         .add_service(MetadataServer::new(admin.clone()))
         .add_service(EventsServer::new(admin.clone()))
+        .add_service(ExplainServer::new(admin.clone()))
         .add_service(UsersServer::new(admin.clone()))
         .add_service(AclsServer::new(admin.clone()))
         .add_service(QuotasServer::new(admin.clone()))
@@ -233,15 +273,21 @@ pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 11] = [
+const SERVICES: [&str; 17] = [
     proto::cluster_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
     proto::quorum_server::SERVICE_NAME,
     proto::topics_server::SERVICE_NAME,
     proto::partitions_server::SERVICE_NAME,
+    proto::logs_server::SERVICE_NAME,
+    proto::configs_server::SERVICE_NAME,
+    proto::groups_server::SERVICE_NAME,
+    proto::transactions_server::SERVICE_NAME,
+    proto::records_server::SERVICE_NAME,
     proto::strays_server::SERVICE_NAME,
     proto::metadata_server::SERVICE_NAME,
     proto::events_server::SERVICE_NAME,
+    proto::explain_server::SERVICE_NAME,
     proto::users_server::SERVICE_NAME,
     proto::acls_server::SERVICE_NAME,
     proto::quotas_server::SERVICE_NAME,

@@ -332,7 +332,13 @@ fn rejections_keep_the_kafka_error_name_and_map_to_grpc_codes() {
         |outcome| topics::to_created_topic(Reply::CreatedTopics(vec![CreatedTopic { name: "orders".into(), outcome }]));
     let shape = TopicSummary { id: ORDERS, partitions: 6, replication_factor: 3 };
     let topic_id = ORDERS.to_string();
-    let expected = proto::CreatedTopic { name: "orders".into(), topic_id, partitions: 6, replication_factor: 3 };
+    let expected = proto::CreatedTopic {
+        name: "orders".into(),
+        topic_id,
+        partitions: 6,
+        replication_factor: 3,
+        min_insync_replicas: None,
+    };
     assert_eq!(created(Ok(shape)).expect("the topic should be created"), expected);
     for (error, code) in [
         (RejectionCode::TopicAlreadyExists, Code::AlreadyExists),

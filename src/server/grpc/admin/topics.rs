@@ -1,4 +1,4 @@
-//! The `Topics` service, which lists, describes, creates and deletes topics.
+//! The `Topics` service, which lists, describes, creates, grows and deletes topics.
 //!
 //! A controller rejection becomes the closest gRPC status, with Kafka's error name and the controller's message.
 
@@ -10,7 +10,8 @@ use crate::base::ids::TopicId;
 use crate::base::limits::COMMAND_TIMEOUT;
 use crate::broker::SubmitError;
 use crate::controller::{
-    Command, CreateTopics, DeleteTopics, NewTopic, Rejection, RejectionCode, Reply, TopicNameOrId,
+    Command, CreatePartitions, CreateTopics, DeleteTopics, NewPartitions, NewTopic, Rejection, RejectionCode, Reply,
+    TopicNameOrId,
 };
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
@@ -18,8 +19,8 @@ use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::{Topic as MetadataTopic, check_name};
 use crate::rpc::admin::topics_server::Topics;
 use crate::rpc::admin::{
-    CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DescribeTopicRequest, ListTopicsRequest, Topic,
-    TopicSummary,
+    AddPartitionsRequest, AddedPartitions, CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic,
+    DescribeTopicRequest, ListTopicsRequest, Topic, TopicSummary,
 };
 use crate::security::Principal;
 use crate::server::admin_auth::Caller;
@@ -55,7 +56,29 @@ impl Topics for AdminServices {
         let origin = origin(&request, "Topics/Create");
         let mut reply = self.submit(&create_command(request.into_inner())?, &origin).await?;
         hide_collisions(&mut reply, &*self.image()?, &caller);
-        to_created_topic(reply).map(Response::new)
+        let (mut created, image) = (to_created_topic(reply)?, self.image()?);
+        if caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, &created.name) {
+            let topic = image.topics().named(&created.name);
+            created.min_insync_replicas = topic.map(|topic| image.configs().min_insync_replicas(topic.id) as u32);
+        }
+        Ok(Response::new(created))
+    }
+
+    async fn add_partitions(
+        &self,
+        request: Request<AddPartitionsRequest>,
+    ) -> Result<Response<AddedPartitions>, Status> {
+        let (caller, image, origin) = (Caller::of(&request)?, self.image()?, origin(&request, "Topics/AddPartitions"));
+        let AddPartitionsRequest { name, total, validate_only } = request.into_inner();
+        caller.require(&image, Operation::Alter, ResourceType::Topic, &name)?;
+        let before = find_topic(&image, &caller, &name)?.partition_count() as u32;
+        let topics = vec![NewPartitions { name: name.clone(), count: total, assignments: None }];
+        let command = Command::CreatePartitions(CreatePartitions { topics, validate_only });
+        let Reply::ExpandedTopics(mut topics) = self.submit(&command, &origin).await? else {
+            return Err(unexpected_reply());
+        };
+        topics.pop().ok_or_else(unexpected_reply)?.outcome.map_err(|rejection| to_status(&rejection))?;
+        Ok(Response::new(AddedPartitions { name, before, after: total as u32, validate_only }))
     }
 
     async fn delete(&self, request: Request<DeleteTopicRequest>) -> Result<Response<DeletedTopic>, Status> {
@@ -142,7 +165,8 @@ pub(super) fn to_created_topic(reply: Reply) -> Result<CreatedTopic, Status> {
     let [topic] = <[_; 1]>::try_from(topics).map_err(|_| unexpected_reply())?;
     let info = topic.outcome.map_err(|rejection| to_status(&rejection))?;
     let (partitions, replication_factor) = (info.partitions as u32, info.replication_factor as u32);
-    Ok(CreatedTopic { name: topic.name, topic_id: info.id.to_string(), partitions, replication_factor })
+    let topic_id = info.id.to_string();
+    Ok(CreatedTopic { name: topic.name, topic_id, partitions, replication_factor, min_insync_replicas: None })
 }
 
 pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {

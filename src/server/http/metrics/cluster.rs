@@ -183,4 +183,17 @@ fn write_raft(controller: &Controller, out: &mut Exposition) {
     out.gauge("kafka_server_raftmetrics_current_epoch", "Current Raft term.").value(leader_term.term);
     out.gauge("kafka_server_raftmetrics_high_watermark", "Last metadata log index applied on this node.")
         .value(controller.image().applied().0);
+    out.gauge("kafka_server_raftmetrics_log_end_offset", "Index of the next metadata log entry on this node.")
+        .value(controller.raft_log_end().0);
+    out.gauge("kafka_server_raftmetrics_current_vote", "Node that this controller voted for or follows, or -1.")
+        .value(controller.voted_for().map_or(-1, |member| member.node().0));
+    let counts = controller.raft_counts();
+    out.counter("kafka_server_raftchannelmetrics_request_total", "Raft requests sent to other controllers.")
+        .value(counts.requests);
+    out.counter("kafka_server_raftchannelmetrics_outgoing_byte_total", "Bytes of Raft requests sent, without framing.")
+        .value(counts.request_bytes);
+    out.counter("kafka_server_raftchannelmetrics_response_total", "Raft responses received from other controllers.")
+        .value(counts.responses);
+    out.counter("kafka_server_raftchannelmetrics_incoming_byte_total", "Bytes of Raft responses, without framing.")
+        .value(counts.response_bytes);
 }

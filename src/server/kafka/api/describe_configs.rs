@@ -37,6 +37,7 @@ use crate::wire::{ErrorCode, Text};
 const LISTENER_PREFIX: &str = "listener.name.";
 /// The key of the node id, which has a value even if the operator did not set one.
 const NODE_ID: &str = "node.id";
+const DEFAULT_REPLICATION_FACTOR: &str = "default.replication.factor";
 
 /// The permission needed to describe a topic's settings. Describing group or broker settings requires the
 /// DescribeConfigs permission on the group or the cluster instead.
@@ -156,6 +157,7 @@ impl ConfigDescriber<'_> {
                     let value = Value::Integer(node_id.0.into());
                     vec![SourcedValue { name: Some(NODE_ID.into()), value, source: ConfigSource::Static }]
                 }
+                DEFAULT_REPLICATION_FACTOR => self.cap_default_factor(values.for_server(key)),
                 _ => values.for_server(key),
             };
             // As in Kafka, the value is listed under the key's name and under each alias.
@@ -164,6 +166,15 @@ impl ConfigDescriber<'_> {
         }
         entries.extend(self.listener_entries());
         Ok(entries)
+    }
+
+    /// Lowers the built-in default of `default.replication.factor` as the controller does. Some tools read this key and
+    /// create topics with its value, which must therefore be achievable.
+    fn cap_default_factor(&self, mut sources: Vec<SourcedValue>) -> Vec<SourcedValue> {
+        if let Some(SourcedValue { value: Value::Integer(factor), .. }) = sources.last_mut() {
+            *factor = self.view.nodes().cap_replication_factor(*factor as usize) as i64;
+        }
+        sources
     }
 
     /// Returns the per-listener settings that are set for this broker or for the entire cluster.

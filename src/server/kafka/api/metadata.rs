@@ -43,7 +43,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: MetadataRequest
         Some(requested) if requested.is_empty() && version == 0 => describe_all(&view),
         Some(requested) => find_all(&view, version, requested),
     };
-    if request.allow_auto_topic_creation {
+    if request.allow_auto_topic_creation && !context.listener_context().is_relayed {
         create_missing(&context, &mut topics).await;
     }
     if request.include_topic_authorized_operations {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::api_error::ApiError;
 use crate::base::ids::{NodeId, ProducerId};
 use crate::broker::Broker;
+use crate::config::listener::Address;
 use crate::metadata::nodes::{Node, Nodes};
 use crate::metadata::security::AclVersion;
 use crate::metadata::topics::Topics;
@@ -267,6 +268,9 @@ impl RequestContext {
 
     /// Returns the address at which this client can reach a broker.
     pub(crate) fn endpoint(&self, node: &Node) -> Option<Endpoint> {
+        if self.listener_context().is_relayed {
+            return peer_endpoint(node);
+        }
         let use_local_addr = self.listener_context().is_address_guessed && node.id == self.listener_context().node();
         endpoint(node, &self.listener_context().listener, use_local_addr.then_some(self.client.local_addr))
     }
@@ -297,6 +301,13 @@ fn endpoint(node: &Node, listener: &str, local_addr: Option<SocketAddr>) -> Opti
     };
     let rack = node.registration.rack.as_deref().map(Text::from);
     Some(Endpoint { node: node.id, host, port: port.into(), rack })
+}
+
+/// Returns the endpoint of a broker's peer port, through which relayed connections reach it.
+fn peer_endpoint(node: &Node) -> Option<Endpoint> {
+    let Address { host, port } = Address::parse(&node.registration.peer_address, 0)?;
+    let rack = node.registration.rack.as_deref().map(Text::from);
+    Some(Endpoint { node: node.id, host: host.into(), port: port.into(), rack })
 }
 
 #[cfg(test)]

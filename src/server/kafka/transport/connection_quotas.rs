@@ -175,7 +175,7 @@ impl ListenerQuota {
     }
 
     /// Tries to acquire a slot. Returns `None` while the broker or the listener is at its connection limit.
-    fn try_acquire(&self, ip: IpAddr) -> Option<Result<ConnectionSlot, AddressLimitReached>> {
+    pub fn try_acquire(&self, ip: IpAddr) -> Option<Result<ConnectionSlot, AddressLimitReached>> {
         let mut state = self.quotas.state();
         if !state.has_capacity(&self.listener) {
             return None;

@@ -185,6 +185,7 @@ async fn call_admin_methods(address: &str, user: &str) -> Vec<(String, Response)
                         let topic = CreatedTopic::decode(replies[0].clone()).unwrap();
                         replies[0] = CreatedTopic { topic_id: String::new(), ..topic }.encode_to_vec().into();
                     }
+                    replies.iter_mut().for_each(|reply| clear_counters(&method, reply));
                     json!({ "error_code": "Ok", "error_message": "", "replies": format!("{replies:?}") })
                 }
                 Err(status) => {
@@ -200,6 +201,30 @@ async fn call_admin_methods(address: &str, user: &str) -> Vec<(String, Response)
     let (_, list) = responses.iter().find(|(what, _)| what.starts_with("Topics/List.empty")).unwrap();
     assert_eq!(list.fields.to_string().contains("own_present"), user != NOBODY, "{user} got {}", list.fields);
     responses
+}
+
+/// Clears the fields of a group's or transaction's description that depend on the time, and the producer id.
+fn clear_counters(method: &str, reply: &mut Bytes) {
+    use dohle::rpc::admin::{GroupDetails, TransactionDetails, TransactionSummary};
+
+    let clear = |summary| TransactionSummary { producer_id: 0, duration_ms: None, ..summary };
+    let encoded = match method {
+        "Groups/Describe" => {
+            let mut group = GroupDetails::decode(reply.clone()).unwrap();
+            group.partitions.iter_mut().for_each(|partition| partition.lag_seconds = partition.lag_seconds.map(|_| 0));
+            group.encode_to_vec()
+        }
+        "Transactions/List" | "Transactions/Abort" => {
+            clear(TransactionSummary::decode(reply.clone()).unwrap()).encode_to_vec()
+        }
+        "Transactions/Describe" => {
+            let details = TransactionDetails::decode(reply.clone()).unwrap();
+            let (summary, waiting_for) = (details.summary.clone().map(clear), String::new());
+            TransactionDetails { summary, waiting_for, start_time: None, ..details }.encode_to_vec()
+        }
+        _ => return,
+    };
+    *reply = encoded.into();
 }
 
 /// Requests an HTTP path of the admin port. The response's headers are omitted, because they include the date.

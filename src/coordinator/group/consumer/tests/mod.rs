@@ -94,6 +94,7 @@ impl World {
             log: &mut self.log,
             new_id: &mut new_id,
             replies: &mut Vec::new(),
+            events: &mut Vec::new(),
         };
         step(&mut self.group, &mut env)
     }

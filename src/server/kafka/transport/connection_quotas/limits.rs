@@ -52,6 +52,13 @@ impl ConnectionLimits {
         }
     }
 
+    /// Returns limits for one listener that do not depend on the configuration.
+    pub(crate) fn fixed(listener: &str, connections: usize, per_address: usize) -> Self {
+        let quota = Quota { connections, per_second: u32::MAX };
+        let listeners = BTreeMap::from([(listener.to_owned(), quota)]);
+        Self { broker: quota, per_address, overrides: Default::default(), listeners }
+    }
+
     /// Logs a warning for each override that uses a host name. Kafka resolves host names, but Dohle ignores them.
     pub(crate) fn warn_about_host_names(&self) {
         for (host, _) in parse_overrides(&self.overrides.0).filter(|(host, _)| host.parse::<IpAddr>().is_err()) {

@@ -1,0 +1,45 @@
+//! Combines the state of a group with its recent events, for `dohle explain group`.
+
+use std::sync::Arc;
+
+use super::alarm::locked;
+use super::group_events::GroupEventCounts;
+use crate::base::clock::WallMillis;
+use crate::base::time::Millis;
+use crate::broker::Broker;
+use crate::coordinator::Reply;
+use crate::coordinator::group::{Diagnosis, GroupCoordinatorShard, GroupEvent};
+use crate::wire::{ErrorCode, Text};
+
+/// A snapshot of a group's state and recent events on its coordinator.
+pub(crate) struct GroupReport {
+    pub now: Millis,
+    pub diagnosis: Diagnosis,
+    /// Whether the group's latest record is committed. Responses to members wait until it is.
+    pub is_committed: bool,
+    pub events: Vec<(WallMillis, GroupEvent)>,
+}
+
+impl Broker {
+    /// Reports on a group that this broker coordinates. Returns `None` if the group does not exist. Call this on a
+    /// reactor, because it waits for the coordinator's lock.
+    ///
+    /// Unlike DescribeGroups, this does not wait for a commit, because the commit may be what is stuck.
+    pub(crate) async fn report_group(&self, id: Text) -> Result<Option<GroupReport>, ErrorCode> {
+        let shard = self.coordinator::<GroupCoordinatorShard>(&id)?;
+        let (context, partition) = (Arc::clone(&self.0.groups.shared), Arc::clone(&shard.partition));
+        let report = shard.submit(move |groups, env| {
+            Reply::now(groups.diagnose(&id).map(|Reply { response, after }| GroupReport {
+                now: env.now,
+                diagnosis: response,
+                is_committed: after.is_none_or(|last| last < partition.replay_range(None).high_watermark),
+                events: locked(&context.events).recent(&id),
+            }))
+        });
+        report.await
+    }
+
+    pub(crate) fn group_event_counts(&self) -> GroupEventCounts {
+        locked(&self.0.groups.shared.events).counts.clone()
+    }
+}

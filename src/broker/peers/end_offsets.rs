@@ -1,0 +1,67 @@
+//! Asks partition leaders for their end offsets, from which a metrics scrape computes consumer lag.
+//!
+//! Brokers use ListOffsets for this, but support only the query for the latest offset. Brokers of older releases reject
+//! the request.
+
+use tokio::task::coop::consume_budget;
+use tokio::time::timeout;
+
+use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::limits::METRIC_END_OFFSETS_TIMEOUT;
+use crate::broker::Broker;
+use crate::broker::transactions::peer_requests::PeerRequest;
+use crate::partition::Isolation;
+use crate::wire::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+    ListOffsetsTopicResponse,
+};
+use crate::wire::{ErrorCode, Text};
+
+/// The timestamp that selects the latest offset.
+const LATEST: i64 = -1;
+
+impl Broker {
+    /// Asks `leader`, which may be this broker, for the high watermarks of partitions, given by topic name and index.
+    /// Returns `None` if the leader does not respond in time.
+    pub(crate) async fn fetch_end_offsets(
+        &self,
+        leader: NodeId,
+        partitions: Vec<(Text, Vec<i32>)>,
+    ) -> Option<ListOffsetsResponse> {
+        let query = |partition_index| ListOffsetsPartition { partition_index, timestamp: LATEST, ..Default::default() };
+        let topics = partitions.into_iter().map(|(name, indexes)| ListOffsetsTopic {
+            name,
+            partitions: indexes.into_iter().map(query).collect(),
+            ..Default::default()
+        });
+        let request = ListOffsetsRequest { replica_id: self.node().0, topics: topics.collect(), ..Default::default() };
+        timeout(METRIC_END_OFFSETS_TIMEOUT, self.send_to_broker(leader, request)).await.ok()?
+    }
+}
+
+impl PeerRequest for ListOffsetsRequest {
+    const VERSION: i16 = 6;
+
+    async fn handle(self, _version: i16, broker: &Broker) -> ListOffsetsResponse {
+        let image = broker.image();
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for ListOffsetsTopic { name, partitions: queries, .. } in self.topics {
+            let topic = image.topics().named(&name).map(|topic| topic.id);
+            let mut partitions = Vec::with_capacity(queries.len());
+            for ListOffsetsPartition { partition_index, timestamp, .. } in queries {
+                // A request may list very many partitions, so let the other tasks of this thread run in between.
+                consume_budget().await;
+                let partition = topic.and_then(|topic| broker.partition(topic, PartitionIndex(partition_index)).ok());
+                let (error_code, offset) = match partition.map(|it| it.latest_offset(Isolation::ReadUncommitted)) {
+                    _ if timestamp != LATEST => (ErrorCode::InvalidRequest, -1),
+                    Some(Ok((offset, _))) => (ErrorCode::None, offset.0),
+                    _ => (ErrorCode::OffsetNotAvailable, -1),
+                };
+                let defaults = ListOffsetsPartitionResponse::default();
+                partitions.push(ListOffsetsPartitionResponse { partition_index, error_code, offset, ..defaults });
+            }
+            topics.push(ListOffsetsTopicResponse { name, partitions, ..Default::default() });
+        }
+        ListOffsetsResponse { topics, ..Default::default() }
+    }
+}

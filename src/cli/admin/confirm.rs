@@ -1,0 +1,48 @@
+//! Asks the operator to confirm a destructive command.
+//!
+//! The question is asked only if standard input is a terminal, so that scripts never wait for an answer.
+
+use std::io;
+
+use super::target::CliError;
+use crate::cli::{Console, Exit};
+use crate::host;
+
+impl Console {
+    /// Asks `question`, such as "Delete topic orders?", unless `yes` is set or standard input is not a terminal.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the answer is anything other than `y` or `yes`.
+    pub(in crate::cli) fn confirm(&mut self, question: &str, yes: bool) -> Result<(), CliError> {
+        if yes || !host::is_stdin_terminal() {
+            return Ok(());
+        }
+        drop(write!(self.err, "{question} [y/N] ").and_then(|()| self.err.flush()));
+        require_yes(host::read_stdin_line())
+    }
+}
+
+fn require_yes(answer: io::Result<String>) -> Result<(), CliError> {
+    if answer.is_ok_and(|answer| matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")) {
+        return Ok(());
+    }
+    let message = "the command was not confirmed, so nothing was changed\nhint: answer y, or add --yes".to_owned();
+    Err(CliError { exit: Exit::Failed, message })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_explicit_yes_confirms() {
+        for answer in ["y\n", "Y\n", " yes\r\n"] {
+            assert_eq!(require_yes(Ok(answer.to_owned())), Ok(()), "{answer:?}");
+        }
+        for answer in ["", "\n", "n\n", "yesterday\n"] {
+            assert!(require_yes(Ok(answer.to_owned())).is_err(), "{answer:?}");
+        }
+        assert!(require_yes(Err(io::ErrorKind::InvalidData.into())).is_err());
+    }
+}

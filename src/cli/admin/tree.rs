@@ -1,0 +1,196 @@
+//! `dohle metadata ls|get`: shows the metadata as the tree that Kafka used to keep in ZooKeeper.
+//!
+//! The tree is not stored anywhere. Each path is built from the responses of the ordinary admin services, so the
+//! caller's ACLs apply. Values have ZooKeeper's field names, without the fields that Dohle does not record.
+
+use std::collections::BTreeMap;
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use super::login::AdminChannel;
+use super::target::{AdminClient, CliError, render};
+use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
+use crate::cli::console::printable;
+use crate::cli::{Exit, Output};
+use crate::config::listener::Address;
+use crate::rpc::admin::cluster_client::ClusterClient;
+use crate::rpc::admin::nodes_client::NodesClient;
+use crate::rpc::admin::topics_client::TopicsClient;
+use crate::rpc::admin::{
+    ClusterStatus, ClusterStatusRequest, DescribeTopicRequest, ListNodesRequest, ListTopicsRequest, Listener, Node,
+    NodeState, Partition, Topic,
+};
+
+#[derive(Subcommand)]
+pub(in crate::cli) enum TreeCommand {
+    /// List the children of a path in the metadata tree, as ZooKeeper's shell does
+    #[command(after_help = "Examples:
+  dohle metadata ls
+  dohle metadata ls /brokers/ids     # List the live brokers
+  dohle metadata ls /brokers/topics  # List the topics")]
+    Ls {
+        /// Absolute path
+        #[arg(default_value = "/", value_parser = parse_path)]
+        path: String,
+    },
+    /// Print the value at a path in the metadata tree, as ZooKeeper's shell does
+    #[command(after_help = "Paths:
+  /brokers/ids/N                        The endpoints and rack of a live broker
+  /brokers/topics/T                     The id of a topic and the replicas of its partitions
+  /brokers/topics/T/partitions/P/state  The leader and ISR of a partition
+  /cluster/id                           The cluster id
+  /config/topics/T                      The configuration overrides of a topic
+  /controller                           The active controller
+
+Examples:
+  dohle metadata get /brokers/ids/1
+  dohle metadata get /brokers/topics/orders/partitions/0/state")]
+    Get {
+        /// Absolute path
+        #[arg(value_parser = parse_path)]
+        path: String,
+    },
+}
+
+fn parse_path(text: &str) -> Result<String, &'static str> {
+    if text.starts_with('/') { Ok(text.to_owned()) } else { Err("a path must start with /, as in /brokers/ids") }
+}
+
+/// The contents of one path. As in ZooKeeper, a path can have both a value and children.
+struct Entry {
+    value: Option<Value>,
+    children: Vec<String>,
+}
+
+impl Entry {
+    fn directory(children: impl IntoIterator<Item = impl ToString>) -> Self {
+        Self { value: None, children: children.into_iter().map(|child| child.to_string()).collect() }
+    }
+
+    fn leaf(value: Value) -> Self {
+        Self { value: Some(value), children: Vec::new() }
+    }
+}
+
+pub(super) async fn run(command: &TreeCommand, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    let (TreeCommand::Ls { path } | TreeCommand::Get { path }) = command;
+    let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+    let path = printable(path);
+    let Some(Entry { value, children }) = look_up(&segments, admin).await? else {
+        let parent = printable(&segments[..segments.len().saturating_sub(1)].join("/"));
+        let message = format!("path {path} does not exist\nhint: run `dohle metadata ls /{parent}`");
+        return Err(CliError { exit: Exit::NotFound, message });
+    };
+    match (command, value) {
+        (TreeCommand::Ls { .. }, _) => {
+            Ok(render(&children, output, |names| names.iter().map(|name| printable(name) + "\n").collect()))
+        }
+        (TreeCommand::Get { .. }, Some(value)) => {
+            Ok(render(&value, output, |value| printable(&value.to_string()) + "\n"))
+        }
+        (TreeCommand::Get { .. }, None) => {
+            let message = format!("path {path} has no value\nhint: run `dohle metadata ls {path}`");
+            Err(CliError { exit: Exit::Usage, message })
+        }
+    }
+}
+
+/// Returns the entry at a path, or `None` if the path does not exist.
+async fn look_up(path: &[&str], admin: &AdminClient) -> Result<Option<Entry>, CliError> {
+    Ok(match path {
+        [] => Some(Entry::directory(["brokers", "cluster", "config", "controller"])),
+        ["brokers"] => Some(Entry::directory(["ids", "topics"])),
+        ["cluster"] => Some(Entry::directory(["id"])),
+        ["config"] => Some(Entry::directory(["topics"])),
+        ["brokers", "ids"] => Some(Entry::directory(live_brokers(admin).await?.iter().map(|node| node.node_id))),
+        ["brokers", "ids", id] => {
+            live_brokers(admin).await?.iter().find(|node| node.node_id.to_string() == *id).map(broker_entry)
+        }
+        ["brokers" | "config", "topics"] => {
+            let request = ListTopicsRequest { include_internal: true };
+            let topics = admin.call_stream(topics_client(admin).list(request)).await?;
+            Some(Entry::directory(topics.iter().map(|topic| &topic.name)))
+        }
+        ["brokers", "topics", name, rest @ ..] => {
+            describe_topic(name, admin).await?.and_then(|topic| topic_entry(&topic, rest))
+        }
+        ["config", "topics", name] => {
+            let topic = describe_topic(name, admin).await?;
+            topic.map(|topic| Entry::leaf(json!({ "version": 1, "config": topic.configs })))
+        }
+        ["cluster", "id"] => Some(Entry::leaf(json!({ "version": "1", "id": status(admin).await?.cluster_id }))),
+        ["controller"] => status(admin).await?.controller.map(|controller| {
+            Entry::leaf(
+                json!({ "version": 2, "brokerid": controller.node_id, "kraftControllerEpoch": controller.epoch }),
+            )
+        }),
+        _ => None,
+    })
+}
+
+/// Returns the brokers that are not fenced. ZooKeeper likewise dropped a broker's path when its session ended.
+async fn live_brokers(admin: &AdminClient) -> Result<Vec<Node>, CliError> {
+    let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
+    Ok(nodes.into_iter().filter(|node| node.is_broker && node.state() != NodeState::Fenced).collect())
+}
+
+async fn status(admin: &AdminClient) -> Result<ClusterStatus, CliError> {
+    admin.call(ClusterClient::new(admin.channel()).status(ClusterStatusRequest {})).await
+}
+
+fn topics_client(admin: &AdminClient) -> TopicsClient<AdminChannel> {
+    TopicsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+}
+
+async fn describe_topic(name: &str, admin: &AdminClient) -> Result<Option<Topic>, CliError> {
+    match admin.call(topics_client(admin).describe(DescribeTopicRequest { name: name.to_owned() })).await {
+        Err(CliError { exit: Exit::NotFound, .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn broker_entry(node: &Node) -> Entry {
+    let endpoint = |Listener { name, host, port, .. }: &Listener| {
+        format!("{name}://{}", Address { host: host.clone(), port: u16::try_from(*port).unwrap_or_default() })
+    };
+    let protocols: BTreeMap<_, _> = node.listeners.iter().map(|it| (&it.name, &it.security_protocol)).collect();
+    // The `host` and `port` fields are for clients that know only plaintext.
+    let plaintext = node.listeners.iter().find(|listener| listener.security_protocol == "PLAINTEXT");
+    Entry::leaf(json!({
+        "version": 5,
+        "endpoints": node.listeners.iter().map(endpoint).collect::<Vec<_>>(),
+        "listener_security_protocol_map": protocols,
+        "host": plaintext.map(|listener| &listener.host),
+        "port": plaintext.map_or(-1, |listener| i64::from(listener.port)),
+        "rack": node.rack,
+    }))
+}
+
+/// Returns the entry at `path`, which is relative to the topic's own path.
+fn topic_entry(topic: &Topic, path: &[&str]) -> Option<Entry> {
+    let find = |index: &str| topic.partitions.iter().find(|partition| partition.partition.to_string() == index);
+    let by_partition = |select: fn(&Partition) -> &[i32]| -> BTreeMap<i32, &[i32]> {
+        topic.partitions.iter().map(|it| (it.partition, select(it))).filter(|(_, nodes)| !nodes.is_empty()).collect()
+    };
+    match path {
+        [] => {
+            let value = json!({
+                "version": 3,
+                "topic_id": topic.summary.as_ref().map(|summary| &summary.topic_id),
+                "partitions": by_partition(|partition| &partition.replicas),
+                "adding_replicas": by_partition(|partition| &partition.adding),
+                "removing_replicas": by_partition(|partition| &partition.removing),
+            });
+            Some(Entry { value: Some(value), ..Entry::directory(["partitions"]) })
+        }
+        ["partitions"] => Some(Entry::directory(topic.partitions.iter().map(|partition| partition.partition))),
+        ["partitions", index] => find(index).map(|_| Entry::directory(["state"])),
+        ["partitions", index, "state"] => find(index).map(|Partition { leader, leader_epoch, isr, .. }| {
+            Entry::leaf(
+                json!({ "version": 1, "leader": leader.unwrap_or(-1), "leader_epoch": leader_epoch, "isr": isr }),
+            )
+        }),
+        _ => None,
+    }
+}

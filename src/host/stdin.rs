@@ -1,0 +1,38 @@
+//! Reads lines of arbitrary bytes from standard input, for the commands that turn them into records.
+
+use std::io::{self, BufRead, BufReader};
+use std::thread;
+
+use tokio::sync::mpsc;
+
+const BUFFER_BYTES: usize = 512 * 1024;
+
+/// Returns a channel of the lines on standard input, without their `\n`. Each message has up to `max_lines` lines that
+/// were available at once. The reader thread may block until the program exits.
+pub(crate) fn stdin_line_batches(max_lines: usize) -> io::Result<mpsc::Receiver<io::Result<Vec<Vec<u8>>>>> {
+    let (sender, batches) = mpsc::channel(1);
+    let read = move || {
+        let mut input = BufReader::with_capacity(BUFFER_BYTES, io::stdin().lock());
+        while let Some(batch) = read_batch(&mut input, max_lines).transpose() {
+            if sender.blocking_send(batch).is_err() {
+                return;
+            }
+        }
+    };
+    thread::Builder::new().name("stdin".to_owned()).spawn(read)?;
+    Ok(batches)
+}
+
+/// Waits for one line, and adds the lines that are already buffered. Returns `None` at the end of the input.
+fn read_batch(input: &mut BufReader<impl io::Read>, max_lines: usize) -> io::Result<Option<Vec<Vec<u8>>>> {
+    let mut lines = Vec::new();
+    while lines.is_empty() || (lines.len() < max_lines && input.buffer().contains(&b'\n')) {
+        let mut line = Vec::new();
+        if input.read_until(b'\n', &mut line)? == 0 {
+            return Ok(None);
+        }
+        line.pop_if(|last| *last == b'\n');
+        lines.push(line);
+    }
+    Ok(Some(lines))
+}

@@ -1,0 +1,186 @@
+//! The `Explain` service, which reports why a resource is in its current state.
+//!
+//! The node that receives a request checks the caller's permission, and then asks the group's coordinator through the
+//! `Diagnostics` service of its peer port. The coordinator converts its deadlines to durations, so the answer does not
+//! depend on the clock of any other machine.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tonic::{Code, Request, Response, Status};
+
+use super::{AdminServices, AdminState};
+use crate::base::clock::WallMillis;
+use crate::base::executor::LocalFuture;
+use crate::base::ids::NodeId;
+use crate::base::limits::{MAX_KAFKA_STRING_BYTES, PEER_REQUEST_TIMEOUT};
+use crate::base::time::Millis;
+use crate::broker::{CONSUMER_OFFSETS, GroupReport};
+use crate::coordinator::group::{AwaitedAction, Cause, GroupEvent, MemberLabel, MemberStatus};
+use crate::coordinator::partition_for;
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::net::{Lane, Peer, PeerError};
+use crate::rpc::admin::explain_server::Explain;
+use crate::rpc::admin::{self as proto, ExplainGroupRequest, GroupExplanation};
+use crate::rpc::controller::DiagnoseGroupRequest;
+use crate::rpc::controller::diagnostics_client::DiagnosticsClient;
+use crate::rpc::controller::diagnostics_server::Diagnostics;
+use crate::server::admin_auth::Caller;
+use crate::wire::Text;
+
+#[tonic::async_trait]
+impl Explain for AdminServices {
+    async fn group(&self, request: Request<ExplainGroupRequest>) -> Result<Response<GroupExplanation>, Status> {
+        let (AdminState { services, network, .. }, image) = (self.state()?, self.image()?);
+        let (caller, group) = (Caller::of(&request)?, request.into_inner().group);
+        if group.len() > MAX_KAFKA_STRING_BYTES {
+            return Err(Status::invalid_argument(format!("a group id has at most {MAX_KAFKA_STRING_BYTES} bytes")));
+        }
+        caller.require(&image, Operation::Describe, ResourceType::Group, &group)?;
+        let topic = image.topics().named(CONSUMER_OFFSETS.name).ok_or_else(|| group_not_found(&group))?;
+        let index = partition_for(&group, topic.partition_count());
+        let leader = topic.partition(index).and_then(|partition| image.nodes().get(partition.state.leader?));
+        let Some(coordinator) = leader else {
+            let name = CONSUMER_OFFSETS.name;
+            return Err(Status::unavailable(format!(
+                "the group has no coordinator, because {name}-{index} has no leader\nhint: run `dohle topic describe \
+                 {name}`"
+            )));
+        };
+        if coordinator.id == services.node {
+            return self.explain_local_group(group).await.map(Response::new);
+        }
+        let request = DiagnoseGroupRequest { cluster_id: services.cluster.encode(), group };
+        let call = |channel| async move { DiagnosticsClient::new(channel).diagnose_group(request).await };
+        let peer = Peer::new(Arc::clone(network), coordinator.registration.peer_address.as_str(), Lane::Control);
+        let result = peer.call(PEER_REQUEST_TIMEOUT, call).await;
+        result.map(Response::new).map_err(|error| coordinator_error(coordinator.id, &error))
+    }
+}
+
+#[tonic::async_trait]
+impl Diagnostics for AdminServices {
+    async fn diagnose_group(
+        &self,
+        request: Request<DiagnoseGroupRequest>,
+    ) -> Result<Response<GroupExplanation>, Status> {
+        let DiagnoseGroupRequest { cluster_id, group } = request.into_inner();
+        self.state()?.services.cluster.check_peer(&cluster_id).map_err(Status::failed_precondition)?;
+        self.explain_local_group(group).await.map(Response::new)
+    }
+}
+
+impl AdminServices {
+    /// Asks this node's coordinator. That runs on a reactor, because waiting for its lock here would delay Raft.
+    async fn explain_local_group(&self, group: String) -> Result<GroupExplanation, Status> {
+        let services = &self.state()?.services;
+        let node = services.node;
+        let unavailable = |reason: &str| {
+            Status::unavailable(format!("node {node} cannot answer for the group: {reason}\nhint: try again shortly"))
+        };
+        let broker = services.broker.clone().ok_or_else(|| unavailable("it is not a broker"))?;
+        let reactor = broker.reactor().ok_or_else(|| unavailable("its broker is not running"))?;
+        let (id, (sender, receiver)) = (Text::from(group.as_str()), oneshot::channel());
+        // The send fails only if the caller has disconnected.
+        let query =
+            move || -> LocalFuture { Box::pin(async move { drop(sender.send(broker.report_group(id).await)) }) };
+        reactor.run(Box::new(query)).await;
+        let report = receiver.await.map_err(|_| unavailable("its broker is not running"))?;
+        let report = report.map_err(|code| unavailable(code.message()))?.ok_or_else(|| group_not_found(&group))?;
+        Ok(to_explanation(group, node, report))
+    }
+}
+
+fn group_not_found(group: &str) -> Status {
+    Status::not_found(format!("group {} does not exist", group.escape_debug()))
+}
+
+fn coordinator_error(node: NodeId, error: &PeerError) -> Status {
+    match error {
+        PeerError::Rejected { status, .. } if status.code() == Code::Unimplemented => Status::unimplemented(format!(
+            "the group's coordinator, node {node}, runs an older release that cannot explain groups\nhint: upgrade \
+             node {node}, or run `dohle group describe`"
+        )),
+        PeerError::Rejected { status, .. } if matches!(status.code(), Code::NotFound | Code::Unavailable) => {
+            Status::new(status.code(), status.message())
+        }
+        _ => Status::unavailable(format!(
+            "failed to ask the group's coordinator, node {node}: {error}\nhint: run `dohle node list`"
+        )),
+    }
+}
+
+fn to_explanation(group: String, coordinator: NodeId, report: GroupReport) -> GroupExplanation {
+    let GroupReport { now, diagnosis, is_committed, events } = report;
+    GroupExplanation {
+        group,
+        coordinator_id: coordinator.0,
+        protocol: diagnosis.protocol.to_owned(),
+        state: diagnosis.state.to_owned(),
+        generation: diagnosis.generation,
+        member_count: diagnosis.member_count as u32,
+        rebalancing_ms: diagnosis.rebalance.as_ref().map(|(started_at, _)| now.ms_since(*started_at)),
+        rebalance_cause: diagnosis.rebalance.as_ref().map(|(_, cause)| to_cause(cause)),
+        initial_delay_ends_in_ms: diagnosis.initial_delay_until.map(|at| at.ms_since(now)),
+        join_phase_ends_in_ms: diagnosis.join_deadline.map(|at| at.ms_since(now)),
+        awaited: diagnosis.awaited.iter().map(|member| to_status(member, now)).collect(),
+        awaited_count: diagnosis.awaited_count as u32,
+        longest_silent: diagnosis.longest_silent.as_ref().map(|member| to_status(member, now)),
+        is_committed,
+        events: events.iter().map(|(time, event)| to_event(*time, event)).collect(),
+    }
+}
+
+fn to_status(member: &MemberStatus, now: Millis) -> proto::ExplainedMemberStatus {
+    let (action, action_text) = member.action.map(AwaitedAction::code_and_text).unwrap_or_default();
+    proto::ExplainedMemberStatus {
+        member: Some(to_member(&member.label)),
+        action: action.to_owned(),
+        action_text: action_text.to_owned(),
+        silent_ms: member.last_heard.map(|at| now.ms_since(at)),
+        session_expires_in_ms: member.session_deadline.map(|at| at.ms_since(now)),
+        action_due_in_ms: member.action_deadline.map(|at| at.ms_since(now)),
+    }
+}
+
+fn to_event(time: WallMillis, event: &GroupEvent) -> proto::GroupEvent {
+    proto::GroupEvent {
+        timestamp_ms: time.0,
+        event: event.kind.code().to_owned(),
+        cause: Some(to_cause(&event.cause)),
+        generation: event.generation,
+        duration_ms: event.duration_ms,
+    }
+}
+
+fn to_cause(cause: &Cause) -> proto::GroupEventCause {
+    let (reason, reason_text) = cause.reason.code_and_text();
+    proto::GroupEventCause {
+        reason: reason.to_owned(),
+        reason_text: reason_text.to_owned(),
+        member: cause.member.as_ref().map(to_member),
+        client_reason: cause.client_reason.as_deref().map(str::to_owned),
+    }
+}
+
+fn to_member(label: &MemberLabel) -> proto::ExplainedMember {
+    proto::ExplainedMember {
+        member_id: label.id.to_string(),
+        instance_id: label.instance_id.as_deref().map(str::to_owned),
+        client_id: label.client_id.to_string(),
+        host: label.host.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coordinator_without_the_peer_service_is_reported_as_an_older_release() {
+        let error = PeerError::Rejected { address: "b:9093".to_owned(), status: Box::new(Status::unimplemented("")) };
+        let status = coordinator_error(NodeId(2), &error);
+        assert_eq!(status.code(), Code::Unimplemented);
+        assert!(status.message().contains("node 2, runs an older release"), "{status}");
+    }
+}

@@ -1,0 +1,140 @@
+//! Computes the state and lag of consumer groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tonic::Status;
+
+use super::lookup::{host, require_group};
+use crate::base::ids::Offset;
+use crate::base::limits::{LAG_LOOKUP_TIMEOUT, RELAY_RETRY_TIMEOUT};
+use crate::client::{ClientError, Coordinator, GroupView, KafkaCluster, MemberView, OffsetSpec, TopicPartition};
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::rpc::admin::{
+    DescribeGroupRequest, GroupDetails, GroupSummary, ListGroupsRequest, MemberSummary, PartitionLag,
+};
+use crate::server::grpc::admin::session::RelaySession;
+use crate::wire::Text;
+
+/// The log end offset of each partition, or `None` where it is unknown.
+pub(super) type EndOffsets = BTreeMap<TopicPartition, Option<Offset>>;
+
+/// The lag in seconds of the partitions for which it is known.
+pub(super) type LagSeconds = BTreeMap<TopicPartition, i64>;
+
+pub(super) async fn list(session: RelaySession, _: ListGroupsRequest) -> Result<Vec<GroupSummary>, Status> {
+    // `Describe` on the cluster lets a caller list groups that it may not describe.
+    let may_describe = |id: &Text| session.caller.may(&session.image, Operation::Describe, ResourceType::Group, id);
+    let describe = async |coordinator: &Coordinator| coordinator.groups_where(&may_describe).await;
+    let groups = session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, describe).await?;
+    let ends = fetch_ends(&session.cluster, &groups).await?;
+    let mut summaries: Vec<GroupSummary> = groups.iter().map(|group| to_summary(group, &ends)).collect();
+    summaries.sort_by(|a, b| a.group.cmp(&b.group));
+    Ok(summaries)
+}
+
+pub(super) async fn describe(session: RelaySession, request: DescribeGroupRequest) -> Result<GroupDetails, Status> {
+    session.require(Operation::Describe, ResourceType::Group, &request.group)?;
+    let mut group = require_group(&session, &request.group).await?;
+    group.coordinator = session.listener_address(&group.coordinator);
+    let ends = fetch_ends(&session.cluster, std::slice::from_ref(&group)).await?;
+    Ok(to_details(&group, &ends, &fetch_lag_seconds(&session, &group, &ends).await))
+}
+
+/// Returns the age of the first unconsumed record in each partition that the caller may read.
+async fn fetch_lag_seconds(session: &RelaySession, group: &GroupView, ends: &EndOffsets) -> LagSeconds {
+    let (mut seconds, mut behind) = (LagSeconds::new(), Vec::new());
+    for (partition, committed) in &group.committed {
+        if session.caller.may(&session.image, Operation::Read, ResourceType::Topic, &partition.topic) {
+            match lag(*committed, ends.get(partition).copied().flatten()) {
+                Some(0) => drop(seconds.insert(partition.clone(), 0)),
+                Some(_) => behind.push(partition.clone()),
+                None => {}
+            }
+        }
+    }
+    // Retention may have deleted the record at the committed offset.
+    let starts = session.cluster.try_offsets(&behind, OffsetSpec::Earliest, LAG_LOOKUP_TIMEOUT).await;
+    let offsets = starts.into_iter().filter_map(|(partition, start)| {
+        let offset = start.ok()?.max(*group.committed.get(&partition)?);
+        Some((partition, offset))
+    });
+    let timestamps = session.cluster.next_timestamps(offsets, LAG_LOOKUP_TIMEOUT).await;
+    let now = session.now();
+    for (partition, timestamp) in timestamps {
+        seconds.insert(partition, timestamp.map_or(0, |timestamp| now.0.saturating_sub(timestamp.0).max(0) / 1_000));
+    }
+    seconds
+}
+
+/// Fetches the end offsets of every existing topic in which the groups have assignments or committed offsets.
+async fn fetch_ends(cluster: &KafkaCluster, groups: &[GroupView]) -> Result<EndOffsets, ClientError> {
+    let assigned = groups.iter().flat_map(|group| &group.members).flat_map(|member| &member.assigned);
+    let partitions = groups.iter().flat_map(|group| group.committed.keys()).chain(assigned);
+    let topics: BTreeSet<Text> = partitions.map(|partition| partition.topic.clone()).collect();
+    let partitions = list_partitions(cluster, topics.into_iter().collect()).await?;
+    let ends = cluster.try_offsets(&partitions, OffsetSpec::Latest, LAG_LOOKUP_TIMEOUT).await;
+    Ok(ends.into_iter().map(|(partition, end)| (partition, end.ok())).collect())
+}
+
+/// Returns all partitions of `topics`, ignoring topics that do not exist.
+async fn list_partitions(cluster: &KafkaCluster, topics: Vec<Text>) -> Result<Vec<TopicPartition>, ClientError> {
+    cluster.refresh(&topics).await?;
+    let mut partitions = Vec::new();
+    for topic in topics {
+        let indexes = cluster.topic(&topic).into_iter().flat_map(|view| view.partitions.into_keys());
+        partitions.extend(indexes.map(|index| TopicPartition::new(&topic, index)));
+    }
+    Ok(partitions)
+}
+
+fn to_summary(group: &GroupView, ends: &EndOffsets) -> GroupSummary {
+    let lags = group.committed.iter().map(|(partition, offset)| lag(*offset, *ends.get(partition)?));
+    GroupSummary {
+        group: group.id.to_string(),
+        r#type: group.group_type.to_owned(),
+        state: group.state.to_string(),
+        members: group.members.len() as u32,
+        lag: lags.flatten().reduce(i64::saturating_add),
+    }
+}
+
+/// Returns `end - committed`, clamped to zero because `end` is fetched separately and may be out of date.
+fn lag(committed: Offset, end: Option<Offset>) -> Option<i64> {
+    Some((end?.0 - committed.0).max(0))
+}
+
+pub(super) fn to_details(group: &GroupView, ends: &EndOffsets, seconds: &LagSeconds) -> GroupDetails {
+    let mut owners = BTreeMap::new();
+    for member in &group.members {
+        owners.extend(member.assigned.iter().map(|partition| (partition, member)));
+    }
+    let partitions: BTreeSet<&TopicPartition> = ends.keys().chain(group.committed.keys()).collect();
+    let partition = |key: &TopicPartition| {
+        let (committed, end) = (group.committed.get(key).copied(), ends.get(key).copied().flatten());
+        PartitionLag {
+            topic: key.topic.to_string(),
+            partition: key.index.0,
+            committed: committed.map(|offset| offset.0),
+            end_offset: end.map(|offset| offset.0),
+            lag: committed.and_then(|committed| lag(committed, end)),
+            lag_seconds: seconds.get(key).copied(),
+            member: owners.get(key).copied().map(to_member),
+        }
+    };
+    GroupDetails {
+        summary: Some(to_summary(group, ends)),
+        assignor: group.assignor.to_string(),
+        coordinator: group.coordinator.clone(),
+        partitions: partitions.into_iter().map(partition).collect(),
+        idle_members: group.members.iter().filter(|member| member.assigned.is_empty()).map(to_member).collect(),
+    }
+}
+
+fn to_member(member: &MemberView) -> MemberSummary {
+    MemberSummary {
+        member_id: member.id.to_string(),
+        instance_id: member.instance_id.as_ref().map(Text::to_string),
+        client_id: member.client_id.to_string(),
+        host: host(member).to_owned(),
+    }
+}

@@ -1,0 +1,80 @@
+//! The `Groups` service, which lists, describes, resets and deletes consumer groups.
+//!
+//! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`kafka.rs`).
+
+mod lag;
+mod lookup;
+mod reset;
+
+#[cfg(test)]
+mod tests;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tonic::{Request, Response, Status};
+use tracing::info;
+
+use super::AdminServices;
+use super::session::{RelaySession, check_name_count};
+use crate::base::limits::RELAY_RETRY_TIMEOUT;
+use crate::client::GroupView;
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::rpc::admin::groups_server::Groups;
+use crate::rpc::admin::{
+    DeleteGroupsRequest, DeletedGroup, DescribeGroupRequest, GroupDetails, GroupOffset, GroupReset, GroupSummary,
+    ListGroupsRequest, ResetGroupRequest,
+};
+use lookup::{ensure_inactive, require_group};
+
+#[tonic::async_trait]
+impl Groups for AdminServices {
+    type ListStream = BoxStream<'static, Result<GroupSummary, Status>>;
+    type DeleteStream = BoxStream<'static, Result<DeletedGroup, Status>>;
+
+    async fn list(&self, request: Request<ListGroupsRequest>) -> Result<Response<Self::ListStream>, Status> {
+        let groups = self.run_session(request, lag::list).await?;
+        Ok(Response::new(stream::iter(groups).map(Ok).boxed()))
+    }
+
+    async fn describe(&self, request: Request<DescribeGroupRequest>) -> Result<Response<GroupDetails>, Status> {
+        self.run_session(request, lag::describe).await.map(Response::new)
+    }
+
+    async fn reset(&self, request: Request<ResetGroupRequest>) -> Result<Response<GroupReset>, Status> {
+        self.run_session(request, reset::run).await.map(Response::new)
+    }
+
+    async fn delete(&self, request: Request<DeleteGroupsRequest>) -> Result<Response<Self::DeleteStream>, Status> {
+        let deleted = self.run_session(request, delete_groups).await?;
+        Ok(Response::new(stream::iter(deleted).map(Ok).boxed()))
+    }
+}
+
+/// Deletes the groups, after checking that all of them exist and have no members.
+async fn delete_groups(session: RelaySession, request: DeleteGroupsRequest) -> Result<Vec<DeletedGroup>, Status> {
+    check_name_count(request.groups.len(), "groups")?;
+    let mut groups: Vec<GroupView> = Vec::new();
+    for id in &request.groups {
+        session.require(Operation::Delete, ResourceType::Group, id)?;
+        if groups.iter().all(|group| group.id != id.as_str()) {
+            let group = require_group(&session, id).await?;
+            ensure_inactive(&group)?;
+            groups.push(group);
+        }
+    }
+    let RelaySession { cluster, caller, .. } = &session;
+    for GroupView { id, .. } in groups.iter().filter(|_| !request.validate_only) {
+        cluster.with_coordinator(id, RELAY_RETRY_TIMEOUT, async |coordinator| coordinator.delete(id).await).await?;
+        let (principal, address, group) = (&caller.principal, caller.address, id.escape_debug());
+        info!(event = "admin.group_deleted", %group, %principal, %address, "deleted a consumer group");
+    }
+    Ok(groups.iter().map(to_deleted_group).collect())
+}
+
+fn to_deleted_group(group: &GroupView) -> DeletedGroup {
+    let offsets = group.committed.iter().map(|(partition, offset)| GroupOffset {
+        topic: partition.topic.to_string(),
+        partition: partition.index.0,
+        offset: offset.0,
+    });
+    DeletedGroup { group: group.id.to_string(), offsets: offsets.collect() }
+}

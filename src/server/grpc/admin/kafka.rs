@@ -1,0 +1,104 @@
+//! Gives the admin services a Kafka client that acts as the caller of a request.
+//!
+//! The client reaches each broker through its peer port (`server/relay.rs`), so it also works on a node without a
+//! broker. The brokers' Kafka handlers enforce the caller's ACLs.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tonic::{Request, Status};
+
+use super::AdminServices;
+use crate::base::executor::LocalFuture;
+use crate::base::limits::RELAYED_OPERATION_TIMEOUT;
+use crate::client::{ClientError, ClientRuntime, KafkaCluster};
+use crate::rpc::peer::RelayHeader;
+use crate::server::admin_auth::Caller;
+use crate::server::relay::RelayNetwork;
+use crate::wire::ErrorCode;
+
+const CLIENT_ID: &str = "dohle-admin";
+
+impl AdminServices {
+    /// Returns a Kafka client whose requests are authorized as those of the request's caller. Its connections run on
+    /// the thread that first uses them.
+    pub(super) fn kafka<T>(&self, request: &Request<T>) -> Result<KafkaCluster, Status> {
+        let (caller, state, image) = (Caller::of(request)?, self.state()?, self.image()?);
+        let header = RelayHeader {
+            cluster_id: state.services.cluster.encode(),
+            user: caller.principal.name().to_owned(),
+            address: caller.address.to_string(),
+            access: caller.relay_access().into(),
+        };
+        let network = Arc::new(RelayNetwork { inner: Arc::clone(&state.network), header });
+        let mut brokers: Vec<_> = image.nodes().iter().filter(|node| node.is_broker()).collect();
+        // The client tries the brokers in this order.
+        brokers.sort_by_key(|node| (node.is_fenced(), node.id != state.services.node));
+        let bootstrap = brokers.iter().map(|node| node.registration.peer_address.clone()).collect();
+        Ok(KafkaCluster::new(ClientRuntime { network, ..(&state.world).into() }, bootstrap, CLIENT_ID))
+    }
+
+    /// Runs the future that `operation` returns on a thread of its own, with a time limit. The future need not be
+    /// `Send`, and is cancelled if the request is.
+    pub(super) async fn run_relayed<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
+        &self,
+        operation: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<T, Status> {
+        let state = self.state()?;
+        let (mut sender, receiver) = oneshot::channel();
+        let make_task = move || -> LocalFuture {
+            Box::pin(async move {
+                let result = tokio::select! {
+                    biased;
+                    () = sender.closed() => return,
+                    result = operation() => result,
+                };
+                drop(sender.send(result)); // the request may have been cancelled
+            })
+        };
+        let run = async {
+            let _slot = state.relay.slots.acquire().await;
+            let reactor = state.relay.reactor.get_or_init(|| state.world.executor.reactor("admin-relay"));
+            reactor.run(Box::new(make_task)).await;
+            receiver.await.map_err(|_| Status::unavailable("this node is stopping"))?
+        };
+        let timed_out = |_| Status::deadline_exceeded("timed out waiting for the brokers");
+        timeout(RELAYED_OPERATION_TIMEOUT, run).await.map_err(timed_out)?
+    }
+}
+
+impl From<ClientError> for Status {
+    fn from(error: ClientError) -> Self {
+        Self::new(to_code(&error), error.to_string())
+    }
+}
+
+fn to_code(error: &ClientError) -> tonic::Code {
+    use tonic::Code;
+    match error {
+        ClientError::Rejected { code, .. } => match code {
+            ErrorCode::TopicAuthorizationFailed
+            | ErrorCode::GroupAuthorizationFailed
+            | ErrorCode::ClusterAuthorizationFailed
+            | ErrorCode::TransactionalIdAuthorizationFailed => Code::PermissionDenied,
+            ErrorCode::UnknownTopicOrPartition
+            | ErrorCode::UnknownTopicId
+            | ErrorCode::GroupIdNotFound
+            | ErrorCode::TransactionalIdNotFound => Code::NotFound,
+            ErrorCode::InvalidRequest
+            | ErrorCode::InvalidTopicException
+            | ErrorCode::InvalidGroupId
+            | ErrorCode::InvalidConfig
+            | ErrorCode::InvalidRecord
+            | ErrorCode::MessageTooLarge => Code::InvalidArgument,
+            code if code.is_retriable() => Code::Unavailable,
+            _ => Code::FailedPrecondition,
+        },
+        ClientError::Expired { last } => to_code(last),
+        ClientError::OlderRelease { .. } | ClientError::UnsupportedVersion { .. } => Code::FailedPrecondition,
+        ClientError::Encode(_) => Code::InvalidArgument,
+        ClientError::Record(..) => Code::DataLoss,
+        _ => Code::Unavailable,
+    }
+}

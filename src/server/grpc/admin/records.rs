@@ -1,0 +1,298 @@
+//! The `Records` service, which writes and reads records with the built-in Kafka client, through the relay.
+//!
+//! ```text
+//!   Consume ──► reader task ──chunk, commit token──► caller prints the records
+//!                    ▲                                        │
+//!                    └────────────── Commit(token) ───────────┘        (only with a group)
+//! ```
+//!
+//! The client's tasks run on a reactor of their own, because they checksum and decompress batches, and the admin port
+//! shares its thread with Raft. The reactor starts with the first request.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::sleep;
+use tonic::{Request, Response, Status};
+
+use super::AdminServices;
+use super::records_state::{CachedWriter, CallerKey, PendingCommits};
+use super::topics::find_topic;
+use crate::base::clock::WallMillis;
+use crate::base::entropy::Entropy;
+use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::limits::{
+    ADMIN_PRODUCE_TIMEOUT, ADMIN_PRODUCER_LIFETIME, MAX_ADMIN_PRODUCE_CALLS, MAX_ADMIN_PRODUCE_RECORDS,
+    MAX_READER_BATCH_BYTES, MAX_RECORD_READERS,
+};
+use crate::client::{
+    ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions, RecordWriter,
+    StartPosition, TopicReader, WriteSettings,
+};
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::rpc::admin::consume_records_request::Start;
+use crate::rpc::admin::records_server::Records;
+use crate::rpc::admin::{
+    CommitRecordsRequest, CommitRecordsResponse, ConsumeRecordsRequest, ConsumedRecords, ProduceRecordsRequest,
+    ProducedRecord, ProducedRecords, RecordHeader, TopicRecord,
+};
+use crate::security::Principal;
+use crate::server::admin_auth::Caller;
+use crate::wire::Text;
+
+#[tonic::async_trait]
+impl Records for AdminServices {
+    type ConsumeStream = BoxStream<'static, Result<ConsumedRecords, Status>>;
+
+    async fn produce(&self, request: Request<ProduceRecordsRequest>) -> Result<Response<ProducedRecords>, Status> {
+        let (caller, ProduceRecordsRequest { topic, records, .. }) = (Caller::of(&request)?, request.get_ref());
+        self.check_record_access(
+            &caller,
+            Operation::Write,
+            topic,
+            records.iter().filter_map(|record| record.partition),
+        )?;
+        if records.len() > MAX_ADMIN_PRODUCE_RECORDS {
+            return Err(Status::invalid_argument(format!("a call can write {MAX_ADMIN_PRODUCE_RECORDS} records")));
+        }
+        let permit =
+            acquire(&self.state()?.records.produce_calls, MAX_ADMIN_PRODUCE_CALLS, "concurrent Produce calls")?;
+        let (cluster, writers) = (self.kafka(&request)?, Arc::clone(&self.state()?.records.writers));
+        let key = (caller.principal, caller.address.ip(), caller.is_local_operator);
+        let seed = self.state()?.world.entropy.next_u64();
+        let (request, (reply, response)) = (request.into_inner(), oneshot::channel());
+        self.spawn_record_task(move || async move {
+            let (writer, is_cached_here) = find_writer(&writers, key, cluster, seed);
+            let result = write(&writer, request).await;
+            drop(permit);
+            let _ = reply.send(result); // the caller may have disconnected
+            if is_cached_here {
+                sleep(ADMIN_PRODUCER_LIFETIME).await; // the cache entry is valid while this task holds the writer
+            }
+        })
+        .await?;
+        response.await.map_err(|_| Status::unknown("the node stopped during the write"))?.map(Response::new)
+    }
+
+    async fn consume(&self, request: Request<ConsumeRecordsRequest>) -> Result<Response<Self::ConsumeStream>, Status> {
+        let (caller, message) = (Caller::of(&request)?, request.get_ref());
+        self.check_record_access(&caller, Operation::Read, &message.topic, message.partitions.iter().copied())?;
+        if !message.group.is_empty() {
+            caller.require(&*self.image()?, Operation::Read, ResourceType::Group, &message.group)?;
+        }
+        let (options, cluster) = (read_options(message)?, self.kafka(&request)?);
+        let (chunks, mut receiver) = mpsc::channel(1);
+        let task = ReaderTask {
+            chunks,
+            principal: caller.principal,
+            commits: Arc::clone(&self.state()?.records.commits),
+            entropy: Arc::clone(&self.state()?.world.entropy),
+            _permit: acquire(&self.state()?.records.readers, MAX_RECORD_READERS, "record readers")?,
+        };
+        self.spawn_record_task(move || task.run(cluster, options)).await?;
+        Ok(Response::new(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed()))
+    }
+
+    async fn commit(&self, request: Request<CommitRecordsRequest>) -> Result<Response<CommitRecordsResponse>, Status> {
+        let (caller, CommitRecordsRequest { commit_token, validate_only }) =
+            (Caller::of(&request)?, request.into_inner());
+        let ended = || Status::failed_precondition("no Consume call of this user is waiting for this commit token");
+        let (reply, response) = oneshot::channel();
+        {
+            let mut commits = lock(&self.state()?.records.commits);
+            commits.get(&commit_token).filter(|(owner, _)| *owner == caller.principal).ok_or_else(ended)?;
+            if validate_only {
+                return Ok(Response::new(CommitRecordsResponse { is_committed: false }));
+            }
+            let (_, reader) = commits.remove(&commit_token).ok_or_else(ended)?;
+            reader.send(reply).map_err(|_| ended())?;
+        }
+        Ok(Response::new(CommitRecordsResponse { is_committed: response.await.map_err(|_| ended())?? }))
+    }
+}
+
+impl AdminServices {
+    /// Checks the caller's permission, and that the topic and the partitions exist.
+    fn check_record_access(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        name: &str,
+        mut partitions: impl Iterator<Item = i32>,
+    ) -> Result<(), Status> {
+        let image = self.image()?;
+        caller.require(&image, operation, ResourceType::Topic, name)?;
+        let topic = find_topic(&image, caller, name)?;
+        if operation == Operation::Write && topic.is_internal() {
+            return Err(Status::invalid_argument(format!("only brokers can write to the internal topic {name}")));
+        }
+        match partitions.find(|index| topic.partition(PartitionIndex(*index)).is_none()) {
+            Some(index) => Err(Status::not_found(format!(
+                "topic {name} has no partition {index}\nhint: run `dohle topic describe {name}`"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs the future that `make` returns on the service's reactor.
+    async fn spawn_record_task<F: Future<Output = ()> + 'static>(
+        &self,
+        make: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<(), Status> {
+        let state = self.state()?;
+        let reactor = state.records.reactor.get_or_init(|| state.world.executor.reactor("admin-records"));
+        reactor.run(Box::new(|| Box::pin(make()))).await;
+        Ok(())
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn acquire(permits: &Arc<Semaphore>, limit: usize, what: &str) -> Result<OwnedSemaphorePermit, Status> {
+    let message = || format!("this node has reached its limit of {limit} {what}\nhint: use another node with --admin");
+    Arc::clone(permits).try_acquire_owned().map_err(|_| Status::resource_exhausted(message()))
+}
+
+/// Returns the caller's writer, and whether this call has added it to the cache.
+fn find_writer(
+    writers: &Mutex<BTreeMap<CallerKey, Weak<CachedWriter>>>,
+    key: CallerKey,
+    cluster: KafkaCluster,
+    seed: u64,
+) -> (Arc<CachedWriter>, bool) {
+    let mut writers = lock(writers);
+    writers.retain(|_, writer| writer.strong_count() > 0);
+    if let Some(writer) = writers.get(&key).and_then(Weak::upgrade) {
+        return (writer, false);
+    }
+    let options = ProducerOptions {
+        delivery_timeout: ADMIN_PRODUCE_TIMEOUT,
+        request_timeout: ADMIN_PRODUCE_TIMEOUT / 2,
+        batch_bytes: JAVA_BATCH_BYTES,
+    };
+    let writer = RecordWriter::new(&cluster, options, WriteSettings::default(), seed);
+    let (writer, has_room) = (Arc::new(CachedWriter { cluster, writer }), writers.len() < MAX_ADMIN_PRODUCE_CALLS);
+    if has_room {
+        writers.insert(key, Arc::downgrade(&writer));
+    }
+    (writer, has_room)
+}
+
+async fn write(cached: &CachedWriter, request: ProduceRecordsRequest) -> Result<ProducedRecords, Status> {
+    let (CachedWriter { cluster, writer }, name) = (cached, Text::from(request.topic));
+    let topic = cluster.wait_for_topic(&name, false, ADMIN_PRODUCE_TIMEOUT / 4).await?;
+    let route = |record: TopicRecord| {
+        let TopicRecord { partition, timestamp_ms, key, value, headers, .. } = record;
+        let headers = headers.into_iter().map(|header| (header.key, header.value)).collect();
+        let record = NewRecord { timestamp: timestamp_ms.map(WallMillis), key, value, headers };
+        (partition.map_or_else(|| writer.choose_partition(&topic, &record), PartitionIndex), record)
+    };
+    let records: Vec<_> = request.records.into_iter().map(route).collect();
+    let mut results: Vec<_> =
+        records.iter().map(|(partition, _)| ProducedRecord { partition: partition.0, ..Default::default() }).collect();
+    if !request.validate_only {
+        for (result, outcome) in results.iter_mut().zip(writer.write(&name, records).await) {
+            match outcome {
+                Ok(offset) => result.offset = Some(offset.0),
+                Err(error) => result.error = Some(error.to_string()),
+            }
+        }
+    }
+    Ok(ProducedRecords { records: results })
+}
+
+fn read_options(request: &ConsumeRecordsRequest) -> Result<ReadOptions, Status> {
+    if !request.group.is_empty() && !request.partitions.is_empty() {
+        return Err(Status::invalid_argument("a member of a group cannot choose its partitions"));
+    }
+    let partitions: std::collections::BTreeSet<i32> = request.partitions.iter().copied().collect();
+    Ok(ReadOptions {
+        topic: Text::from(request.topic.as_str()),
+        partitions: partitions.into_iter().map(PartitionIndex).collect(),
+        start: match request.start {
+            None => StartPosition::Offset(Offset(0)),
+            Some(Start::Offset(offset)) => StartPosition::Offset(Offset(offset)),
+            Some(Start::BeforeEnd(count)) => StartPosition::BeforeEnd(count),
+            // ListOffsets gives negative timestamps other meanings.
+            Some(Start::TimestampMs(time)) => StartPosition::Timestamp(WallMillis(time.max(0))),
+        },
+        group: (!request.group.is_empty()).then(|| Text::from(request.group.as_str())),
+        commits_start: false,
+        follow: request.follow,
+        is_read_committed: request.read_committed,
+        max_records: request.max_records,
+        auto_create: false,
+    })
+}
+
+/// The task that serves one `Consume` call.
+struct ReaderTask {
+    chunks: mpsc::Sender<Result<ConsumedRecords, Status>>,
+    principal: Principal,
+    commits: Arc<Mutex<PendingCommits>>,
+    entropy: Arc<dyn Entropy>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl ReaderTask {
+    /// Reads until the end, an error or the caller's disconnection, and then leaves the group.
+    async fn run(self, cluster: KafkaCluster, options: ReadOptions) {
+        let (has_group, mut reader) = (options.group.is_some(), None);
+        let read = async { self.read(reader.insert(TopicReader::open(&cluster, options).await?), has_group).await };
+        let result = tokio::select! {
+            biased;
+            () = self.chunks.closed() => Ok(()),
+            result = Box::pin(read) => result,
+        };
+        lock(&self.commits).retain(|_, (_, reader)| !reader.is_closed());
+        if let Some(reader) = reader {
+            Box::pin(reader.close()).await;
+        }
+        if let Err(status) = result {
+            let _ = self.chunks.send(Err(status)).await; // the caller may have disconnected
+        }
+    }
+
+    async fn read(&self, reader: &mut TopicReader, has_group: bool) -> Result<(), Status> {
+        while let Some(chunk) = Box::pin(reader.next()).await? {
+            let records = chunk.records.into_iter().map(|record| to_message(chunk.partition, record));
+            let mut message = ConsumedRecords { records: records.collect::<Result<_, _>>()?, ..Default::default() };
+            let (sender, commit) = oneshot::channel();
+            if has_group {
+                message.commit_token = self.entropy.uuid().to_string();
+                lock(&self.commits).insert(message.commit_token.clone(), (self.principal.clone(), sender));
+            }
+            let disconnected = || Status::cancelled("the caller has disconnected");
+            self.chunks.send(Ok(message)).await.map_err(|_| disconnected())?;
+            if has_group {
+                let reply = commit.await.map_err(|_| disconnected())?;
+                let result = reader.commit().await.map_err(Status::from);
+                let _ = reply.send(result.clone()); // the caller may have disconnected
+                result?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn to_message(partition: PartitionIndex, consumed: ConsumedRecord) -> Result<TopicRecord, Status> {
+    let offset = consumed.record.offset.0;
+    if consumed.size() > MAX_READER_BATCH_BYTES {
+        return Err(Status::resource_exhausted(format!("record {offset} of partition {partition} is too large")));
+    }
+    let record = consumed.record;
+    let headers =
+        record.headers.map(|it| RecordHeader { key: String::from_utf8_lossy(&it.key).into_owned(), value: it.value });
+    Ok(TopicRecord {
+        partition: Some(partition.0),
+        offset,
+        timestamp_ms: Some(record.timestamp.0),
+        key: record.key,
+        value: record.value,
+        headers: headers.collect(),
+    })
+}

@@ -1,0 +1,132 @@
+//! Admits the Kafka connections that admin ports relay for their callers (`server/relay.rs`).
+//!
+//! Such a connection gets the permissions that its caller has on the admin port, and never more:
+//!
+//! | Caller | Permissions |
+//! |---|---|
+//! | has logged in | its ACLs, for its own address; they are enforced even during an audit |
+//! | has `admin.token` | all |
+//! | uses an open admin port | all, but only until this broker's admin port is locked |
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::{catch_panic, serve_client};
+use crate::base::executor::{LocalFuture, Reactor};
+use crate::base::limits::{LANE_HANDSHAKE_TIMEOUT, MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_ADDRESS};
+use crate::base::network::Connection;
+use crate::rpc::peer::{RelayAccess, RelayHeader};
+use crate::security::Principal;
+use crate::server::authorizer::Enforcement;
+use crate::server::kafka::handshake::Identity;
+use crate::server::kafka::listener_context::ListenerContext;
+use crate::server::kafka::transport::connection::ConnectionConfig;
+use crate::server::kafka::transport::connection_quotas::{
+    ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota,
+};
+use crate::server::relay;
+
+/// The listener name under which relayed connections are counted.
+const LISTENER: &str = "RELAY";
+
+/// Passes relayed connections from the peer port to the reactors.
+pub(super) struct RelayAcceptor {
+    reactors: Vec<Arc<dyn Reactor>>,
+    next: AtomicUsize,
+    quota: ListenerQuota,
+    context: ListenerContext,
+    config: ConnectionConfig,
+    closing: watch::Receiver<()>,
+}
+
+/// An admin caller whose connection the broker has accepted.
+struct RelayedCaller {
+    principal: Principal,
+    address: SocketAddr,
+    access: RelayAccess,
+    slot: ConnectionSlot,
+}
+
+impl RelayAcceptor {
+    pub fn new(
+        shared: &ListenerContext,
+        reactors: &[Arc<dyn Reactor>],
+        config: ConnectionConfig,
+        closing: watch::Receiver<()>,
+    ) -> Self {
+        let limits = ConnectionLimits::fixed(LISTENER, MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_ADDRESS);
+        let quota = ConnectionQuotas::new(limits).for_listener(LISTENER);
+        let mut context = shared.for_listener(LISTENER.to_owned(), false);
+        context.is_relayed = true;
+        Self { reactors: reactors.to_vec(), next: AtomicUsize::new(0), quota, context, config, closing }
+    }
+
+    /// Runs the handshake of a relayed connection, and starts serving it on a reactor.
+    pub async fn accept(&self, mut connection: Connection) -> io::Result<()> {
+        let handshake = relay::accept(&mut connection, |header| self.admit(header));
+        let RelayedCaller { principal, address, access, slot } = timeout(LANE_HANDSHAKE_TIMEOUT, handshake).await??;
+        let mut context = self.context.clone();
+        let is_unrestricted = matches!(access, RelayAccess::Token | RelayAccess::Open);
+        let enforcement = if is_unrestricted { Enforcement::Unrestricted } else { Enforcement::Strict };
+        context.security.authorizer = context.security.authorizer.with_enforcement(enforcement);
+        let mut lock = context.security.watch_admin_lock();
+        let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
+        let times = context.metrics.times.for_reactor(next);
+        let (accepted, config, closing) = ((address, connection.detach()?), self.config, self.closing.clone());
+        let make_task = move || -> LocalFuture {
+            let identity = Identity::Relayed(principal);
+            let serve = serve_client(accepted, identity, Arc::new(context), config, closing, slot, times);
+            Box::pin(catch_panic(address, async move {
+                tokio::select! {
+                    biased;
+                    _ = lock.wait_for(|is_locked| *is_locked), if access == RelayAccess::Open => {}
+                    () = serve => {}
+                }
+            }))
+        };
+        self.reactors[next].run(Box::new(make_task)).await;
+        Ok(())
+    }
+
+    /// Checks a connection's header, and returns its caller or the reason for a rejection.
+    fn admit(&self, header: RelayHeader) -> Result<RelayedCaller, String> {
+        let (security, access) = (&self.context.security, header.access());
+        self.context.raw_broker().cluster_identity().check_peer(&header.cluster_id)?;
+        check_access(access, security.is_admin_locked(), security.authorizer.is_enabled())?;
+        let address: SocketAddr = header.address.parse().map_err(|_| "the caller's address is invalid")?;
+        let slot = self.quota.try_acquire(address.ip().to_canonical()).and_then(Result::ok);
+        let slot = slot.ok_or("the broker has too many connections for admin requests")?;
+        Ok(RelayedCaller { principal: Principal::user(&header.user), address, access, slot })
+    }
+}
+
+/// Rejects a caller whom this broker would treat more generously than one of the two admin ports does. Nodes disagree
+/// about security for a moment while a cluster is being secured.
+fn check_access(access: RelayAccess, is_admin_locked: bool, has_authorizer: bool) -> Result<(), &'static str> {
+    match access {
+        RelayAccess::Unspecified => Err("the broker does not know this kind of caller"),
+        RelayAccess::Open if is_admin_locked => Err("the broker requires credentials, but this admin port does not"),
+        RelayAccess::Acls if !has_authorizer => Err("this admin port enforces ACLs, but the broker does not"),
+        RelayAccess::Open | RelayAccess::Acls | RelayAccess::Login | RelayAccess::Token => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_callers_when_the_nodes_disagree_about_security() {
+        let admitted = |is_locked, has_authorizer| {
+            let all = (0..=5).map(|access| RelayHeader { access, ..RelayHeader::default() }.access());
+            all.filter(|access| check_access(*access, is_locked, has_authorizer).is_ok()).collect::<Vec<_>>()
+        };
+        assert_eq!(admitted(false, false), [RelayAccess::Login, RelayAccess::Token, RelayAccess::Open]);
+        assert_eq!(admitted(true, true), [RelayAccess::Acls, RelayAccess::Login, RelayAccess::Token]);
+    }
+}

@@ -1,0 +1,90 @@
+//! The handshake of a relayed Kafka connection, which an admin port opens to a broker's peer port for its caller.
+//!
+//! The admin services can thus use the Kafka client and the Kafka handlers, whatever listeners the brokers have. The
+//! broker trusts the header as it trusts everything on the peer port, which only nodes can reach in a secured cluster.
+//!
+//! ```text
+//!   admin port ── lane byte ──────────────────────────► broker
+//!   admin port ◄─ READY ─────────────────────────────── broker    an older release sends a text instead
+//!   admin port ── length, RelayHeader ────────────────► broker
+//!   admin port ◄─ length, reason for a rejection ────── broker    empty if the broker accepts
+//!   admin port ◄──────── the Kafka protocol ──────────► broker
+//! ```
+
+use std::io;
+use std::sync::Arc;
+
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::base::executor::BoxFuture;
+use crate::base::limits::MAX_RELAY_HEADER_BYTES;
+use crate::base::network::{Connection, Listener, Network};
+use crate::net::Lane;
+use crate::rpc::peer::RelayHeader;
+
+const READY: u8 = 0;
+
+/// A network on which each address is a broker's peer port, and each connection is relayed for one caller.
+pub(super) struct RelayNetwork {
+    pub inner: Arc<dyn Network>,
+    pub header: RelayHeader,
+}
+
+impl Network for RelayNetwork {
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        self.inner.listen(address)
+    }
+
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(async move {
+            let mut connection = self.inner.connect_peer(address).await?;
+            Lane::Relay.send_handshake(&mut connection).await?;
+            connection.flush().await?;
+            // The buffer has room for enough of a text to tell an older release from a node that requires the secret.
+            let mut first = [0; 16];
+            match (connection.read(&mut first).await?, first[0]) {
+                (0, _) => return Err(io::Error::other("the node's broker is not running")),
+                (1, READY) => {}
+                _ => return Err(io::Error::new(io::ErrorKind::Unsupported, "it does not accept relayed requests")),
+            }
+            write_frame(&mut connection, &self.header.encode_to_vec()).await?;
+            let rejection = read_frame(&mut connection).await?;
+            if rejection.is_empty() {
+                Ok(connection)
+            } else {
+                Err(io::Error::other(String::from_utf8_lossy(&rejection).into_owned()))
+            }
+        })
+    }
+}
+
+/// Runs the broker's side of the handshake, in which `admit` decides on the header. The caller must set a timeout.
+pub(super) async fn accept<T>(
+    connection: &mut Connection,
+    admit: impl FnOnce(RelayHeader) -> Result<T, String>,
+) -> io::Result<T> {
+    connection.write_u8(READY).await?;
+    connection.flush().await?;
+    let header = RelayHeader::decode(&*read_frame(connection).await?).map_err(io::Error::other)?;
+    let outcome = admit(header);
+    let rejection = outcome.as_ref().err().cloned().unwrap_or_default();
+    write_frame(connection, rejection.as_bytes()).await?;
+    outcome.map_err(io::Error::other)
+}
+
+async fn write_frame(connection: &mut Connection, bytes: &[u8]) -> io::Result<()> {
+    let length = check_length(bytes.len())? as u16;
+    connection.write_all(&[&length.to_be_bytes()[..], bytes].concat()).await?;
+    connection.flush().await
+}
+
+async fn read_frame(connection: &mut Connection) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; check_length(connection.read_u16().await?.into())?];
+    connection.read_exact(&mut bytes).await?;
+    Ok(bytes)
+}
+
+fn check_length(length: usize) -> io::Result<usize> {
+    if length <= MAX_RELAY_HEADER_BYTES { Ok(length) } else { Err(io::Error::other("the relay header is too large")) }
+}

@@ -1,0 +1,184 @@
+//! Tests of what the admin commands share: failover, confirmation, colour, completion, man pages and the metadata tree.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::cluster::{Cluster, free_address};
+use crate::health::{dohle, json};
+use crate::process::{DOHLE, http_get, poll_until, with_timeout};
+
+/// Runs a program with `input` on its stdin, and returns its exit code and all of its output.
+fn run(command: &mut Command, input: &str) -> (Option<i32>, String) {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    drop(child.stdin.as_ref().unwrap().write_all(input.as_bytes())); // the program may have exited already
+    let _open_stdin = child.stdin.take(); // `script` should not see the end of its input before the program exits
+    let output = child.wait_with_output().unwrap();
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+fn run_at(admin: &str, args: &str) -> (Option<i32>, String) {
+    run(with_timeout(DOHLE).args(args.split(' ')).env("DOHLE_ADMIN", admin), "")
+}
+
+#[test]
+fn a_command_skips_nodes_that_are_down_frozen_or_starting() {
+    let (cluster, mut incomplete) = (Cluster::start(1, &[]), Cluster::new(2, &[]));
+    incomplete.launch(1);
+    let starting = incomplete.admin(1).to_owned();
+    incomplete.wait_until("the admin port is open", || http_get(&starting, "/readyz").is_ok());
+    // Like a frozen process, a listener that never accepts completes the TCP handshake and then stays silent.
+    let (down, frozen) = (free_address(), free_address());
+    let _listener = TcpListener::bind(&frozen).unwrap();
+
+    let (code, text) = run_at(&format!("{down},{frozen},{starting},{}", cluster.admin(1)), "topic create orders");
+    assert!(code == Some(0) && text.contains("created topic orders"), "{text}");
+    let (code, text) = run_at(&format!("{down},{starting}"), "status");
+    assert!(code == Some(3) && text.contains("still starting"), "{text}");
+    let (code, text) = run_at(&format!("{starting},{}", cluster.admin(1)), "health");
+    assert!(code == Some(1) && text.contains("unmet conditions"), "a health check should not fail over: {text}");
+    let other = free_address();
+    let (code, text) = run_at(&format!("{down},{other}"), "status");
+    assert!(code == Some(3) && text.contains(&down) && text.contains(&other) && text.contains("\nhint: "), "{text}");
+    assert_eq!(run_at(&format!("{},9094", cluster.admin(1)), "status").0, Some(2));
+}
+
+/// Starts a proxy for `target` that counts each request that contains `marker`, and closes its connection.
+fn start_failing_proxy(target: &str, marker: &'static str, count: &Arc<AtomicUsize>) -> String {
+    let (address, target, count) = (free_address(), target.to_owned(), Arc::clone(count));
+    let listener = TcpListener::bind(&address).unwrap();
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let mut server = TcpStream::connect(&target).unwrap();
+            let (mut responses, mut to_client) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut responses, &mut to_client).and(to_client.shutdown(Shutdown::Both)));
+            let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
+            while let Ok(length @ 1..) = client.read(&mut buffer) {
+                received.extend(&buffer[..length]);
+                if String::from_utf8_lossy(&received).contains(marker) {
+                    count.fetch_add(1, Ordering::SeqCst);
+                    break;
+                }
+                drop(server.write_all(&buffer[..length]));
+            }
+            drop(client.shutdown(Shutdown::Both).and(server.shutdown(Shutdown::Both)));
+        }
+    });
+    address
+}
+
+#[test]
+fn a_change_is_not_sent_again_after_its_connection_fails() {
+    let (cluster, requests) = (Cluster::start(1, &[]), Arc::default());
+    let proxies = [(); 2].map(|()| start_failing_proxy(cluster.admin(1), "only-once", &requests));
+    let (code, text) = run_at(&proxies.join(","), "topic create only-once");
+    assert_eq!((code, requests.load(Ordering::SeqCst)), (Some(3), 1), "{text}");
+}
+
+#[test]
+fn a_terminal_gets_questions_and_colour() {
+    let cluster = Cluster::start(1, &[]);
+    let on_terminal = |no_colour: &str, args: &str, typed: &str| {
+        let mut command = with_timeout("script");
+        command.args(["-qec", &format!("'{DOHLE}' {args} --admin {}", cluster.admin(1)), "/dev/null"]);
+        run(command.env("SHELL", "/bin/sh").env("TERM", "xterm").env("NO_COLOR", no_colour), typed)
+    };
+    for (create, delete) in [("topic create", "topic delete"), ("user create", "user delete")] {
+        let create = || json(&cluster, 1, &format!("{create} orders"));
+        create();
+        let (code, text) = on_terminal("", &format!("{delete} orders"), "\n");
+        assert!(code == Some(1) && text.contains("[y/N]") && text.contains("\x1b[1;31merror:"), "{text}");
+        assert_eq!(on_terminal("", &format!("{delete} orders"), "y\n").0, Some(0));
+        create();
+        let (code, text) = on_terminal("", &format!("{delete} orders --yes"), "n\n");
+        assert!(code == Some(0) && !text.contains("[y/N]"), "{text}");
+        create();
+        assert_eq!(dohle(&cluster, 1, &format!("{delete} orders")).0, Some(0), "a script should not be asked");
+    }
+    assert!(on_terminal("", "status", "").1.contains("\x1b[32mactive"));
+    for (code, text) in
+        [on_terminal("1", "status", ""), on_terminal("", "status -o json", ""), dohle(&cluster, 1, "status")]
+    {
+        assert!(code == Some(0) && text.contains("active") && !text.contains('\x1b'), "{text}");
+    }
+}
+
+#[test]
+fn bash_completes_subcommands_and_man_pages_include_examples() {
+    let script = r#"source <("$0" completions bash); COMP_WORDS=(dohle node dec); COMP_CWORD=2
+        _dohle dohle dec node; echo "${COMPREPLY[@]}""#;
+    assert_eq!(run(with_timeout("bash").args(["-c", script, DOHLE]), ""), (Some(0), "decommission\n".to_owned()));
+    assert!(run_at("", "completions zsh").1.starts_with("#compdef dohle"));
+    assert!(run_at("", "completions fish").1.contains("complete -c dohle"));
+    assert_eq!(run_at("", "completions csh").0, Some(2));
+
+    let dir = TempDir::new().unwrap();
+    assert_eq!(run(with_timeout(DOHLE).arg("man").arg(dir.path().join("man1")), "").0, Some(0));
+    let page = std::fs::read_to_string(dir.path().join("man1/dohle-topic-create.1")).unwrap();
+    assert!(page.contains("dohle topic create orders") && page.contains("DOHLE_ADMIN"), "{page}");
+    assert!(dir.path().join("man1/dohle.1").exists() && !dir.path().join("man1/dohle-busy.1").exists());
+}
+
+#[test]
+fn the_metadata_tree_has_zookeepers_paths() {
+    let cluster = Cluster::start(1, &[]);
+    let id = json(&cluster, 1, "topic create orders --partitions 2 --config retention.ms=5000")["topic_id"].take();
+    let get = |path: &str| json(&cluster, 1, &format!("metadata get {path}"));
+    for (path, children) in [
+        ("/", "brokers\ncluster\nconfig\ncontroller\n"),
+        ("/brokers/ids", "1\n"),
+        ("/brokers/topics/", "orders\n"),
+        ("/brokers/topics/orders/partitions", "0\n1\n"),
+        ("/controller", ""),
+    ] {
+        assert_eq!(dohle(&cluster, 1, &format!("metadata ls {path}")), (Some(0), children.to_owned()), "{path}");
+    }
+    assert_eq!(get("/brokers/ids/1")["endpoints"], json!([format!("PLAINTEXT://{}", cluster.kafka(1))]));
+    let topic = get("/brokers/topics/orders");
+    assert_eq!([&topic["topic_id"], &topic["partitions"]], [&id, &json!({ "0": [1], "1": [1] })]);
+    let state = json!({ "version": 1, "leader": 1, "leader_epoch": 0, "isr": [1] });
+    assert_eq!(get("/brokers/topics/orders/partitions/1/state"), state);
+    assert_eq!(get("/config/topics/orders")["config"], json!({ "retention.ms": "5000" }));
+    assert_eq!(get("/controller")["brokerid"], 1);
+    assert_eq!(get("/cluster/id")["id"], json(&cluster, 1, "status")["cluster_id"]);
+    for (path, expected) in [
+        ("/brokers/ids/2", 4),
+        ("/config/topics/x", 4),
+        ("/brokers/topics/orders/partitions/2", 4),
+        ("/brokers", 2),
+        ("x", 2),
+    ] {
+        let (code, text) = dohle(&cluster, 1, &format!("metadata get {path}"));
+        assert!(code == Some(expected) && text.contains("\nhint: "), "{path}: {text}");
+    }
+}
+
+#[test]
+fn the_default_replication_factor_counts_a_broker_that_is_down() {
+    let mut cluster = Cluster::start(1, &[]);
+    assert_eq!(json(&cluster, 1, "topic create alone")["replication_factor"], 1);
+    cluster.launch_another(&["process.roles=broker"]);
+    cluster.wait_ready(2);
+    cluster.kill(2);
+    poll_until("node 2 is fenced", || json(&cluster, 1, "node list"), |nodes| nodes[1]["state"] == "fenced");
+    assert_eq!(json(&cluster, 1, "metadata ls /brokers/ids"), json!(["1"]));
+
+    let (code, text) = dohle(&cluster, 1, "topic create orders --config min.insync.replicas=2");
+    assert!(code == Some(0) && text.contains("replication factor 2") && !text.contains("warning"), "{text}");
+    let (code, text) = dohle(&cluster, 1, "topic create weak --config min.insync.replicas=3");
+    assert!(code == Some(0) && text.contains("warning: min.insync.replicas is 3"), "{text}");
+    assert_eq!(cluster.wait_for_event(1, "topic.min_isr_capped")["topic"], "weak");
+}
+
+#[test]
+fn a_configured_default_replication_factor_is_never_lowered() {
+    let cluster = Cluster::start(1, &["default.replication.factor=3"]);
+    let (code, text) = dohle(&cluster, 1, "topic create orders");
+    assert!(code != Some(0) && text.contains("INVALID_REPLICATION_FACTOR"), "{text}");
+}
