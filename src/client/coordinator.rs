@@ -136,7 +136,7 @@ impl Coordinator {
         let mut groups = Vec::new();
         for group in response.groups {
             if exists(&group.group_id, group.error_code)? && group.group_state != "Dead" {
-                groups.push(GroupView::from_classic(group).map_err(|error| self.malformed(&error))?);
+                groups.push(GroupView::from_classic(group));
             }
         }
         Ok(groups)
@@ -193,10 +193,6 @@ impl Coordinator {
         let response = self.0.call(&request, REQUEST_TIMEOUT).await?;
         let result = response.results.first().ok_or(ClientError::NoResponse)?;
         exists(group, result.error_code).map(drop)
-    }
-
-    fn malformed(&self, error: &impl ToString) -> ClientError {
-        ClientError::Malformed { address: self.0.address().to_owned(), cause: error.to_string() }
     }
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::TopicPartition;
 use crate::base::ids::{Offset, PartitionIndex};
+use crate::wire::Text;
 use crate::wire::consumer_protocol::{ConsumerAssignment, PROTOCOL_TYPE};
 use crate::wire::messages::{consumer_group_describe as consumer, describe_groups as classic};
-use crate::wire::{DecodeError, Text};
 
 /// A group with its members and offsets.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,30 +37,33 @@ pub struct MemberView {
 
 impl GroupView {
     /// Converts a DescribeGroups entry. Partitions are decoded only for groups of consumers, not for Kafka Connect.
-    pub(super) fn from_classic(group: classic::DescribedGroup) -> Result<Self, DecodeError> {
+    /// Members choose the bytes of an assignment, so a malformed one counts as empty instead of failing a listing.
+    pub(super) fn from_classic(group: classic::DescribedGroup) -> Self {
         let are_consumers = group.protocol_type == PROTOCOL_TYPE;
         let member = |member: classic::DescribedGroupMember| {
             let assigned = match are_consumers {
-                true => ConsumerAssignment::decode(member.member_assignment)?.partitions,
+                true => {
+                    ConsumerAssignment::decode(member.member_assignment).map(|it| it.partitions).unwrap_or_default()
+                }
                 false => Vec::new(),
             };
-            Ok(MemberView {
+            MemberView {
                 id: member.member_id,
                 instance_id: member.group_instance_id,
                 client_id: member.client_id,
                 host: member.client_host,
                 assigned: assigned.into_iter().flat_map(partitions).collect(),
-            })
+            }
         };
-        Ok(Self {
+        Self {
             id: group.group_id,
             group_type: "classic",
             state: group.group_state,
             assignor: group.protocol_data,
-            members: group.members.into_iter().map(member).collect::<Result<_, _>>()?,
+            members: group.members.into_iter().map(member).collect(),
             coordinator: String::new(),
             committed: BTreeMap::new(),
-        })
+        }
     }
 
     pub(super) fn from_consumer(group: consumer::DescribedGroup) -> Self {
@@ -86,4 +89,20 @@ impl GroupView {
 
 fn partitions((topic, indexes): (Text, Vec<i32>)) -> impl Iterator<Item = TopicPartition> {
     indexes.into_iter().map(move |index| TopicPartition::new(&topic, PartitionIndex(index)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_malformed_assignment_counts_as_empty() {
+        let member = classic::DescribedGroupMember { member_assignment: vec![1].into(), ..Default::default() };
+        let group = classic::DescribedGroup {
+            protocol_type: PROTOCOL_TYPE.into(),
+            members: vec![member],
+            ..Default::default()
+        };
+        assert_eq!(GroupView::from_classic(group).members[0].assigned, []);
+    }
 }

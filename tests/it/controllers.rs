@@ -166,14 +166,15 @@ fn kafka_requests_add_and_remove_voters() {
     };
     let mut add = |voter_id, voter_directory_id| {
         let request = AddRaftVoterRequest { voter_id, voter_directory_id, timeout_ms: 20_000, ..Default::default() };
-        wire.call_latest(&request).error_code
+        assert_eq!(wire.call_latest(&request).error_code, ErrorCode::InconsistentClusterId, "the id is empty");
+        wire.call_latest(&AddRaftVoterRequest { cluster_id: None, ..request }).error_code
     };
     assert_eq!(add(3, directory(&cluster, 3)), ErrorCode::DuplicateVoter);
     assert_eq!(add(4, directory(&cluster, 3)), ErrorCode::InvalidRequest);
     assert_eq!(add(4, directory(&cluster, 4)), ErrorCode::None);
     assert_eq!(current_voters(&cluster, 2), [1, 2, 3, 4]);
     let mut remove = |voter_id, voter_directory_id| {
-        let request = RemoveRaftVoterRequest { voter_id, voter_directory_id, ..Default::default() };
+        let request = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id, ..Default::default() };
         wire.call_latest(&request).error_code
     };
     assert_eq!(remove(1, directory(&cluster, 2)), ErrorCode::VoterNotFound);

@@ -43,6 +43,10 @@ const MIDNIGHT: Time = Time { hour: 0, minute: 0, second: None, nanosecond: None
 pub(in crate::cli) fn parse_duration(text: &str) -> Result<i64, String> {
     const DAYS: (char, i64) = ('D', DAY_MS);
     const TIMES: [(char, i64); 3] = [('H', HOUR_MS), ('M', MINUTE_MS), ('S', SECOND_MS)];
+    // In systemd and other tools, `6M` means six months. Taking it for minutes could delete almost a whole topic.
+    if text.contains('M') && !text.starts_with(['P', 'p']) {
+        return Err("`M` is ambiguous; use `m` for minutes, or `d` for days".to_owned());
+    }
     let text = text.to_ascii_uppercase();
     let total = match text.strip_prefix('P') {
         Some(iso) => {
@@ -98,7 +102,7 @@ mod tests {
         assert_eq!(parse_duration("1d12h"), Ok(36 * HOUR_MS));
         assert_eq!(parse_duration("P1DT12H"), Ok(36 * HOUR_MS));
         assert_eq!(parse_duration("PT0H30M5S"), Ok(30 * MINUTE_MS + 5 * SECOND_MS));
-        for invalid in ["", "P", "5", "h", "P1M", "1w", "-1h", "99999999999999d"] {
+        for invalid in ["", "P", "5", "h", "P1M", "6M", "1w", "-1h", "99999999999999d"] {
             assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }

@@ -189,7 +189,7 @@ async fn plan_trim(
             return Err(ClientError::NoResponse.into());
         };
         let offset = match *requested {
-            END => found.get(partition).map(|it| it.0).filter(|it| *it >= 0).unwrap_or(end),
+            END => found.get(partition).map(|it| it.0).filter(|it| (0..end).contains(it)).unwrap_or(end),
             offset if offset <= end => offset,
             offset => {
                 return Err(Status::invalid_argument(format!(
@@ -205,6 +205,11 @@ async fn plan_trim(
             end_offset: end,
             error: None,
         });
+    }
+    // The topic may have been replaced since this node checked its id, and DeleteRecords uses the name.
+    kafka.refresh(std::slice::from_ref(topic)).await?;
+    if trim.topic_id.is_some() && trim.topic_id != kafka.topic(topic).map(|it| it.id.to_string()) {
+        return Err(Status::failed_precondition(format!("topic {topic} has been deleted and created again")));
     }
     // DeleteRecords has no dry run. Offset 0 deletes nothing, but the leaders make all of their checks.
     match delete_records(kafka, topic, trim.offsets.keys().map(|index| (*index, 0)).collect()).await.pop_first() {

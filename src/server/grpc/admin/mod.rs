@@ -55,7 +55,9 @@ use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::{ClusterIdentity, NodeId};
-use crate::base::limits::{MAX_ADMIN_LOOKUP_BYTES, MAX_ADMIN_PRODUCE_BYTES, MAX_LOG_STATS_READERS};
+use crate::base::limits::{
+    MAX_ADMIN_LOOKUP_BYTES, MAX_ADMIN_PRODUCE_BYTES, MAX_LOG_STATS_READERS, MAX_RELAYED_REQUEST_BYTES,
+};
 use crate::base::network::Network;
 use crate::broker::Broker;
 use crate::metadata::Image;
@@ -240,14 +242,14 @@ pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
         .add_service(TopicsServer::new(admin.clone()))
         .add_service(PartitionsServer::new(admin.clone()))
         .add_service(LogsServer::new(admin.clone()))
-        .add_service(ConfigsServer::new(admin.clone()))
-        .add_service(GroupsServer::new(admin.clone()))
-        .add_service(TransactionsServer::new(admin.clone()))
+        .add_service(ConfigsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(GroupsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(TransactionsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
         .add_service(RecordsServer::new(admin.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
         .add_service(StraysServer::new(admin.clone()))
         .add_service(MetadataServer::new(admin.clone()))
         .add_service(EventsServer::new(admin.clone()))
-        .add_service(ExplainServer::new(admin.clone()))
+        .add_service(ExplainServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
         .add_service(UsersServer::new(admin.clone()))
         .add_service(AclsServer::new(admin.clone()))
         .add_service(QuotasServer::new(admin.clone()))

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::Context;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -84,15 +85,20 @@ impl Records for AdminServices {
         }
         let (options, cluster) = (read_options(message)?, self.kafka(&request)?);
         let (chunks, mut receiver) = mpsc::channel(1);
+        let permit = Arc::new(acquire(&self.state()?.records.readers, MAX_RECORD_READERS, "record readers")?);
         let task = ReaderTask {
             chunks,
             principal: caller.principal,
             commits: Arc::clone(&self.state()?.records.commits),
             entropy: Arc::clone(&self.state()?.world.entropy),
-            _permit: acquire(&self.state()?.records.readers, MAX_RECORD_READERS, "record readers")?,
+            _permit: Arc::clone(&permit),
         };
         self.spawn_record_task(move || task.run(cluster, options)).await?;
-        Ok(Response::new(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed()))
+        let poll = move |context: &mut Context<'_>| {
+            let _permit = &permit; // the last chunk can wait here after the task has ended
+            receiver.poll_recv(context)
+        };
+        Ok(Response::new(stream::poll_fn(poll).boxed()))
     }
 
     async fn commit(&self, request: Request<CommitRecordsRequest>) -> Result<Response<CommitRecordsResponse>, Status> {
@@ -235,7 +241,7 @@ struct ReaderTask {
     principal: Principal,
     commits: Arc<Mutex<PendingCommits>>,
     entropy: Arc<dyn Entropy>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl ReaderTask {
