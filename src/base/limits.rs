@@ -673,8 +673,7 @@ pub(crate) const ADMIN_STREAM_RECHECK: Duration = Duration::from_secs(1);
 pub(crate) const ADMIN_REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size of an admin request that is kept in memory for such a retry. tonic has the same limit for each message.
 pub(crate) const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
-/// The size of an admin request about groups, transactions or settings. Any user may send one, and decoding it can
-/// take 25 times as much memory.
+/// The size of an admin request about groups, transactions or settings. Decoding one can take 25 times as much memory.
 pub(crate) const MAX_RELAYED_REQUEST_BYTES: usize = 256 * 1024;
 /// Request bodies that one user may send to a locked admin port at once. Further ones wait.
 pub(crate) const MAX_ADMIN_BODIES_PER_USER: usize = 4;
