@@ -71,7 +71,7 @@ struct ConfigsFlags {
     /// Short for --entity-type groups --entity-name NAME
     #[arg(long, group = "entity", value_name = "NAME")]
     group: Option<String>,
-    /// Settings to set; put a list in brackets, as in cleanup.policy=[compact,delete]
+    /// Settings to set; put a list in brackets, as in `cleanup.policy=[compact,delete]`
     #[arg(long, group = "changes", value_name = "KEY=VALUE,…", num_args = 1.., action = clap::ArgAction::Set)]
     add_config: Vec<String>,
     /// Properties file with settings to set
