@@ -228,7 +228,7 @@ impl Membership {
         super::coordinator::check_code(&self.group, code)
     }
 
-    /// Converts the errors that tell the member to join again to `None`.
+    /// Returns `None` for the errors after which the member must join again.
     fn unless_rebalancing<T>(&mut self, result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
         match result.as_ref().err().and_then(ClientError::code) {
             Some(ErrorCode::UnknownMemberId) => self.member_id = Text::default(),

@@ -65,7 +65,7 @@ struct KeyDetails {
     default_of: Vec<&'static str>,
 }
 
-/// A value, and a phrase that says who set it, or `default`.
+/// A value and a description of its source, which is `default` if it is not set.
 #[derive(Serialize)]
 pub(crate) struct SourcedValue {
     pub value: String,

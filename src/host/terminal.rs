@@ -1,4 +1,4 @@
-//! Detects terminals, and reads the operator's answers from them.
+//! Detects terminals, and reads the operator's input from them.
 
 use std::io::{self, IsTerminal};
 

@@ -3,7 +3,7 @@
 //! The stage comes only from the metadata. A node saves it before applying it, and never lowers it. `--secure` gets the
 //! `Locked` stage into the metadata in one of two ways: a new cluster is created with it, and a single existing node
 //! submits it. It stops a node of any other open cluster, because the other nodes and their clients are not prepared.
-//! It also stops a single node that has users or ACLs, because an attacker may have created them.
+//! A single node that has users or ACLs does not start with `--secure`, because an attacker may have created them.
 //!
 //! A node that has a secret may be about to learn that its cluster was locked in its absence. It therefore serves no
 //! Kafka client, and locks its admin port, until it has caught up with the metadata. We then call it *settled*.
@@ -305,7 +305,7 @@ impl SecurityManager {
         Ok(())
     }
 
-    /// Asks `controller`, or else the active controller through `broker`, to raise the cluster's security stage.
+    /// Submits a higher security stage to `controller`, or else to the active controller through `broker`.
     /// Returns the error, if there is one. `run` retries periodically until the metadata has the stage.
     async fn submit_stage(
         &self,

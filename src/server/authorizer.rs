@@ -77,7 +77,7 @@ impl NodeAuthorizer {
         Self(Arc::new(state), Enforcement::Normal)
     }
 
-    /// Returns a handle that shares this authorizer's state, and applies it as `enforcement` says.
+    /// Returns a handle that shares this authorizer's state, but has the given `enforcement`.
     pub(crate) fn with_enforcement(&self, enforcement: Enforcement) -> Self {
         Self(Arc::clone(&self.0), enforcement)
     }

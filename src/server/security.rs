@@ -89,7 +89,7 @@ impl NodeSecurity {
     }
 
     /// Returns whether `principal`, who may alter the cluster, may also change the credentials of `user`. A locked
-    /// admin port gives metadata backups only to super users, so nobody else may take over a super user's account.
+    /// admin port gives metadata backups only to super users, so no other user may take over a super user's account.
     pub(crate) fn may_alter_user(&self, principal: &Principal, user: &str) -> bool {
         let is_protected = self.is_admin_locked() && self.authorizer.is_super_user(&Principal::user(user));
         !is_protected || !self.authorizer.is_enabled() || self.authorizer.is_super_user(principal)

@@ -1,4 +1,4 @@
-//! Asks partition leaders for their end offsets, from which a metrics scrape computes consumer lag.
+//! Fetches end offsets from partition leaders, from which a metrics scrape computes consumer lag.
 //!
 //! Brokers use ListOffsets for this, but support only the query for the latest offset. Brokers of older releases reject
 //! the request.
@@ -21,7 +21,7 @@ use crate::wire::{ErrorCode, Text};
 const LATEST: i64 = -1;
 
 impl Broker {
-    /// Asks `leader`, which may be this broker, for the high watermarks of partitions, given by topic name and index.
+    /// Fetches the high watermarks of partitions, given by topic name and index, from `leader` (possibly this broker).
     /// Returns `None` if the leader does not respond in time.
     pub(crate) async fn fetch_end_offsets(
         &self,

@@ -1,6 +1,6 @@
-//! Asks the operator to confirm a destructive command.
+//! Confirmation prompts for destructive commands.
 //!
-//! The question is asked only if standard input is a terminal, so that scripts never wait for an answer.
+//! A prompt appears only if standard input is a terminal, so that scripts never block on it.
 
 use std::io;
 
@@ -9,11 +9,11 @@ use crate::cli::{Console, Exit};
 use crate::host;
 
 impl Console {
-    /// Asks `question`, such as "Delete topic orders?", unless `yes` is set or standard input is not a terminal.
+    /// Prompts with `question`, such as "Delete topic orders?", unless `yes` is set or stdin is not a terminal.
     ///
     /// # Errors
     ///
-    /// Fails if the answer is anything other than `y` or `yes`.
+    /// Fails if the operator enters anything other than `y` or `yes`.
     pub(in crate::cli) fn confirm(&mut self, question: &str, yes: bool) -> Result<(), CliError> {
         if yes || !host::is_stdin_terminal() {
             return Ok(());

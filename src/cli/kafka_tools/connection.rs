@@ -1,4 +1,4 @@
-//! The flags that tell an adapter which brokers to connect to, and the request helpers that adapters share.
+//! The flags that select an adapter's brokers, and the request helpers that adapters share.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A snapshot of what a group is waiting for, from which `dohle explain group` builds its answer.
+//! A snapshot of what a group is waiting for, which `dohle explain group` reports.
 //!
 //! The snapshot names no topics, so it needs no permission other than DESCRIBE on the group.
 

@@ -103,7 +103,7 @@ async fn run_with_current_acls(
 }
 
 /// Reads the body of a request. A user who never finishes sending requests holds a bounded amount of memory, and delays
-/// nobody else.
+/// no other user.
 async fn read_body(gate: &AdminGate, caller: &Caller, body: Body) -> Result<Bytes, Status> {
     let slots = gate.body_slots(&caller.principal);
     let read = async {

@@ -1,7 +1,7 @@
 //! The peer service through which a broker reports the sizes, offsets and traffic of the partitions that it leads.
 //!
 //! Kafka's APIs cannot do this for the admin port: DescribeLogDirs needs a permission on the whole cluster, and no API
-//! returns traffic counters. The node that asks has already checked its caller's ACLs (`admin/logs.rs`).
+//! returns traffic counters. The calling node has already checked its caller's ACLs (`admin/logs.rs`).
 
 use std::collections::BTreeSet;
 

@@ -138,7 +138,7 @@ fn assert_first_requests_are_rejected(cluster: &Cluster, node: usize, stage: &st
     });
 }
 
-/// Checks on every node that strangers on all three ports, and users without an ACL, are rejected.
+/// Checks on every node that anonymous clients on all three ports, and users without an ACL, are rejected.
 fn assert_closed(cluster: &Cluster) {
     for node in 1..=NODES {
         assert_locked(cluster, node);

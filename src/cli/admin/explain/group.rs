@@ -1,4 +1,4 @@
-//! Formats the answer of `dohle explain group`. Every sentence restates a field that the coordinator reported.
+//! Formats the output of `dohle explain group`. Every sentence restates a field that the coordinator reported.
 
 use crate::cli::admin::calendar::format_utc;
 use crate::cli::console::printable;
@@ -76,7 +76,7 @@ fn format_waits(group: &GroupExplanation) -> Vec<String> {
     lines
 }
 
-/// Says when a member was last heard from, and when it will be removed.
+/// Formats the time since a member's last contact, and the time until its removal.
 fn format_deadlines(status: &ExplainedMemberStatus) -> String {
     let heard = match status.silent_ms {
         Some(silent) => format!("was last heard from {} ago", format_duration(silent)),

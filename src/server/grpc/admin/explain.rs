@@ -71,7 +71,7 @@ impl Diagnostics for AdminServices {
 }
 
 impl AdminServices {
-    /// Asks this node's coordinator. That runs on a reactor, because waiting for its lock here would delay Raft.
+    /// Queries the local coordinator. This runs on a reactor, because waiting for its lock here would delay Raft.
     async fn explain_local_group(&self, group: String) -> Result<GroupExplanation, Status> {
         let services = &self.state()?.services;
         let node = services.node;

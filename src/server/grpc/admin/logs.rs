@@ -34,7 +34,7 @@ use crate::wire::{ErrorCode, Text};
 /// The offset in a trim request that stands for the end of the partition, or for the request's timestamp.
 const END: i64 = -1;
 
-/// The ids of the topics that each broker is asked about.
+/// The ids of the topics to query on each broker.
 type TopicsByLeader = BTreeMap<NodeId, Vec<Bytes>>;
 
 #[tonic::async_trait]

@@ -24,7 +24,7 @@ pub(super) type LeaderQuery = (NodeId, Vec<(Text, Vec<i32>)>);
 /// The end offsets that a recent scrape fetched.
 #[derive(Default)]
 pub(super) struct EndOffsetCache {
-    /// The partitions that each leader was asked about.
+    /// The partitions that were queried on each leader.
     queried: BTreeMap<NodeId, BTreeMap<Text, BTreeSet<i32>>>,
     /// When the leaders had responded or timed out. `None` while the queries are in progress.
     fetched_at: Option<Instant>,

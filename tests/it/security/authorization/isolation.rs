@@ -30,7 +30,7 @@ const USERS: [&str; 3] = [NOBODY, OBSERVER, TENANT];
 /// A hidden topic that prevents the creation of `own_clash`. No request names it, so no response may.
 const COLLIDING_TOPIC: &str = "own.clash";
 
-/// What a user can learn, as it can in Kafka: a part of a request's description, and the fields that may differ.
+/// The accepted leaks. Each entry has a part of a request's description, and the fields that may differ.
 const LEAKS: &[(&str, &[&str])] = &[
     // A user who knows the id of a topic learns whether the topic exists.
     ("-by-id", &["error_code", "error_message"]),

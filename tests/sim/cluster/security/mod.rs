@@ -66,7 +66,7 @@ pub const COVERAGE: Coverage = Coverage {
     ],
 };
 
-/// What the cluster has reported to its operator about its security.
+/// The security state that the cluster has reported to its operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Progress {
     Open,

@@ -108,7 +108,7 @@ pub struct Sent {
     is_locked: bool,
 }
 
-/// What one response revealed about the rules.
+/// The evidence about the rules that one response provides.
 struct Observation {
     sent: Sent,
     /// The end of the metadata log when the response arrived.
