@@ -15,7 +15,7 @@ run_quick() {
     cargo build --bins --tests
     run_tests tidy --test=tidy --quiet
     run_tests unit --lib --quiet
-    run_tests integration --test=it "$threads" --skip clients::
+    run_tests integration --test=it "$threads" --skip clients:: --skip course_notes
     run_tests librdkafka --test=it "$threads" clients::librdkafka:: \
         nothing_acked_by_librdkafka_is_lost_while_every_node_is_killed
     run_step simulator cargo test --test=sim -- --transactions --seeds 4 --once
@@ -23,9 +23,10 @@ run_quick() {
 
 run_all() {
     packages=(kcat default-jre-headless maven python3-venv) # unmodified clients: kcat, Kafka's tools, Python libraries
+    packages+=(curl iproute2)                               # for tests/clients/course-notes.sh
     command -v go >/dev/null || packages+=(golang-go) # builds grpcurl and the franz-go clients
     if can_run_containers; then
-        packages+=(curl iproute2 jq)
+        packages+=(jq)
         command -v dockerd >/dev/null || packages+=(docker.io)
         command -v docker-compose >/dev/null || packages+=(docker-compose)
     fi

@@ -11,7 +11,7 @@ groups:
           severity: critical
         annotations:
           summary: "The cluster does not have exactly one active controller."
-          description: "Failed leaders cannot be replaced. Run `dohle quorum status`."
+          description: "Failed leaders cannot be replaced. Run `dohle explain cluster`."
 
       - alert: DohlePartitionsOffline
         expr: max by (job) (kafka_controller_kafkacontroller_offlinepartitionscount{job="dohle"}) > 0
@@ -20,7 +20,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} partitions have no leader."
-          description: "Clients can neither read nor write them. Run `dohle cluster status`."
+          description: "Clients can neither read nor write them. Run `dohle explain cluster`."
 
       - alert: DohlePartitionsUnderMinIsr
         expr: sum by (job) (kafka_server_replicamanager_underminisrpartitioncount{job="dohle"}) > 0
@@ -29,7 +29,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} partitions have fewer in-sync replicas than min.insync.replicas."
-          description: "They reject writes with acks=all. Run `dohle cluster status`."
+          description: "They reject writes with acks=all. Run `dohle explain cluster`."
 
       - alert: DohleLogDirectoryFailed
         expr: kafka_log_logmanager_offlinelogdirectorycount{job="dohle"} > 0
@@ -54,7 +54,7 @@ groups:
           severity: warning
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          description: "The node is down, is unreachable or rejects the credentials. Run `dohle cluster status`."
+          description: "The node is down, is unreachable or rejects the credentials. Run `dohle explain cluster`."
 
       - alert: DohleBrokerFenced
         expr: max by (job) (kafka_controller_kafkacontroller_fencedbrokercount{job="dohle"}) > 0
@@ -63,7 +63,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} brokers are fenced."
-          description: "A fenced broker leads no partitions. Run `dohle cluster status`."
+          description: "A fenced broker leads no partitions. Run `dohle explain cluster`."
 
       - alert: DohlePartitionsUnderReplicated
         expr: sum by (job) (kafka_server_replicamanager_underreplicatedpartitions{job="dohle"}) > 0
@@ -72,7 +72,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} partitions have a replica that is out of sync."
-          description: "They tolerate fewer failures than intended. Run `dohle cluster status`."
+          description: "They tolerate fewer failures than intended. Run `dohle explain cluster`."
 
       - alert: DohleReplicasOffline
         expr: kafka_server_replicamanager_offlinereplicacount{job="dohle"} > 0
@@ -115,4 +115,4 @@ groups:
           severity: warning
         annotations:
           summary: "Group {{ $labels.consumergroup }} makes no progress in {{ $labels.topic }}-{{ $labels.partition }}."
-          description: "The group has members and lag, but its offset does not change. Run `dohle group describe`."
+          description: "The group has members and lag, but its offset does not change. Run `dohle explain group`."

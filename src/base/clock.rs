@@ -9,6 +9,12 @@ use std::time::Duration;
 pub struct WallMillis(pub i64);
 
 impl WallMillis {
+    /// Formats the time as an RFC 3339 timestamp in UTC, or as a number if the year would have more than four digits.
+    pub(crate) fn to_rfc3339(self) -> String {
+        let time = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0).checked_add(jiff::SignedDuration::from_millis(self.0));
+        time.map_or_else(|_| self.0.to_string(), |time| format!("{time:.3}Z"))
+    }
+
     /// Returns the absolute difference between two times. Either may be later, as clocks differ between machines.
     pub(crate) fn abs_diff(self, other: Self) -> Duration {
         Duration::from_millis(self.0.abs_diff(other.0))

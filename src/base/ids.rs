@@ -101,7 +101,7 @@ pub struct LogEnd {
 impl LogEnd {
     pub(crate) const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
     /// The value that a broker reports as a replica's log end if the replica's directory is missing. It is used after a
-    /// metadata recovery (`quorum recover` or `metadata restore`).
+    /// metadata recovery (`quorum recover` or `metadata restore`), and after a deleted topic is restored.
     pub(crate) const MISSING: Self = Self { epoch: LeaderEpoch(-2), offset: Offset(0) };
 }
 

@@ -1,6 +1,12 @@
 //! All size limits and timeouts, each with its reason. An unbounded resource that is missing here is a bug.
 
+mod admin;
+mod history;
+
 use std::time::Duration;
+
+pub(crate) use admin::*;
+pub(crate) use history::*;
 
 /// Size of the in-memory cache of recent records for a log without followers. It is small so that appends keep reusing
 /// memory that is in the CPU cache. Consumers read older records from the page cache.
@@ -192,6 +198,20 @@ pub(crate) const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
 /// How many ids of deleted topics the metadata remembers (1.6 MB in a snapshot). Once an id is forgotten, brokers
 /// cannot tell that the topic was deleted, so they move its leftover replicas aside instead of deleting them.
 pub(crate) const MAX_TOPIC_TOMBSTONES: usize = 100_000;
+
+/// How many deleted topics can be restored, and how many partitions they may have in total. They stay in the metadata,
+/// and a broker needs several syncs to set each replica aside. Beyond these limits, the oldest are purged.
+pub(crate) const MAX_RESTORABLE_TOPICS: usize = 1_000;
+pub(crate) const MAX_RESTORABLE_PARTITIONS: usize = 10_000;
+
+/// How often the active controller looks for expired deleted topics, and a broker that keeps some checks its disks.
+pub(crate) const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A broker has deleted topics purged when less than this percentage of a disk and less than `PURGE_FREE_BYTES` are
+/// free, or if the disk would fill within `PURGE_LEAD_CHECKS` checks. The margin lasts until their files are deleted.
+pub(crate) const PURGE_FREE_PERCENT: u64 = 10;
+pub(crate) const PURGE_FREE_BYTES: u64 = 5 * 1024 * 1024 * 1024;
+pub(crate) const PURGE_LEAD_CHECKS: u64 = 10;
 
 /// A broker that lags by more entries than this receives a metadata snapshot instead of the log.
 pub(crate) const MAX_FEED_REPLAY_ENTRIES: u64 = 10_000;
@@ -544,17 +564,6 @@ pub(crate) const MAX_READER_BATCH_BYTES: usize = 32 * 1024 * 1024;
 /// The limits keep the encoding of a gRPC message short, because it happens on Raft's thread.
 pub(crate) const MAX_READER_CHUNK_RECORDS: usize = 2_000;
 pub(crate) const MAX_READER_CHUNK_BYTES: usize = 256 * 1024;
-/// `Records/Consume` calls on one node. Each holds a decompressed batch, and a fetch response from each broker.
-pub(crate) const MAX_RECORD_READERS: usize = 16;
-/// The size of one `Records/Produce` call. It leaves room for a record of twice the default `max.message.bytes`.
-pub(crate) const MAX_ADMIN_PRODUCE_BYTES: usize = 2 * 1024 * 1024;
-pub(crate) const MAX_ADMIN_PRODUCE_RECORDS: usize = 4_000;
-/// `Records/Produce` calls in progress on one node, and producers that the node keeps for further calls.
-pub(crate) const MAX_ADMIN_PRODUCE_CALLS: usize = 16;
-/// The delivery timeout of such a call. With one request that is still in flight, it fits in `ADMIN_REQUEST_TIMEOUT`.
-pub(crate) const ADMIN_PRODUCE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a node reuses a caller's producer, so that frequent calls do not each use up a producer id.
-pub(crate) const ADMIN_PRODUCER_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Fetched chunks that the built-in consumer buffers for its caller. Fetching pauses at this limit.
 pub(crate) const MAX_CONSUMER_CHUNKS: usize = 64;
@@ -600,105 +609,6 @@ pub(crate) const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
 /// Maximum number of concurrent disk reads per replication connection.
 pub(crate) const MAX_REPLICATION_COLD_READS: usize = 4;
-/// Number of recent cluster events that a node keeps for clients to read later. Each takes about 200 bytes.
-pub(crate) const MAX_RETAINED_EVENTS: usize = 4_096;
-
-/// How many cluster events are published before yielding to other tasks. One broker failure may produce 100,000.
-pub(crate) const EVENT_BATCH_SIZE: usize = 256;
-
-/// Maximum number of clients that watch a node's events at the same time.
-pub(crate) const MAX_EVENT_READERS: usize = 64;
-
-/// How long a node tries to get the quorum status from the active controller. It is longer than an election.
-pub(crate) const QUORUM_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long a node waits for another node's security state. Two such waits and a controller command fit in
-/// `ADMIN_REQUEST_TIMEOUT`.
-pub(crate) const SECURITY_SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long there must be no active controller before a node warns, so that normal elections cause no warning.
-pub(crate) const NO_CONTROLLER_WARNING: Duration = Duration::from_secs(3);
-
-/// How often cluster health is checked for clients that watch it.
-pub(crate) const HEALTH_POLL: Duration = Duration::from_secs(1);
-
-/// How often cluster health is checked while no controller is active.
-pub(crate) const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
-
-/// Connect and response timeouts of admin commands. They allow for a node that waits for an active controller.
-pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How long a node waits for a leader's log sizes. A frozen broker delays `dohle topic list` by this much.
-pub(crate) const LOG_STATS_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Partitions that a leader measures before it lets other tasks run, which takes about a millisecond.
-pub(crate) const LOG_STATS_PARTITIONS_PER_YIELD: usize = 1_024;
-/// Requests for log sizes that an admin port serves at once. Each holds about 200 bytes for each partition.
-pub(crate) const MAX_LOG_STATS_READERS: usize = 16;
-/// The time for each of the two steps of trimming a topic, planning and deleting. Both fit in one relayed operation.
-pub(crate) const TRIM_STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Keys in one request of the `Configs` service. Each is looked up on the thread that also runs Raft.
-pub(crate) const MAX_ADMIN_CONFIG_KEYS: usize = 100;
-/// How long a command waits for settings that it can do without. `dohle config explain` must work without a cluster.
-pub(crate) const CONFIG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long an admin command waits for one node in `--admin` before it also tries the next. A frozen node delays the
-/// command by this much, and a node that is only slow can still be selected.
-pub(crate) const ADMIN_FAILOVER_DELAY: Duration = Duration::from_millis(500);
-
-/// Admin connections that are in their handshake, or have not authenticated to a locked port. Each holds less than
-/// 1 MiB. A further connection closes the oldest one from the address that has the most.
-pub(crate) const MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS: usize = 128;
-/// How long such a connection may stay open. A health probe needs a few milliseconds.
-pub(crate) const ADMIN_LOGIN_TIMEOUT: Duration = Duration::from_secs(9);
-/// The size of an admin request's headers. It leaves room for a large OAuth token.
-pub(crate) const MAX_ADMIN_HEADER_BYTES: u32 = 16 * 1024;
-/// Request bytes that an admin connection may send before a handler reads them, for example during a login.
-pub(crate) const ADMIN_CONNECTION_WINDOW_BYTES: u32 = 128 * 1024;
-/// Concurrent requests on one admin connection. It exceeds `MAX_EVENT_READERS`, whose error is clearer than a wait.
-pub(crate) const MAX_ADMIN_STREAMS: u32 = 100;
-/// Requests on one admin connection that wait for a password or token check. The checks run one after another.
-pub(crate) const MAX_WAITING_ADMIN_LOGINS: usize = 8;
-/// Token checks of the admin port that run at once, so that Kafka clients can still log in.
-pub(crate) const MAX_CONCURRENT_ADMIN_TOKEN_CHECKS: usize = 2;
-/// How long the admin port remembers a correct password, so that it need not hash it for every request.
-pub(crate) const ADMIN_PASSWORD_CACHE_TIME: Duration = Duration::from_secs(60);
-/// Passwords in that cache. Only correct ones are stored, so an attacker cannot fill it.
-pub(crate) const MAX_CACHED_ADMIN_PASSWORDS: usize = 1_024;
-/// How often an open admin stream is authenticated again, which ends it once its token has expired. A change to the
-/// metadata triggers a check immediately.
-pub(crate) const ADMIN_STREAM_RECHECK: Duration = Duration::from_secs(1);
-/// How long the admin port keeps authorizing a request again because the ACLs change before the controller receives it.
-/// It is well below `ADMIN_REQUEST_TIMEOUT`, so that the caller learns the reason for a failure.
-pub(crate) const ADMIN_REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// The size of an admin request that is kept in memory for such a retry. tonic has the same limit for each message.
-pub(crate) const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
-/// The size of an admin request about groups, transactions or settings. Decoding one can take 25 times as much memory.
-pub(crate) const MAX_RELAYED_REQUEST_BYTES: usize = 256 * 1024;
-/// Request bodies that one user may send to a locked admin port at once. Further ones wait.
-pub(crate) const MAX_ADMIN_BODIES_PER_USER: usize = 4;
-/// The size of a gRPC health or reflection request, which names one service or symbol. Health checks need no login.
-pub(crate) const MAX_ADMIN_LOOKUP_BYTES: usize = 1024;
-/// Kafka connections that a broker serves for admin callers, in total and for one caller address. A request uses a few
-/// per broker. They do not count against `max.connections`, so an operator can still inspect a broker that is full.
-pub(crate) const MAX_RELAYED_CONNECTIONS: usize = 1_024;
-pub(crate) const MAX_RELAYED_CONNECTIONS_PER_ADDRESS: usize = 256;
-/// The size of the header that opens such a connection, and of the reply. It fits the longest principal.
-pub(crate) const MAX_RELAY_HEADER_BYTES: usize = 4 * MAX_SECURITY_NAME_BYTES;
-/// Group and transaction requests that an admin port runs at once, because each holds the brokers' responses in memory.
-/// Further ones wait.
-pub(crate) const MAX_RELAYED_OPERATIONS: usize = 16;
-/// How long such a request may wait and run. It is below `ADMIN_REQUEST_TIMEOUT`, so that the caller gets the error.
-pub(crate) const RELAYED_OPERATION_TIMEOUT: Duration = Duration::from_secs(14);
-/// The groups or topics that one such request may name, and the length of an id for which it suggests a similar one.
-pub(crate) const MAX_RELAYED_NAMES: usize = 1_000;
-pub(crate) const MAX_SUGGESTED_ID_BYTES: usize = 256;
-/// How long such a request spends on each lookup for a group's lag. What it has not found by then is shown as unknown.
-pub(crate) const LAG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long it retries a step while coordinators or partition leaders are changing.
-pub(crate) const RELAY_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The minimum time between two log lines about failed admin logins, so that an attacker cannot flood the log.
-pub(crate) const ADMIN_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a SASL response that the client accepts. SCRAM messages have a few hundred bytes.
 pub(crate) const MAX_CLIENT_LOGIN_RESPONSE_BYTES: usize = 64 * 1024;
 

@@ -18,6 +18,7 @@ use super::partitions::{OfflineReplica, Partitions};
 use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
 use super::peers::suspect_wait::wait_for_suspects;
+use super::storage::directory_queue::Disposal;
 use super::storage::log_dirs::{LogDirReport, LogDirs};
 use super::storage::wiped_replicas::warn_about_wiped;
 use crate::base::World;
@@ -348,7 +349,7 @@ impl Broker {
             if is_start {
                 warn_about_wiped(&image, broker.node(), &broker.0.log_dirs);
             }
-            broker.0.partitions.remove_deleted(&changes);
+            broker.0.partitions.remove_deleted(&image, &changes);
             broker.0.partitions.configure(&image, &changes);
         };
         openers[0].call(prepare).await;
@@ -377,7 +378,12 @@ impl Broker {
 
     /// Starts background jobs that delete the files of removed partitions and scan for unassigned (stray) replicas.
     async fn clean_log_dirs(&self, image: Arc<Image>) {
-        if self.0.log_dirs.take_stray_review(&image) {
+        let directories = &self.0.partitions.directories;
+        for (key, name) in self.0.log_dirs.purged_unmoved(&image) {
+            directories.push_removal(key, &name, Disposal::DeleteIfUnmoved);
+        }
+        // The queue may be about to move a restored topic's replicas back, which the scan would report as strays.
+        if directories.is_idle() && self.0.log_dirs.take_stray_review(&image) {
             let log_dirs = Arc::clone(&self.0.log_dirs);
             self.0.remover.submit(Box::new(move || log_dirs.review_strays(&image))).await;
         }
@@ -522,6 +528,11 @@ impl Broker {
         self.0.partitions.traffic_of_deleted()
     }
 
+    /// Returns the size of this broker's replicas of deleted topics that can still be restored.
+    pub(crate) fn deleted_topic_bytes(&self) -> u64 {
+        self.0.log_dirs.kept_sizes().values().sum()
+    }
+
     pub(crate) fn failed_log_dirs(&self) -> usize {
         self.0.log_dirs.failed_count()
     }
@@ -533,7 +544,8 @@ impl Broker {
 
     pub(super) fn close_logs(&self) -> Option<BrokerEpoch> {
         // Logs that were never opened are still as the previous process left them, possibly after a crash.
-        let all_opened = self.0.log_dirs.is_loaded() && self.0.partitions.directories.is_idle();
+        let all_opened =
+            self.0.log_dirs.is_loaded() && self.0.partitions.directories.is_idle() && !self.0.log_dirs.has_unmoved();
         let partitions = self.0.partitions.all();
         let all_closed = partitions.iter().all(|partition| match partition.close() {
             Ok(()) => true,
@@ -562,9 +574,13 @@ pub(super) async fn process_directory_queue(broker: Broker) {
             let applied = broker.0.applied.lock().await;
             (Arc::clone(&applied), queue.start_batch())
         };
-        let partitions = Arc::clone(&broker.0.partitions);
+        let (partitions, handle) = (Arc::clone(&broker.0.partitions), broker.clone());
         let opened = worker.call(move || {
-            removals.iter().for_each(|(key, name)| partitions.remove_files(*key, name));
+            for (key, (name, disposal)) in removals {
+                if let Some((dir, cause)) = partitions.remove_files(&image, key, &name, disposal) {
+                    handle.fail_log_dir(&dir, &cause);
+                }
+            }
             Vec::from_iter(opens.into_iter().filter_map(|key| partitions.open_queued(&image, key)))
         });
         let opened = opened.await;
@@ -575,7 +591,8 @@ pub(super) async fn process_directory_queue(broker: Broker) {
         }
         broker.publish(None, &ChangedTopics::default());
         queue.finish_batch();
-        broker.clean_log_dirs(broker.image()).await;
+        let image = Arc::clone(&*broker.0.applied.lock().await);
+        broker.clean_log_dirs(image).await;
     }
 }
 

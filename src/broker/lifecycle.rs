@@ -16,6 +16,7 @@ use super::partitions::Partitions;
 use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
 use super::storage::log_dirs::LogDirs;
+use super::storage::low_space::purge_when_low;
 use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
 use super::{coordinators, effects, transactions};
 use crate::base::World;
@@ -48,7 +49,7 @@ pub struct BrokerIdentity {
 pub struct RunningBroker {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 6],
+    _tasks: [Task; 7],
 }
 
 impl RunningBroker {
@@ -111,6 +112,7 @@ impl RunningBroker {
         let tasks = [
             essential("broker.feed", Box::pin(metadata_feed::follow(broker.clone()))),
             essential("broker.directories", Box::pin(process_directory_queue(broker.clone()))),
+            essential("broker.low_space", Box::pin(purge_when_low(broker.clone()))),
             essential("broker.effects", Box::pin(effects::run(broker.clone()))),
             essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
             essential("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use tokio::sync::watch;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
-use super::storage::directory_queue::{DirectoryQueue, PartitionKey};
+use super::storage::directory_queue::{DirectoryQueue, Disposal, PartitionKey};
 use super::storage::log_dirs::LogDirs;
 use super::storage::wiped_replicas::check_not_wiped;
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, RecoveryId, TopicId};
@@ -131,9 +131,12 @@ impl Partitions {
     }
 
     /// Removes the partitions of deleted topics. This is the first step in applying new metadata. Blocks on disk I/O.
-    pub fn remove_deleted(&self, delta: &Delta) {
+    pub fn remove_deleted(&self, image: &Image, delta: &Delta) {
         for id in delta.topics.iter().filter(|(_, changed)| changed.deleted).map(|(id, _)| id) {
-            self.remove_topic(*id);
+            // A topic that still exists was restored by the same batch of records.
+            let is_kept = image.restorable().get(*id).is_some() || image.topics().get(*id).is_some();
+            let keys = (*id, PartitionIndex(0))..=(*id, PartitionIndex(i32::MAX));
+            self.remove_all(image, keys, if is_kept { Disposal::Keep } else { Disposal::Delete });
         }
     }
 
@@ -207,13 +210,14 @@ impl Partitions {
 
     fn assign(&self, image: &Image, topic: &Topic, index: PartitionIndex) {
         let Some(role) = target_role(image, topic, index, self.context.me) else {
-            return self.remove(topic.id, index);
+            return self.remove_all(image, (topic.id, index)..=(topic.id, index), Disposal::Delete);
         };
         let (key, name) = ((topic.id, index), &topic.name);
         if self.needs_restart(key) {
             return;
         }
-        let reports_log_end = topic.partition(index).is_some_and(|it| it.replicas.len() > 1 || it.awaits_recovery());
+        let is_compared = |it: &Assigned| it.replicas.len() > 1 || it.awaits_recovery() || it.awaits_restore();
+        let reports_log_end = topic.partition(index).is_some_and(is_compared);
         match role {
             TargetRole::Wait if reports_log_end => self.leaderless().insert(key, false),
             _ => self.leaderless().remove(&key),
@@ -248,7 +252,8 @@ impl Partitions {
             let Some(role) = role.filter(|_| !self.directories.has_removal(key)) else {
                 result.iter().flatten().for_each(|partition| partition.mark_removed());
                 if !matches!(result, Err(PartitionError::NewerThanMetadata)) {
-                    self.directories.push_removal(key, &name);
+                    let is_kept = image.restorable().get(key.0).is_some();
+                    self.directories.push_removal(key, &name, if is_kept { Disposal::Keep } else { Disposal::Delete });
                 }
                 continue;
             };
@@ -264,8 +269,18 @@ impl Partitions {
     fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> OpenResult {
         let Some(assigned) = topic.partition(index) else { return Ok(None) };
         // Restore a stray copy, unless a reassignment adds this replica: it would be truncated to match the leader.
-        if assigned.awaits_recovery() || assigned.original_replicas().any(|node| node == self.context.me) {
-            self.log_dirs.restore_stray((topic.id, &topic.name, index), assigned.state.leader_epoch)?;
+        // In a restored topic, the copy is from the deletion, and a reassignment continues with it.
+        let is_original = assigned.original_replicas().any(|node| node == self.context.me);
+        let was_restored = assigned.state.restored_epoch.is_some();
+        if assigned.awaits_recovery() || is_original || was_restored {
+            self.log_dirs.restore_stray((topic.id, &topic.name, index), &assigned.state)?;
+        }
+        // An empty log could be elected. It is created once another replica leads, because this one then left the ELR.
+        if (assigned.awaits_restore() || was_restored && is_original)
+            && self.log_dirs.lacks_restored(topic.id, &topic.name, index)?
+            && assigned.awaits_restore()
+        {
+            return Ok(None);
         }
         // The replica was moved or deleted by metadata that the recovery lost. Do not create an empty log for it.
         if assigned.awaits_recovery() && self.log_dirs.lacks(topic.id, &topic.name, index)? {
@@ -279,10 +294,35 @@ impl Partitions {
         if partition.end_with_epoch().epoch > assigned.state.leader_epoch {
             return Err(PartitionError::NewerThanMetadata);
         }
+        if assigned.awaits_restore() && !self.check_restored(&partition, assigned) {
+            partition.mark_removed();
+            return Ok(None);
+        }
         if settings.cleanup.compact.is_some() && is_leftover(&partition, assigned, self.context.me) {
             partition.require_fresh_copy();
         }
         Ok(Some(partition))
+    }
+
+    /// Returns false if a restored log must be reported as missing: it lacks committed records, and is empty or would
+    /// be elected without a comparison. Warns if the log has transactions that were open when its topic was deleted.
+    fn check_restored(&self, partition: &Partition, assigned: &Assigned) -> bool {
+        let ends = partition.log_ends();
+        let is_eligible = assigned.elr().any(|node| node == self.context.me);
+        if self.log_dirs.lacks_committed(partition) && (is_eligible || ends.end == ends.log_start) {
+            return false;
+        }
+        let producers = partition.active_producers();
+        if let Some(first) = producers.iter().map(|it| it.current_txn_first_offset).filter(|first| first.0 >= 0).min() {
+            warn!(
+                event = "partition.restored_with_open_transactions",
+                topic = %partition.name,
+                partition = %partition.index,
+                first_offset = %first,
+                "a restored replica has open transactions, whose markers may be lost. See docs/topics.md"
+            );
+        }
+        true
     }
 
     /// Registers and returns a newly opened partition. If opening failed, records the replica as offline instead.
@@ -362,24 +402,24 @@ impl Partitions {
         self.offline.send_if_modified(|offline| offline.insert(key, replica.clone()) != Some(replica))
     }
 
-    fn remove_topic(&self, topic: TopicId) {
-        let keys = (topic, PartitionIndex(0))..=(topic, PartitionIndex(i32::MAX));
-        self.remove_all(keys);
-    }
-
-    fn remove(&self, topic: TopicId, index: PartitionIndex) {
-        self.remove_all((topic, index)..=(topic, index));
-    }
-
-    fn remove_all(&self, keys: RangeInclusive<PartitionKey>) {
+    fn remove_all(&self, image: &Image, keys: RangeInclusive<PartitionKey>, disposal: Disposal) {
+        let remove_directory = |key, name: &Arc<str>| {
+            if !self.directories.push_removal(key, name, disposal) {
+                drop(self.remove_files(image, key, name, disposal)); // no log is open before the queue runs
+            }
+        };
         self.leaderless().extract_if(keys.clone(), |_, _| true).for_each(drop);
         let removed: Vec<_> = self.table().extract_if(keys.clone(), |_, _| true).collect();
         for (_, partition) in removed {
-            partition.mark_removed();
+            if disposal == Disposal::Keep {
+                self.log_dirs.detach(&partition)
+            } else {
+                partition.mark_removed()
+            }
             // Fail waiting clients with a not-leader error, so that they look for the new leader.
             drop(partition.apply_role(&TargetRole::Wait));
             *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner) += partition.traffic.counts();
-            self.remove_directory((partition.topic, partition.index), &partition.name);
+            remove_directory((partition.topic, partition.index), &partition.name);
         }
         let mut removed = Vec::new();
         self.offline.send_if_modified(|offline| {
@@ -388,16 +428,28 @@ impl Partitions {
         });
         // Keep a log that is newer than the metadata. The next start decides what to do with it.
         removed.retain(|(_, replica)| replica.cause != OfflineCause::NewerThanMetadata);
-        removed.iter().for_each(|(key, replica)| self.remove_directory(*key, &replica.topic));
+        removed.iter().for_each(|(key, replica)| remove_directory(*key, &replica.topic));
     }
 
-    fn remove_directory(&self, key: PartitionKey, name: &Arc<str>) {
-        if !self.directories.push_removal(key, name) {
-            self.remove_files(key, name);
+    /// Deletes or sets aside a replica's files. Returns the log directory that must be marked as failed, if any.
+    pub(super) fn remove_files(
+        &self,
+        image: &Image,
+        key: PartitionKey,
+        name: &str,
+        disposal: Disposal,
+    ) -> Option<(PathBuf, LogError)> {
+        match disposal {
+            Disposal::Keep if !image.topics().was_deleted(key.0) => {
+                return self.log_dirs.keep_partition(key, name, image.applied());
+            }
+            Disposal::DeleteIfUnmoved if !self.log_dirs.take_unmoved(key) => {}
+            Disposal::Delete | Disposal::Keep | Disposal::DeleteIfUnmoved => self.delete_files(key, name),
         }
+        None
     }
 
-    pub(super) fn remove_files(&self, (topic, index): PartitionKey, name: &str) {
+    fn delete_files(&self, (topic, index): PartitionKey, name: &str) {
         match self.log_dirs.remove_partition(topic, name, index) {
             Ok(()) => info!(event = "partition.removed", topic = %name, partition = %index, "removed a replica"),
             Err(error) => {

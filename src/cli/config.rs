@@ -112,7 +112,7 @@ fn explain(args: ExplainArgs, cluster: &ClusterAccess, world: &World, console: &
     let ((settings, _), format) = (load(file, host::environment(), &[]), cluster.output().into());
     let local = report::explain(&key, &settings, format);
     if local.has_errors {
-        return fail(CliError { exit: Exit::Failed, message: local.output.trim_end().to_owned() }, cluster, console);
+        return fail(CliError { exit: Exit::Usage, message: local.output.trim_end().to_owned() }, cluster, console);
     }
     let is_local_enough = owner.is_cluster();
     let running = match config.is_none().then(|| cluster.look_up(&key, owner, world)) {

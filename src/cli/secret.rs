@@ -30,6 +30,9 @@ enum SecretCommand {
         /// Succeed without a change if the file already exists and is valid
         #[arg(long)]
         if_not_exists: bool,
+        /// Run the checks and show what would happen, without changing anything
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Show the fingerprints of the peer secrets in a file
     Show(FileArg),
@@ -40,11 +43,20 @@ enum SecretCommand {
         /// Also replace the certificate authority; clients must trust the new one before nodes get the file
         #[arg(long)]
         new_ca: bool,
+        /// Run the checks and show what would happen, without changing anything
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation before replacing the certificate authority
+        #[arg(long)]
+        yes: bool,
     },
     /// Remove all but the newest peer secret from a file, once every node has loaded that secret
     Retire {
         #[command(flatten)]
         file: FileArg,
+        /// Run the checks and show what would happen, without changing anything
+        #[arg(long)]
+        dry_run: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -62,35 +74,50 @@ struct FileArg {
 }
 
 pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Exit {
+    let dry_run = matches!(
+        args.command,
+        SecretCommand::Create { dry_run: true, .. }
+            | SecretCommand::Rotate { dry_run: true, .. }
+            | SecretCommand::Retire { dry_run: true, .. }
+    );
+    let mut confirm = |question: String, yes: bool| console.confirm(&question, yes || dry_run).map_err(|it| it.message);
     let (result, next_step) = match &args.command {
-        SecretCommand::Create { file: FileArg { file }, if_not_exists } => {
-            (create(world, file, *if_not_exists), "Copy the file to every node, and keep it private.")
+        SecretCommand::Create { file: FileArg { file }, if_not_exists, .. } => {
+            (create(world, file, *if_not_exists, dry_run), "Copy the file to every node, and keep it private.")
         }
         SecretCommand::Show(arg) | SecretCommand::Ca(arg) | SecretCommand::ClientProperties(arg) => {
             (read(world, &arg.file), "")
         }
-        SecretCommand::Rotate { file: FileArg { file }, new_ca: true } => (
-            rotate(world, file, true),
+        SecretCommand::Rotate { file: FileArg { file }, new_ca: true, yes, .. } => (
+            confirm(format!("Replace the certificate authority in {}?", file.display()), *yes)
+                .and_then(|()| rotate(world, file, true, dry_run)),
             "First make every client trust the certificate from `dohle secret ca` as well as the old one.\nThen copy \
              the file to every node. Once all of them have loaded it, run `dohle secret retire`.",
         ),
-        SecretCommand::Rotate { file: FileArg { file }, new_ca: false } => (
-            rotate(world, file, false),
+        SecretCommand::Rotate { file: FileArg { file }, new_ca: false, .. } => (
+            rotate(world, file, false, dry_run),
             "Copy the file to every node. Once all of them have loaded it, run `dohle secret retire`.",
         ),
-        SecretCommand::Retire { file: FileArg { file }, yes } => {
-            let question = format!("Remove the old peer secrets from {}?", file.display());
-            let confirmed = console.confirm(&question, *yes).map_err(|error| error.message);
-            (confirmed.and_then(|()| retire(world, file)), "Copy the file to every node.")
+        SecretCommand::Retire { file: FileArg { file }, yes, .. } => {
+            let confirmed = confirm(format!("Remove the old peer secrets from {}?", file.display()), *yes);
+            (confirmed.and_then(|()| retire(world, file, dry_run)), "Copy the file to every node.")
         }
     };
-    let secret = match result {
-        Ok(secret) => secret,
+    match result {
+        Ok(secret) if dry_run => console.print(&match (args.output, secret.peer_secrets.len()) {
+            (Output::Table, count) => format!("the file would have {count} peer secret(s)\n"),
+            (Output::Json, count) => format!("{}\n", json!({ "peer_secrets": count })),
+        }),
+        Ok(secret) => print_secret(args, &secret, next_step, console),
         Err(error) => {
             console.print_error(&error, args.output);
             return Exit::Failed;
         }
-    };
+    }
+    Exit::Success
+}
+
+fn print_secret(args: &SecretArgs, secret: &ClusterSecret, next_step: &str, console: &mut Console) {
     let fingerprints: Vec<_> = secret.fingerprints().iter().map(ToString::to_string).collect();
     console.print(&match (args.output, &args.command) {
         (Output::Json, SecretCommand::ClientProperties(_)) => {
@@ -107,12 +134,11 @@ pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Ex
             format!("{}\n", format!("{}\n{next_step}", table.render()).trim_end())
         }
     });
-    Exit::Success
 }
 
-fn create(world: &World, path: &Path, if_not_exists: bool) -> Result<ClusterSecret, String> {
+fn create(world: &World, path: &Path, if_not_exists: bool, dry_run: bool) -> Result<ClusterSecret, String> {
     match read_bytes(world, path)? {
-        None => write(world, path, generate(world)?),
+        None => write(world, path, generate(world)?, dry_run),
         Some(_) if if_not_exists => read(world, path),
         Some(_) => {
             Err(format!("{} already exists\nhint: use another path, or run `dohle secret rotate`", path.display()))
@@ -120,7 +146,7 @@ fn create(world: &World, path: &Path, if_not_exists: bool) -> Result<ClusterSecr
     }
 }
 
-fn rotate(world: &World, path: &Path, new_ca: bool) -> Result<ClusterSecret, String> {
+fn rotate(world: &World, path: &Path, new_ca: bool, dry_run: bool) -> Result<ClusterSecret, String> {
     let mut secret = read(world, path)?;
     if secret.peer_secrets.len() >= MAX_PEER_SECRETS {
         return Err(format!(
@@ -132,13 +158,13 @@ fn rotate(world: &World, path: &Path, new_ca: bool) -> Result<ClusterSecret, Str
     if new_ca {
         ClusterSecret { ca_certificate: secret.ca_certificate, ca_key: secret.ca_key, .. } = generate(world)?;
     }
-    write(world, path, secret)
+    write(world, path, secret, dry_run)
 }
 
-fn retire(world: &World, path: &Path) -> Result<ClusterSecret, String> {
+fn retire(world: &World, path: &Path, dry_run: bool) -> Result<ClusterSecret, String> {
     let mut secret = read(world, path)?;
     secret.peer_secrets.truncate(1);
-    write(world, path, secret)
+    write(world, path, secret, dry_run)
 }
 
 fn generate(world: &World) -> Result<ClusterSecret, String> {
@@ -155,7 +181,10 @@ fn read_bytes(world: &World, path: &Path) -> Result<Option<Vec<u8>>, String> {
     world.disk.read(path).map_err(|error| format!("failed to read {}: {error}", path.display()))
 }
 
-fn write(world: &World, path: &Path, secret: ClusterSecret) -> Result<ClusterSecret, String> {
+fn write(world: &World, path: &Path, secret: ClusterSecret, dry_run: bool) -> Result<ClusterSecret, String> {
+    if dry_run {
+        return Ok(secret);
+    }
     let written = world.disk.replace_private(&host::absolute(path), secret.encode().as_bytes());
     written.map(|()| secret).map_err(|error| format!("failed to write {}: {error}", path.display()))
 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::metadata::{address, by_topic};
 use super::{BrokerConnection, ClientError, GroupView, KafkaCluster, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::limits::MAX_DECODED_GROUP_BYTES;
 use crate::wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use crate::wire::messages::delete_groups::DeleteGroupsRequest;
 use crate::wire::messages::describe_groups::DescribeGroupsRequest;
@@ -107,20 +108,26 @@ impl Coordinator {
         Ok(response.groups.into_iter().map(|group| group.group_id).collect())
     }
 
-    /// Describes those of this coordinator's groups whose ids pass `filter`.
+    /// Describes those of this coordinator's groups whose ids pass `filter`. The assignments of classic groups are left
+    /// out, because those of many groups could take ten times the memory of the response.
     pub async fn groups_where(&self, filter: impl Fn(&Text) -> bool) -> Result<Vec<GroupView>, ClientError> {
         let (mut groups, mut selected) = (Vec::new(), self.group_ids().await?);
         selected.retain(filter);
         for ids in selected.chunks(MAX_DESCRIBE_GROUPS) {
-            groups.extend(self.describe(ids).await?);
+            groups.extend(self.describe_within(ids, 0).await?);
         }
         Ok(groups)
     }
 
     /// Describes the given groups, omitting any that do not exist.
     pub async fn describe(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
+        self.describe_within(ids, MAX_DECODED_GROUP_BYTES).await
+    }
+
+    /// Like `describe`, with a budget in bytes for the assignments of each classic group.
+    async fn describe_within(&self, ids: &[Text], budget: usize) -> Result<Vec<GroupView>, ClientError> {
         let (mut groups, consumers, mut committed) =
-            tokio::try_join!(self.classic_groups(ids), self.consumer_groups(ids), self.committed(ids))?;
+            tokio::try_join!(self.classic_groups(ids, budget), self.consumer_groups(ids), self.committed(ids))?;
         groups.extend(consumers);
         for group in &mut groups {
             group.coordinator = self.0.address().to_owned();
@@ -130,13 +137,13 @@ impl Coordinator {
     }
 
     /// Describes classic groups. Skips groups in state `Dead`, since older brokers use it for groups that do not exist.
-    async fn classic_groups(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
+    async fn classic_groups(&self, ids: &[Text], budget: usize) -> Result<Vec<GroupView>, ClientError> {
         let request = DescribeGroupsRequest { groups: ids.to_vec(), ..Default::default() };
         let response = self.0.call(&request, REQUEST_TIMEOUT).await?;
         let mut groups = Vec::new();
         for group in response.groups {
             if exists(&group.group_id, group.error_code)? && group.group_state != "Dead" {
-                groups.push(GroupView::from_classic(group));
+                groups.push(GroupView::from_classic(group, budget));
             }
         }
         Ok(groups)

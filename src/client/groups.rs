@@ -37,16 +37,13 @@ pub struct MemberView {
 
 impl GroupView {
     /// Converts a DescribeGroups entry. Partitions are decoded only for groups of consumers, not for Kafka Connect.
-    /// Members choose the bytes of an assignment, so a malformed one counts as empty instead of failing a listing.
-    pub(super) fn from_classic(group: classic::DescribedGroup) -> Self {
+    /// Members choose the bytes of an assignment, so one that is malformed, or exceeds what is left of the group's
+    /// `budget_bytes`, counts as empty.
+    pub(super) fn from_classic(group: classic::DescribedGroup, mut budget_bytes: usize) -> Self {
         let are_consumers = group.protocol_type == PROTOCOL_TYPE;
         let member = |member: classic::DescribedGroupMember| {
-            let assigned = match are_consumers {
-                true => {
-                    ConsumerAssignment::decode(member.member_assignment).map(|it| it.partitions).unwrap_or_default()
-                }
-                false => Vec::new(),
-            };
+            let decode = || ConsumerAssignment::decode_within(member.member_assignment, &mut budget_bytes).ok();
+            let assigned = are_consumers.then(decode).flatten().unwrap_or_default().partitions;
             MemberView {
                 id: member.member_id,
                 instance_id: member.group_instance_id,
@@ -94,6 +91,7 @@ fn partitions((topic, indexes): (Text, Vec<i32>)) -> impl Iterator<Item = TopicP
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::limits::MAX_DECODED_GROUP_BYTES;
 
     #[test]
     fn a_malformed_assignment_counts_as_empty() {
@@ -103,6 +101,22 @@ mod tests {
             members: vec![member],
             ..Default::default()
         };
-        assert_eq!(GroupView::from_classic(group).members[0].assigned, []);
+        assert_eq!(GroupView::from_classic(group, MAX_DECODED_GROUP_BYTES).members[0].assigned, []);
+    }
+
+    #[test]
+    fn the_assignments_of_a_group_share_one_budget() {
+        let member = |count| {
+            let assignment =
+                ConsumerAssignment { partitions: vec![("t".into(), vec![0; count])], ..Default::default() };
+            classic::DescribedGroupMember { member_assignment: assignment.encode(0), ..Default::default() }
+        };
+        let members = vec![member(150_000), member(150_000), member(3)];
+        let group = classic::DescribedGroup { protocol_type: PROTOCOL_TYPE.into(), members, ..Default::default() };
+        let counts = |budget| {
+            let members = GroupView::from_classic(group.clone(), budget).members;
+            members.iter().map(|member| member.assigned.len()).collect::<Vec<_>>()
+        };
+        assert_eq!((counts(MAX_DECODED_GROUP_BYTES), counts(0)), (vec![150_000, 0, 3], vec![0, 0, 0]));
     }
 }

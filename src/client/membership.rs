@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{BrokerConnection, ClientError, Coordinator, KafkaCluster, backoff};
 use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::limits::MAX_DECODED_GROUP_BYTES;
 use crate::wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, PROTOCOL_TYPE};
 use crate::wire::messages::heartbeat::HeartbeatRequest;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponseMember};
@@ -98,7 +99,8 @@ impl Membership {
         };
         let synced = self.call(&request, JOIN_TIMEOUT, |response| response.error_code).await?;
         self.check(synced.error_code)?;
-        let assignment = ConsumerAssignment::decode(synced.assignment).map_err(|error| malformed(&error))?;
+        let assignment = ConsumerAssignment::decode_within(synced.assignment, &mut { MAX_DECODED_GROUP_BYTES });
+        let assignment = assignment.map_err(|error| malformed(&error))?;
         let own = assignment.partitions.into_iter().filter(|(topic, _)| *topic == self.topic);
         Ok(own.flat_map(|(_, partitions)| partitions).map(PartitionIndex).collect())
     }
@@ -108,13 +110,7 @@ impl Membership {
         &self,
         members: Vec<JoinGroupResponseMember>,
     ) -> Result<Vec<SyncGroupRequestAssignment>, ClientError> {
-        let mut subscribers: BTreeMap<Text, Vec<Text>> = BTreeMap::new();
-        for member in members {
-            let subscription = ConsumerSubscription::decode(member.metadata).map_err(|error| malformed(&error))?;
-            for topic in subscription.topics {
-                subscribers.entry(topic).or_default().push(member.member_id.clone());
-            }
-        }
+        let subscribers = group_by_topic(members)?;
         self.cluster.refresh(&subscribers.keys().cloned().collect::<Vec<_>>()).await?;
         let mut assignments: BTreeMap<Text, ConsumerAssignment> = BTreeMap::new();
         for (topic, mut members) in subscribers {
@@ -264,9 +260,30 @@ fn assign_range(partitions: usize, members: usize, position: usize) -> Vec<i32> 
     (start(position)..start(position + 1)).collect()
 }
 
+/// Returns the ids of the members that subscribe to each topic. Fails if the subscriptions are malformed or too large.
+fn group_by_topic(members: Vec<JoinGroupResponseMember>) -> Result<BTreeMap<Text, Vec<Text>>, ClientError> {
+    let (mut subscribers, mut budget_bytes) = (BTreeMap::<Text, Vec<Text>>::new(), MAX_DECODED_GROUP_BYTES);
+    for member in members {
+        let subscription = ConsumerSubscription::decode_within(member.metadata, &mut budget_bytes);
+        for topic in subscription.map_err(|error| malformed(&error))?.topics {
+            subscribers.entry(topic).or_default().push(member.member_id.clone());
+        }
+    }
+    Ok(subscribers)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_subscriptions_of_a_group_share_one_budget() {
+        let count: u32 = 150_000;
+        let metadata = [&[0, 0][..], &count.to_be_bytes(), &vec![0; 2 * count as usize], &[0xff; 4]].concat();
+        let member = JoinGroupResponseMember { metadata: metadata.into(), ..Default::default() };
+        assert!(group_by_topic(vec![member.clone()]).is_ok(), "one such subscription should fit");
+        assert!(group_by_topic(vec![member.clone(), member]).is_err(), "two should not fit");
+    }
 
     #[test]
     fn ranges_cover_every_partition_once() {

@@ -63,6 +63,9 @@ pub(crate) use reader::{ReadOptions, StartPosition, TopicReader};
 mod offsets;
 pub use offsets::OffsetSpec;
 
+mod reset;
+pub(crate) use reset::{LogRange, ResetTarget};
+
 mod timestamps;
 
 mod admin;

@@ -101,6 +101,12 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("dohle.quorum.snapshot.entries", 10_000).at_least(1).doc(
             "Number of metadata log entries between two snapshots. The log retains 20 times this number of entries.",
         ),
+        long("dohle.metadata.history.retention.ms", 7 * DAY)
+            .at_least(1)
+            .doc("How long a controller keeps the history of metadata changes."),
+        long("dohle.metadata.history.retention.bytes", 1024 * MIB)
+            .at_least(0)
+            .doc("Maximum size of the metadata history on a controller, or 0 to turn the history off."),
         long("dohle.quorum.lost.after.ms", 5 * MINUTE)
             .at_least(1)
             .doc("How long a quorum voter may be unreachable before another controller node replaces it."),
@@ -253,6 +259,10 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     [
         boolean("dohle.auto.rebalance.enable", false)
             .doc("Whether partitions move to a new broker automatically, without running `dohle rebalance apply`."),
+        long("dohle.topic.delete.grace.ms", 3_600_000).at_least(0).doc(
+            "How long a deleted topic's files are kept, so that `dohle topic restore` can bring it back. Low disk \
+             space ends the period early. With 0, files are deleted at once. A change affects only later deletions.",
+        ),
         int("dohle.quorum.voters", 3).allow(Constraint::Within(1, MAX_INITIAL_VOTERS as i64)).doc(
             "Number of voters in the controller quorum. Nodes with the controller role fill free slots automatically, \
              two at a time, because an even number of voters does not tolerate more failures.",

@@ -40,6 +40,8 @@ struct KeyDetails {
     key: KeySummary,
     value: String,
     set_by: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changed: Option<String>,
     overrides: Vec<SourcedValue>,
     /// Whether the value is that of the running `cluster` or only the `local` one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -70,6 +72,9 @@ struct KeyDetails {
 pub(crate) struct SourcedValue {
     pub value: String,
     pub set_by: String,
+    /// When and by whom a dynamic value was set.
+    #[serde(skip)]
+    pub changed: Option<String>,
 }
 
 /// The JSON output of `dohle config check`.
@@ -119,9 +124,9 @@ pub(crate) fn explain_running(
     explain_with(name, settings, format, |key, details| match look_up(key) {
         Ok(values) => {
             let mut values = values.into_iter();
-            let SourcedValue { value, set_by } = values.next()?;
+            let SourcedValue { value, set_by, changed } = values.next()?;
             let overrides = values.filter(|it| it.set_by != Origin::Default.to_string()).collect();
-            Some(KeyDetails { value, set_by, overrides, source: Some("cluster"), ..details })
+            Some(KeyDetails { value, set_by, changed, overrides, source: Some("cluster"), ..details })
         }
         Err(reason) => Some(KeyDetails { source: Some("local"), local_because: Some(reason), ..details }),
     })
@@ -184,15 +189,18 @@ fn describe_key(key: &'static Key, name: &str, settings: &ResolvedConfig) -> Key
         None => settings.inherited(key),
     };
     let overridden = setting.map_or(&[][..], |setting| &setting.overridden);
-    let overrides = overridden
-        .iter()
-        .map(|(value, set_by)| SourcedValue { value: key.display_value(value), set_by: set_by.to_string() });
+    let overrides = overridden.iter().map(|(value, set_by)| SourcedValue {
+        value: key.display_value(value),
+        set_by: set_by.to_string(),
+        changed: None,
+    });
     let falls_back = |other: &&Key| is_server_key && other.synonyms.iter().any(|synonym| synonym.name == key.name);
     KeyDetails {
         key: summarize_key(key),
         value: key.display_value(&value),
         set_by: set_by.to_string(),
         overrides: overrides.collect(),
+        changed: None,
         source: None,
         local_because: None,
         ignored: ignore_reason(key.name),
@@ -217,6 +225,7 @@ fn format_details(details: &KeyDetails, key: &Key) -> String {
         origin => format!("{}, set by {origin}", humanize(value)),
     };
     let mut fields = vec![("value", set_by(&details.value, &details.set_by))];
+    fields.extend(details.changed.clone().map(|change| ("changed", change)));
     fields.extend(details.source.map(|_| match &details.local_because {
         Some(reason) => ("source", format!("the local configuration only: {reason}")),
         None => ("source", "the running cluster".to_owned()),

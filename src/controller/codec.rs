@@ -30,17 +30,16 @@ use proto::submit_request::Command as Request;
 /// Encodes a command for the active controller. Returns `None` for commands that are internal to the controller.
 pub(crate) fn encode_command(command: &Command) -> Option<Request> {
     Some(match command {
-        Command::CreateCluster(_) | Command::Activate { .. } | Command::ReserveNodeId { .. } | Command::Fence(_) => {
-            return None;
+        Command::CreateCluster(_) | Command::Activate { .. } | Command::ReserveNodeId { .. } => return None,
+        Command::Fence(_) | Command::PurgeExpiredTopics => return None,
+        Command::DryRun(it) => {
+            Request::DryRun(proto::SubmitRequest { command: Some(encode_command(it)?), ..Default::default() }.into())
         }
         Command::AllocateNodeId { directory } => {
             Request::AllocateNodeId(proto::AllocateNodeId { directory_id: id(directory.0) })
         }
         Command::Register(it) => Request::Register(encode_register(it)),
-        Command::Unfence(it) => {
-            let (node_id, broker_epoch, applied_index) = (it.node.0, it.epoch.0, it.applied.0);
-            Request::Unfence(proto::Unfence { node_id, broker_epoch, applied_index })
-        }
+        Command::Unfence(it) => Request::Unfence(encode_unfence(it)),
         Command::ShutDown { node, epoch } => {
             Request::ShutDown(proto::ShutDown { node_id: node.0, broker_epoch: epoch.0 })
         }
@@ -57,11 +56,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::ReportStrays { node, epoch, strays } => {
             Request::ReportStrays(encode_report(*node, *epoch, encode_strays(strays)))
         }
-        Command::AdoptStrays(it) => Request::AdoptStrays(proto::AdoptStrays {
-            topic_id: id(it.topic.0),
-            name: it.name.clone(),
-            configs: encode_settings(&it.configs),
-        }),
+        Command::AdoptStrays(it) => Request::AdoptStrays(encode_adopt_strays(it)),
         Command::PurgeStrays { topic } => Request::PurgeStrays(proto::PurgeStrays { topic_id: id(topic.0) }),
         Command::CreateTopics(it) => Request::CreateTopics(proto::CreateTopics {
             topics: it.topics.iter().map(encode_new_topic).collect(),
@@ -71,6 +66,12 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
             topics: it.topics.iter().map(encode_topic_ref).collect(),
             validate_only: it.validate_only,
         }),
+        Command::RestoreTopic { topic, validate_only } => {
+            Request::RestoreTopic(proto::RestoreTopic { topic_id: id(topic.0), validate_only: *validate_only })
+        }
+        Command::PurgeTopics { topics } => {
+            Request::PurgeTopics(proto::PurgeTopics { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() })
+        }
         Command::CreatePartitions(it) => Request::CreatePartitions(proto::CreatePartitions {
             topics: it.topics.iter().map(encode_new_partitions).collect(),
             validate_only: it.validate_only,
@@ -102,12 +103,9 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
 pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedRecord> {
     Ok(match command.ok_or(MalformedRecord::UnknownKind)? {
         Request::AllocateNodeId(it) => Command::AllocateNodeId { directory: directory_id(&it.directory_id)? },
+        Request::DryRun(it) => Command::DryRun(Box::new(decode_command(it.command)?)),
         Request::Register(it) => Command::Register(decode_register(it)?),
-        Request::Unfence(it) => Command::Unfence(Unfence {
-            node: NodeId(it.node_id),
-            epoch: BrokerEpoch(it.broker_epoch),
-            applied: MetadataIndex(it.applied_index),
-        }),
+        Request::Unfence(it) => Command::Unfence(decode_unfence(it)),
         Request::ShutDown(it) => Command::ShutDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
         Request::Drain(it) => Command::Drain { node: NodeId(it.node_id), draining: it.draining },
         Request::Remove(it) => Command::Remove { node: NodeId(it.node_id) },
@@ -115,11 +113,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::ReportDiskSize(it) => {
             Command::ReportDiskSize { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), bytes: it.bytes }
         }
-        Request::ReportFullLogDirs(it) => Command::ReportFull(ReportFull {
-            node: NodeId(it.node_id),
-            epoch: BrokerEpoch(it.broker_epoch),
-            log_dirs: it.log_dirs,
-        }),
+        Request::ReportFullLogDirs(it) => Command::ReportFull(decode_report_full(it)),
         Request::ReportLogEnds(it) => {
             let log_ends = decode_log_ends(&it.topics)?.into();
             Command::ReportLogEnds { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_ends }
@@ -140,6 +134,12 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::DeleteTopics(it) => {
             let topics = it.topics.into_iter().map(decode_topic_ref).collect::<Result<_, _>>()?;
             Command::DeleteTopics(DeleteTopics { topics, validate_only: it.validate_only })
+        }
+        Request::RestoreTopic(it) => {
+            Command::RestoreTopic { topic: topic(&it.topic_id)?, validate_only: it.validate_only }
+        }
+        Request::PurgeTopics(it) => {
+            Command::PurgeTopics { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
         }
         Request::CreatePartitions(it) => {
             let topics = it.topics.into_iter().map(decode_new_partitions).collect();
@@ -277,6 +277,22 @@ fn encode_outcome(outcome: &Result<(), Rejection>) -> Option<proto::Rejection> {
 
 fn decode_outcome(error: Option<proto::Rejection>) -> Result<Result<(), Rejection>, MalformedRecord> {
     Ok(error.map(decode_rejection).transpose()?.map_or(Ok(()), Err))
+}
+
+fn encode_unfence(it: &Unfence) -> proto::Unfence {
+    proto::Unfence { node_id: it.node.0, broker_epoch: it.epoch.0, applied_index: it.applied.0 }
+}
+
+fn decode_unfence(it: proto::Unfence) -> Unfence {
+    Unfence { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), applied: MetadataIndex(it.applied_index) }
+}
+
+fn encode_adopt_strays(it: &AdoptStrays) -> proto::AdoptStrays {
+    proto::AdoptStrays { topic_id: id(it.topic.0), name: it.name.clone(), configs: encode_settings(&it.configs) }
+}
+
+fn decode_report_full(it: proto::ReportFullLogDirs) -> ReportFull {
+    ReportFull { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_dirs: it.log_dirs }
 }
 
 fn encode_report_full(it: &ReportFull) -> proto::ReportFullLogDirs {
@@ -495,6 +511,7 @@ fn decode_partition(it: proto::Partition) -> Partition {
         partition_epoch: PartitionEpoch(it.partition_epoch),
         recovery: decode_recovery(it.recovering),
         unclean_epoch: it.unclean_epoch.map(LeaderEpoch),
+        restored_epoch: None, // only leaders receive this reply, and they do not use the field
         flushed: ReplicaSet(it.flushed),
         adding: ReplicaSet(it.adding),
         removing: ReplicaSet(it.removing),

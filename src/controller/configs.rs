@@ -9,7 +9,8 @@ use crate::base::ids::{NodeId, TopicId};
 use crate::config::listener::Protocol;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
-    CLUSTER_DURABILITY, ConfigScope, Configs, DURABILITY, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION,
+    CLUSTER_DURABILITY, ConfigScope, Configs, DURABILITY, MIN_INSYNC_REPLICAS, TOPIC_DELETE_GRACE,
+    UNCLEAN_LEADER_ELECTION,
 };
 use crate::metadata::security::SecurityStage;
 use crate::metadata::topics::check_name;
@@ -195,6 +196,11 @@ fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&st
     if (ELECTION_KEYS.contains(&key) || means_fsync) && value.is_some() && matches!(scope, ConfigScope::Node(_)) {
         let reason = format!("{key} cannot be set per node: set it for the cluster or for a topic");
         return Err(RejectionCode::InvalidConfig.because(reason));
+    }
+    if key == TOPIC_DELETE_GRACE && value.is_some() && matches!(scope, ConfigScope::Node(_)) {
+        return Err(
+            RejectionCode::InvalidConfig.because(format!("{key} cannot be set per node: set it for the cluster"))
+        );
     }
     let Some(value) = value else {
         if key == MIN_INSYNC_REPLICAS && *scope == ConfigScope::Cluster {

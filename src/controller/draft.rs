@@ -94,7 +94,8 @@ impl<'a> Draft<'a> {
             bytes[8] = bytes[8] & 0x3f | 0x80;
             let id = TopicId(Uuid(bytes));
             // An id with a leading dash would be mistaken for a command-line option.
-            if !id.to_string().starts_with('-') && self.image.topics().get(id).is_none() {
+            let is_unused = self.image.topics().get(id).is_none() && self.image.restorable().get(id).is_none();
+            if !id.to_string().starts_with('-') && is_unused {
                 return id;
             }
         }
@@ -154,7 +155,7 @@ pub type ControllerLevel = (NodeId, Option<FeatureLevel>);
 /// All config values that are set on one resource, such as a topic or broker, by key.
 pub type ConfigValues<'a> = BTreeMap<&'a str, &'a str>;
 
-/// The defaults for new topics.
+/// The defaults for creating and deleting topics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Defaults {
     /// The default partition count (`num.partitions`).
@@ -163,4 +164,6 @@ pub struct Defaults {
     pub replication_factor: usize,
     /// Whether the default replication factor is lowered to the number of brokers. It is if the key is not set.
     pub is_factor_capped: bool,
+    /// How long a deleted topic can be restored, unless the cluster sets `dohle.topic.delete.grace.ms`.
+    pub delete_grace_ms: i64,
 }

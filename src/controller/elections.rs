@@ -19,7 +19,8 @@
 //! do not report log ends, so rule 4 picks the last known leader and rule 5 the first active replica.
 //!
 //! After a metadata recovery, rule 3 does not apply, and rules 4 and 5 wait for all brokers
-//! ([`resume_after_recovery`]).
+//! ([`resume_after_recovery`]). After a deleted topic is restored, rules 3 and 4 apply only to replicas that have
+//! reported a log, and rule 5 only on an operator's request ([`Elector::pick_after_restore`]).
 //!
 //! A replica is active if it is not offline and its node is registered and active. Replicas on nodes that have free
 //! disk space and are not draining are tried first. A leader that is full, draining or shutting down ranks below the
@@ -142,6 +143,10 @@ impl<'a> Elector<'a> {
         } else {
             old.elr.with(old.isr).without(new.isr).without(plan.lost)
         };
+        // A replica that has not reported its restored log may lack the files, and would lead with an empty log.
+        if partition.awaits_restore() && new.leader.is_some() {
+            new.elr = new.elr.and(self.with_log(index, partition));
+        }
         // Without `fsync`, only ELR members stay flushed: the ISR may commit further records that are only in memory.
         new.flushed = plan.flushed.and(if self.uses_fsync { new.isr.with(new.elr) } else { new.elr });
         if !clean {
@@ -178,7 +183,11 @@ impl<'a> Elector<'a> {
             clear_leader(new);
             return true;
         }
-        if let Some(slot) = self.pick(partition, new.elr, &usable).filter(|_| !partition.awaits_recovery()) {
+        let eligible = match partition.awaits_restore() {
+            true => self.pick_after_restore(index, partition, new.elr, &usable),
+            false => self.pick(partition, new.elr, &usable).filter(|_| !partition.awaits_recovery()),
+        };
+        if let Some(slot) = eligible {
             set_leader(partition, new, slot);
             new.isr = ReplicaSet::at(slot);
             return true;
@@ -205,6 +214,13 @@ impl<'a> Elector<'a> {
         let is_unclean_allowed = self.unclean || election == Election::Unclean;
         if partition.awaits_recovery() && election != Election::Unclean {
             return self.pick_after_recovery(index, partition, new, usable);
+        }
+        if partition.awaits_restore() && election != Election::Unclean {
+            // Rule 4. The last leader had all committed records, so its log must be among those that are compared.
+            let last_leader = new.last_known_leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
+            let has_last_log = !last_leader.and(self.with_log(index, partition)).is_empty();
+            let may_elect = new.elr.is_empty() && usable.active == partition.all() && has_last_log;
+            return self.pick_most_complete(index, partition, election, usable).filter(|_| may_elect);
         }
         let compares_logs = self.image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION
             && !Mutant::LastLeaderElected.is_enabled();
@@ -252,6 +268,28 @@ impl<'a> Elector<'a> {
         let may_elect =
             partition.members(if self.unclean { usable.active } else { trusted.and(usable.active) }).any(has_log);
         self.pick_most_complete(index, partition, Election::Keep, usable).filter(|_| is_ready && may_elect)
+    }
+
+    /// Picks the first leader of a restored partition from its ELR, once the active members have reported their logs.
+    /// Returns `None` if none of them has a log.
+    fn pick_after_restore(
+        &self,
+        index: PartitionIndex,
+        partition: &Partition,
+        elr: ReplicaSet,
+        usable: &Suitability,
+    ) -> Option<usize> {
+        let members = Suitability { active: usable.active.and(elr), ..*usable };
+        // As in a manual election, a broker with a full disk is not awaited.
+        let slot = self.pick_most_complete(index, partition, Election::Unclean, &members)?;
+        self.with_log(index, partition).contains(slot).then_some(slot)
+    }
+
+    /// Returns the replicas of a leaderless partition whose brokers have reported that they have its log.
+    fn with_log(&self, index: PartitionIndex, partition: &Partition) -> ReplicaSet {
+        let has_log =
+            |node: &NodeId| self.reported_end(*node, index, partition).is_some_and(|it| it != LogEnd::MISSING);
+        partition.set_of(partition.replicas.iter().copied().filter(has_log)).unwrap_or_default()
     }
 
     /// Returns the last epoch and end offset that a broker has reported for its replica of a leaderless partition.

@@ -37,6 +37,7 @@ mod security;
 mod users;
 
 mod configs;
+mod deleted_topics;
 mod features;
 mod partitions;
 mod placement;
@@ -55,6 +56,7 @@ mod tests;
 pub use acls::{CreateAcls, DeleteAcls};
 pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
+pub(crate) use deleted_topics::restored;
 pub use draft::{ConfigValues, ControllerLevel, Defaults, Env};
 pub use elections::{ElectLeaders, ElectionKind};
 pub(crate) use elections::{awaited_brokers, find_imbalanced};
@@ -84,6 +86,8 @@ use draft::Draft;
 /// A request to the controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
+    /// Decides another command and returns its reply, but produces no records.
+    DryRun(Box<Command>),
     /// Bootstraps the cluster. This must be the first command.
     CreateCluster(CreateCluster),
     /// Records a new active controller. This is the first command that a newly elected controller submits.
@@ -142,6 +146,17 @@ pub enum Command {
     },
     CreateTopics(CreateTopics),
     DeleteTopics(DeleteTopics),
+    /// Brings back a deleted topic that has not been purged.
+    RestoreTopic {
+        topic: TopicId,
+        validate_only: bool,
+    },
+    /// Ends the grace period of deleted topics, which allows brokers to delete their files.
+    PurgeTopics {
+        topics: Vec<TopicId>,
+    },
+    /// Purges the deleted topics whose grace period is over.
+    PurgeExpiredTopics,
     CreatePartitions(CreatePartitions),
     AlterPartitions(AlterPartitions),
     ElectLeaders(ElectLeaders),
@@ -215,6 +230,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
     }
     match command {
         Command::CreateCluster(_) => unreachable!("CreateCluster is handled above"),
+        Command::DryRun(command) => dispatch(draft, command).inspect(|_| draft.discard()),
         Command::Activate { node } => {
             bootstrap::activate(draft, *node);
             Ok(Reply::Done)
@@ -247,6 +263,14 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
+        Command::RestoreTopic { topic, validate_only } => {
+            deleted_topics::restore(draft, *topic, *validate_only).map(|()| Reply::Done)
+        }
+        Command::PurgeTopics { topics } => deleted_topics::purge(draft, topics).map(|()| Reply::Done),
+        Command::PurgeExpiredTopics => {
+            deleted_topics::purge_expired(draft);
+            Ok(Reply::Done)
+        }
         Command::CreatePartitions(request) => partitions::create(draft, request).map(Reply::ExpandedTopics),
         Command::AlterPartitions(request) => isr::alter(draft, request).map(Reply::AlteredPartitions),
         Command::ElectLeaders(request) => Ok(Reply::PartitionOutcomes(elections::elect(draft, request))),

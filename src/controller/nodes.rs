@@ -9,11 +9,11 @@
 
 use super::draft::Draft;
 use super::elections::{self, ChangePlan, Election, update_hosted};
-use super::{Rejection, RejectionCode, features};
+use super::{Rejection, RejectionCode, deleted_topics, features};
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, ProducerId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::{BootKind, Node, NodeState, Registration};
-use crate::metadata::partitions::ReplicaSet;
+use crate::metadata::partitions::{Partition, ReplicaSet};
 use crate::metadata::record::FeatureLevel;
 use std::collections::BTreeSet;
 
@@ -173,10 +173,13 @@ fn replace_incarnation(draft: &mut Draft<'_>, before: &Node, registration: &Regi
     // The controller does not know which replicas were in a missing directory, so it treats all of them as lost.
     let wiped = before.registration.directories.iter().any(|it| !registration.directories.contains(it));
     let crashed = registration.boot == BootKind::MachineCrash;
+    let has_lost = |partition: &Partition| {
+        wiped || is_outdated || crashed && !partition.only(node).is_subset_of(partition.state.flushed)
+    };
+    deleted_topics::on_restart(draft, node, wiped, has_lost);
     update_hosted(draft, node, |_, _, partition| {
         let replica = partition.only(node);
-        let lost = wiped || is_outdated || crashed && !replica.is_subset_of(partition.state.flushed);
-        let lost = if lost { replica } else { ReplicaSet::EMPTY };
+        let lost = if has_lost(partition) { replica } else { ReplicaSet::EMPTY };
         let isr = partition.state.isr.without(replica);
         let offline = partition.state.offline.without(replica);
         Some(ChangePlan { isr, lost, wiped, offline, ..ChangePlan::new(partition, Election::Keep) })

@@ -57,6 +57,10 @@ fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_fact
         let reason = "the partition is waiting for its first leader after a metadata recovery: see docs/recovery.md";
         return Err(RejectionCode::InvalidReplicaAssignment.because(reason));
     }
+    if partition.awaits_restore() {
+        let reason = "the partition is waiting for its first leader after a topic restore: see docs/topics.md";
+        return Err(RejectionCode::InvalidReplicaAssignment.because(reason));
+    }
     let original: Vec<NodeId> = partition.original_replicas().collect();
     let target = match &change.replicas {
         Some(replicas) => {

@@ -108,7 +108,7 @@ fn topic_exists(topic: &Topic) -> Rejection {
 /// Returns the nodes with logs of `topic` that the metadata does not list. Fails if none do, or the topic was deleted.
 fn find_holders(image: &Image, topic: TopicId) -> Result<Vec<(NodeId, &StrayTopic)>, Rejection> {
     let holders: Vec<_> = image.nodes().iter().filter_map(|node| Some((node.id, node.strays.get(&topic)?))).collect();
-    if holders.is_empty() || image.topics().was_deleted(topic) {
+    if holders.is_empty() || image.topics().was_deleted(topic) || image.restorable().get(topic).is_some() {
         return Err(RejectionCode::UnknownTopicId.because(format!("no node has a stray replica with topic id {topic}")));
     }
     Ok(holders)

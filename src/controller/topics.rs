@@ -5,7 +5,7 @@
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};
-use super::{Rejection, RejectionCode};
+use super::{Rejection, RejectionCode, deleted_topics};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::configs::ConfigScope;
@@ -171,6 +171,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, request: &DeleteTopics) -> Vec<Delet
     for target in &request.topics {
         results.push(delete_one(draft, target));
     }
+    deleted_topics::enforce_limits(draft);
     if request.validate_only {
         draft.discard();
     }
@@ -184,11 +185,11 @@ fn delete_one(draft: &mut Draft<'_>, target: &TopicNameOrId) -> DeletedTopic {
         TopicNameOrId::Id(id) => topics.get(*id),
     };
     let Some(topic) = found else { return unknown_topic(target) };
-    let (name, id) = (topic.name.to_string(), topic.id);
+    let (name, id, partition_count) = (topic.name.to_string(), topic.id, topic.partition_count());
     let outcome = if topic.is_internal() {
         Err(RejectionCode::InvalidTopic.because(format!("cannot delete internal topic {name}")))
     } else {
-        draft.record(MetadataRecord::TopicDeleted { topic: id });
+        deleted_topics::delete(draft, id, partition_count);
         Ok(())
     };
     DeletedTopic { name: Some(name), id: Some(id), outcome }

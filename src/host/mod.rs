@@ -27,7 +27,7 @@ pub(crate) use executor::control_runtime;
 pub(crate) use links::link_executable;
 pub(crate) use process::{
     absolute, arguments, cpu_count, environment, handle_sighup, hostname, is_interactive, is_running,
-    notify_supervisor, raise_open_files_limit, resident_bytes, stdin_lines, temp_dir, terminate, wait_for_stop_signal,
+    notify_supervisor, raise_open_files_limit, resident_bytes, temp_dir, terminate, wait_for_stop_signal,
     write_back_times,
 };
 pub use process::{cpu_time, id};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, IsTerminal};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -12,10 +12,6 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit, test_kill_process};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
-
-/// Maximum number of buffered lines from standard input.
-const MAX_STDIN_LINES: usize = 16;
 
 /// Returns the command-line arguments, starting with the program name.
 pub(crate) fn arguments() -> impl Iterator<Item = String> {
@@ -134,21 +130,6 @@ pub(crate) fn resident_bytes(pid: u32) -> io::Result<u64> {
 /// Returns the system's directory for temporary files.
 pub(crate) fn temp_dir() -> PathBuf {
     std::env::temp_dir()
-}
-
-/// Returns a channel of the lines on standard input. The reader thread may block until the program exits.
-pub(crate) fn stdin_lines() -> io::Result<mpsc::Receiver<String>> {
-    let (sender, lines) = mpsc::channel(MAX_STDIN_LINES);
-    let read = move || {
-        for line in io::stdin().lock().lines() {
-            let Ok(line) = line else { return };
-            if sender.blocking_send(line).is_err() {
-                return;
-            }
-        }
-    };
-    thread::Builder::new().name("typed-lines".to_owned()).spawn(read)?;
-    Ok(lines)
 }
 
 /// Waits for SIGTERM or SIGINT, and returns the name of the signal.

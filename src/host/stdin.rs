@@ -1,4 +1,4 @@
-//! Reads lines of arbitrary bytes from standard input, for the commands that turn them into records.
+//! Reads lines of arbitrary bytes from standard input without blocking the async runtime.
 
 use std::io::{self, BufRead, BufReader};
 use std::thread;

@@ -256,6 +256,9 @@ impl Log {
 
         let (active, dir) = self.active();
         let is_first = active.size() == 0;
+        if is_first {
+            active.create_index_files(dir)?;
+        }
         active.write(dir, batches, &options)?;
         self.dir_changes += u64::from(is_first);
         // Report a roll on the new segment's first successful write, because the append that rolled may have failed.

@@ -147,6 +147,13 @@ impl Segment {
         ((hash >> 1) as i64) % max_jitter
     }
 
+    /// Creates empty index files, because Kafka's tools expect them next to every segment that has records. Recovery
+    /// rescans an active segment whose indexes are empty, and `seal` fills them before the next segment is created.
+    pub(super) fn create_index_files(&self, dir: &SegmentDir) -> Result<(), LogError> {
+        dir.open(self.base, FileKind::TimeIndex, OpenMode::Create)?;
+        dir.open(self.base, FileKind::OffsetIndex, OpenMode::Create).map(drop)
+    }
+
     /// Appends either all batches or none. Reports a full disk as retriable only if the partial write was rolled back.
     pub(super) fn write(&mut self, dir: &SegmentDir, batches: &[Batch], options: &LogOptions) -> Result<(), LogError> {
         let file = self.open(dir)?;

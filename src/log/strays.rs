@@ -3,6 +3,8 @@
 //! Strays are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are unchanged. Extra files store
 //! the checkpointed offsets, the cached log end, and the cluster bootstrap that the replica belongs to.
 //!
+//! The replicas of a deleted topic are kept in the same way until the topic is restored or purged.
+//!
 //! Records that must be truncated after a metadata recovery are first copied to a new directory under `<log
 //! dir>/truncated/`. A stray also moves under `truncated/` if a later replica of the same partition is set aside.
 
@@ -20,6 +22,7 @@ const STRAY_DIR: &str = "stray";
 const TRUNCATED_DIR: &str = "truncated";
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 const OFFSETS_FILE: &str = "aside-offsets";
+const HIGH_WATERMARK_FILE: &str = "aside-high-watermark";
 const END_FILE: &str = "aside-end";
 const ORIGIN_FILE: &str = "aside-origin";
 
@@ -28,6 +31,7 @@ const ORIGIN_FILE: &str = "aside-origin";
 pub(crate) struct StrayOffsets {
     pub log_start: Offset,
     pub recovery_point: Offset,
+    pub high_watermark: Offset,
 }
 
 /// The cluster that a stray replica came from. Recorded when its log directory joins a different cluster.
@@ -58,8 +62,15 @@ impl LogDir {
         let source = self.partition_path(name, partition);
         let set_aside = || {
             let text = format!("{} {}", offsets.log_start, offsets.recovery_point);
+            // A clean shutdown claims that all records are flushed, but closes only the logs that are open.
+            sync_segments(&*self.disk, &source, offsets.recovery_point)?;
             // Remove files left from when this replica was last a stray. The writes below make the removal durable.
-            [END_FILE, ORIGIN_FILE].iter().for_each(|file| drop(self.disk.remove_file(&source.join(file))));
+            for file in [END_FILE, ORIGIN_FILE, HIGH_WATERMARK_FILE] {
+                drop(self.disk.remove_file(&source.join(file)));
+            }
+            if offsets.high_watermark > offsets.log_start {
+                self.disk.replace(&source.join(HIGH_WATERMARK_FILE), offsets.high_watermark.to_string().as_bytes())?;
+            }
             if let Some(StrayOrigin { bootstrap, high_watermark }) = origin {
                 self.disk.replace(&source.join(ORIGIN_FILE), format!("{bootstrap} {high_watermark}").as_bytes())?;
             }
@@ -135,9 +146,9 @@ impl LogDir {
 
     /// Lists the stray replicas of a topic.
     pub fn strays(&self, topic: TopicId) -> Result<Vec<PartitionDirEntry>, LogError> {
-        match self.stray_topics()?.contains(&topic) {
-            true => Self::new(self.disk.clone(), &self.stray_dir(topic)).partitions(),
-            false => Ok(Vec::new()),
+        match Self::new(self.disk.clone(), &self.stray_dir(topic)).partitions() {
+            Err(LogError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            result => result,
         }
     }
 
@@ -147,15 +158,32 @@ impl LogDir {
         self.disk.remove_dir(&path).map_err(LogError::io(path))
     }
 
+    /// Returns exactly the offsets that were saved when a replica was set aside. Missing ones are 0.
+    pub fn saved_offsets(&self, log: &Path) -> Result<StrayOffsets, LogError> {
+        let offsets = read_numbers(&*self.disk, &log.join(OFFSETS_FILE)).map_err(LogError::io(log))?;
+        let committed = read_numbers(&*self.disk, &log.join(HIGH_WATERMARK_FILE)).map_err(LogError::io(log))?;
+        let [log_start, recovery_point] = offsets.unwrap_or_default().map(Offset);
+        let [high_watermark] = committed.unwrap_or_default().map(Offset);
+        Ok(StrayOffsets { log_start, recovery_point, high_watermark: high_watermark.max(log_start) })
+    }
+
+    /// Returns the size in bytes of the segments of a log that is not open.
+    pub fn size_of(&self, log: &Path) -> Result<u64, LogError> {
+        let segments = list_segments(&*self.disk, log).map_err(LogError::io(log))?;
+        let sizes = segments.iter().map(|(_, path)| self.disk.open(path, OpenMode::Read)?.len());
+        sizes.sum::<io::Result<u64>>().map_err(LogError::io(log))
+    }
+
     /// Returns a stray replica's saved log start offset and recovery point, or derives them from its segment names.
+    /// The high watermark is that of the replica's original cluster, or else the log start offset.
     pub fn stray_offsets(&self, log: &Path) -> Result<StrayOffsets, LogError> {
-        let read =
-            || io::Result::Ok((read_numbers(&*self.disk, &log.join(OFFSETS_FILE))?, list_segments(&*self.disk, log)?));
-        let (saved, segments) = read().map_err(LogError::io(log))?;
-        let [log_start, recovery_point] = saved.unwrap_or_default().map(Offset);
+        let StrayOffsets { log_start, recovery_point, .. } = self.saved_offsets(log)?;
+        let segments = list_segments(&*self.disk, log).map_err(LogError::io(log))?;
         let base = |segment: Option<&(Offset, PathBuf)>| segment.map_or(Offset(0), |(base, _)| *base);
         let recovery_point = if recovery_point > Offset(0) { recovery_point } else { base(segments.last()) };
-        Ok(StrayOffsets { log_start: log_start.max(base(segments.first())), recovery_point })
+        let log_start = log_start.max(base(segments.first()));
+        let high_watermark = self.stray_origin(log)?.map_or(log_start, |it| it.high_watermark.max(log_start));
+        Ok(StrayOffsets { log_start, recovery_point, high_watermark })
     }
 
     /// Returns the cluster that a stray replica came from, or `None` if its log directory has not changed clusters.
@@ -219,6 +247,19 @@ fn read_numbers<const N: usize>(disk: &dyn Disk, path: &Path) -> io::Result<Opti
 fn list_segments(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
     let segment = |name: &Path| Some((Offset(name.to_str()?.strip_suffix(".log")?.parse().ok()?), log.join(name)));
     Ok(disk.list(log)?.iter().filter_map(|entry| segment(&entry.name)).collect())
+}
+
+/// Syncs the segments of a log that may have records at or above `recovery_point`.
+fn sync_segments(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<()> {
+    let segments = list_segments(disk, log)?;
+    let first = segments.iter().rposition(|(base, _)| *base <= recovery_point).unwrap_or(0);
+    for (_, path) in &segments[first..] {
+        let file = disk.open(path, OpenMode::Read)?;
+        if !file.is_empty()? {
+            file.sync_data()?;
+        }
+    }
+    Ok(())
 }
 
 fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {

@@ -6,6 +6,7 @@
 use super::acls::Acl;
 use super::codec::MetadataError;
 use super::configs::{self, ConfigScope};
+use super::deleted::{Deletion, RestorableTopic};
 use super::features::Feature;
 use super::image::{ActiveController, Cluster};
 use super::nodes::{Node, NodeState, Registration, node_id_digest};
@@ -40,6 +41,16 @@ impl Image {
         }
         self.applied = at;
         Ok(delta)
+    }
+
+    /// Applies records from the metadata history, which has no state hashes. On error, the image must be discarded.
+    pub(crate) fn apply_without_hash(
+        &mut self,
+        at: MetadataIndex,
+        records: &[MetadataRecord],
+    ) -> Result<(), MetadataError> {
+        self.applied = at;
+        records.iter().try_for_each(|record| self.apply_at(at, record))
     }
 
     /// Applies one record.
@@ -79,12 +90,7 @@ impl Image {
                 Ok(())
             }
             MetadataRecord::ControllerActivated { node, epoch, activation } => {
-                let before = self.cluster.controller;
-                let is_newest = before.is_none_or(|it| it.epoch < *epoch && it.activation < *activation);
-                require(is_newest, "a newer controller is already active")?;
-                let now = ActiveController { node: *node, epoch: *epoch, activation: *activation };
-                self.change_cluster(|it| it.controller = Some(now));
-                Ok(())
+                self.activate(ActiveController { node: *node, epoch: *epoch, activation: *activation })
             }
             MetadataRecord::NodeIdAllocated { node, directory } => self.allocate_node_id(*node, *directory),
             MetadataRecord::NodeRegistered { node, epoch, at, registration } => {
@@ -108,6 +114,10 @@ impl Image {
             MetadataRecord::NodeRemoved { node } => self.remove_node(*node),
             MetadataRecord::TopicCreated { topic, name } => self.create_topic(*topic, name),
             MetadataRecord::TopicDeleted { topic } => self.delete_topic(*topic),
+            MetadataRecord::TopicSoftDeleted { topic, deletion } => self.soft_delete_topic(*topic, *deletion),
+            MetadataRecord::DeletedPartitionsChanged { topic, changes } => self.change_deleted(*topic, changes),
+            MetadataRecord::TopicRestored { topic, changes } => self.restore_topic(*topic, changes),
+            MetadataRecord::TopicPurged { topic } => self.purge_topic(*topic),
             MetadataRecord::PartitionsCreated { topic, first, partitions } => {
                 self.create_partitions(*topic, *first, partitions)
             }
@@ -134,6 +144,13 @@ impl Image {
         self.hash.toggle(self.cluster.digest());
         change(&mut self.cluster);
         self.hash.toggle(self.cluster.digest());
+    }
+
+    fn activate(&mut self, now: ActiveController) -> Result<(), Violation> {
+        let is_newest = self.cluster.controller.is_none_or(|it| it.epoch < now.epoch && it.activation < now.activation);
+        require(is_newest, "a newer controller is already active")?;
+        self.change_cluster(|it| it.controller = Some(now));
+        Ok(())
     }
 
     fn allocate_node_id(&mut self, node: NodeId, directory: DirectoryId) -> Result<(), Violation> {
@@ -216,7 +233,7 @@ impl Image {
     }
 
     fn create_topic(&mut self, id: TopicId, name: &str) -> Result<(), Violation> {
-        require(self.topics.get(id).is_none(), "the topic id is already in use")?;
+        require(self.topics.get(id).is_none() && self.restorable.get(id).is_none(), "the topic id is already in use")?;
         require(self.topics.find_colliding(name).is_none(), "the topic name is already in use")?;
         let topic = Topic::new(id, name);
         self.hash.toggle(topic.digest());
@@ -225,17 +242,74 @@ impl Image {
     }
 
     fn delete_topic(&mut self, id: TopicId) -> Result<(), Violation> {
+        self.remove_topic(id)?;
+        if self.cluster.feature_level >= FeatureLevel::DATA_PROTECTION { self.add_tombstone(id) } else { Ok(()) }
+    }
+
+    fn remove_topic(&mut self, id: TopicId) -> Result<Arc<Topic>, Violation> {
         let topic = self.topics.remove(id).ok_or("no such topic")?;
         self.hash.toggle(topic.digest());
         for (index, partition) in topic.partitions() {
             self.hash.toggle(partition_digest(id, index, partition));
         }
         self.remove_configs(&ConfigScope::Topic(id));
-        if self.cluster.feature_level >= FeatureLevel::DATA_PROTECTION { self.add_tombstone(id) } else { Ok(()) }
+        Ok(topic)
+    }
+
+    fn soft_delete_topic(&mut self, id: TopicId, deletion: Deletion) -> Result<(), Violation> {
+        let entries = self.configs.entries(&ConfigScope::Topic(id));
+        let configs = Arc::new(entries.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
+        let topic = self.remove_topic(id)?;
+        self.put_restorable(RestorableTopic { topic, configs, deletion });
+        Ok(())
+    }
+
+    fn put_restorable(&mut self, deleted: RestorableTopic) {
+        deleted.toggle(&mut self.hash);
+        self.restorable.0.insert(deleted.topic.id, deleted);
+    }
+
+    fn take_restorable(&mut self, id: TopicId) -> Result<RestorableTopic, Violation> {
+        let deleted = self.restorable.0.remove(&id).ok_or("no such deleted topic")?;
+        deleted.toggle(&mut self.hash);
+        Ok(deleted)
+    }
+
+    fn change_deleted(&mut self, id: TopicId, changes: &[PartitionChange]) -> Result<(), Violation> {
+        let mut deleted = self.take_restorable(id)?;
+        for PartitionChange { partition: index, state } in changes {
+            let partition = Arc::make_mut(&mut deleted.topic).partition_mut(*index).ok_or("no such partition")?;
+            let old = std::mem::replace(&mut partition.state, *state);
+            require(
+                state.partition_epoch == old.partition_epoch.next(),
+                "the partition epoch did not increase by one",
+            )?;
+            require(state.leader_epoch >= old.leader_epoch, "unexpected leader epoch")?;
+            require(state.leader.is_none(), "a partition of a deleted topic cannot get a leader")?;
+            validate_partition(partition)?;
+        }
+        self.put_restorable(deleted);
+        Ok(())
+    }
+
+    fn restore_topic(&mut self, id: TopicId, changes: &[PartitionChange]) -> Result<(), Violation> {
+        self.change_deleted(id, changes)?;
+        let RestorableTopic { topic, configs, .. } = self.take_restorable(id)?;
+        require(changes.len() == topic.partition_count(), "a restore must set the state of every partition")?;
+        self.create_topic(id, &topic.name)?;
+        let partitions: Vec<Partition> = topic.partitions().map(|(_, partition)| partition.clone()).collect();
+        self.create_partitions(id, PartitionIndex(0), &partitions)?;
+        configs.iter().try_for_each(|(key, value)| self.set_config(&ConfigScope::Topic(id), key, Some(value)))
+    }
+
+    fn purge_topic(&mut self, id: TopicId) -> Result<(), Violation> {
+        self.take_restorable(id)?;
+        self.add_tombstone(id)
     }
 
     fn add_tombstone(&mut self, id: TopicId) -> Result<(), Violation> {
         require(self.topics.get(id).is_none(), "cannot add a tombstone for an existing topic")?;
+        require(self.restorable.get(id).is_none(), "cannot add a tombstone for a topic that can be restored")?;
         if !self.topics.was_deleted(id) {
             let evicted = self.topics.add_tombstone(id);
             evicted.into_iter().chain([id]).for_each(|id| self.hash.toggle(tombstone_digest(id)));

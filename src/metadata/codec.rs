@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::configs::ConfigScope;
+use super::deleted::Deletion;
 use super::features::Feature;
 use super::nodes::{BootKind, BrokerEndpoint, LogEnds, Registration, StrayTopic, Strays};
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
@@ -22,6 +23,7 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId,
     Offset, PartitionIndex, ProducerId, TopicId, Uuid,
 };
+use crate::base::limits::MAX_ORIGIN_FIELD_BYTES;
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use crate::rpc::metadata as proto;
@@ -106,18 +108,22 @@ pub fn decode(at: MetadataIndex, bytes: Bytes) -> Result<MetadataBatch, Metadata
 }
 
 pub(crate) fn encode_origin(origin: &RecordOrigin) -> proto::Origin {
+    let truncate = |text: &str| text[..text.floor_char_boundary(MAX_ORIGIN_FIELD_BYTES)].to_owned();
     proto::Origin {
         principal: origin.principal.clone(),
         api: origin.api.clone(),
-        client_id: origin.client_id.clone(),
+        client_id: truncate(&origin.client_id),
+        address: truncate(&origin.address),
+        reason: truncate(&origin.reason),
         records: origin.record_count,
         acl_version: origin.acl_version.map(|version| version.0),
     }
 }
 
 pub(crate) fn decode_origin(origin: proto::Origin) -> RecordOrigin {
-    let proto::Origin { principal, api, client_id, records, acl_version } = origin;
-    RecordOrigin { principal, api, client_id, record_count: records, acl_version: acl_version.map(AclVersion) }
+    let proto::Origin { principal, api, client_id, address, reason, records, acl_version } = origin;
+    let acl_version = acl_version.map(AclVersion);
+    RecordOrigin { principal, api, client_id, address, reason, record_count: records, acl_version }
 }
 
 /// Encodes one chunk of a snapshot's records, for storage or transfer.
@@ -142,6 +148,7 @@ fn decode_records(
 
 fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
     use MetadataRecord::*;
+    let changed = |topic: TopicId, changes| columns::encode_changed(id(topic.0), changes);
     let kind = match record {
         ClusterCreated { cluster } => {
             Kind::ClusterBootstrapped(proto::ClusterBootstrapped { cluster_id: id(cluster.0) })
@@ -150,10 +157,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         FeatureSet { feature, level } => {
             Kind::FeatureSet(proto::FeatureSet { feature: (*feature).to_owned(), level: (*level).into() })
         }
-        ControllerActivated { node, epoch, activation } => {
-            let (node_id, controller_epoch, activation_count) = (node.0, epoch.0, activation.0);
-            Kind::ControllerActivated(proto::ControllerActivated { node_id, controller_epoch, activation_count })
-        }
+        ControllerActivated { node, epoch, activation } => encode_activation(*node, *epoch, *activation),
         NodeIdAllocated { node, directory } => {
             Kind::NodeIdAllocated(proto::NodeIdAllocated { node_id: node.0, directory_id: id(directory.0) })
         }
@@ -171,10 +175,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         NodeDraining { node, draining } => {
             Kind::NodeDraining(proto::NodeDraining { node_id: node.0, draining: *draining })
         }
-        NodeFull { node, epoch, log_dirs } => {
-            let (node_id, broker_epoch, log_dirs) = (node.0, epoch.0, log_dirs.clone());
-            Kind::NodeLogDirsFull(proto::NodeLogDirsFull { node_id, broker_epoch, log_dirs })
-        }
+        NodeFull { node, epoch, log_dirs } => encode_full_dirs(*node, *epoch, log_dirs),
         NodeDiskSize { node, bytes } => Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes }),
         NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
         NodeLogEnds { node, log_ends } => Kind::NodeLogEnds(node_logs(*node, encode_log_ends(log_ends))),
@@ -184,10 +185,14 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
             Kind::TopicCreated(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
         }
         TopicDeleted { topic } => Kind::TopicDeleted(proto::TopicDeleted { topic_id: id(topic.0) }),
+        TopicSoftDeleted { topic, deletion } => Kind::TopicSoftDeleted(encode_deletion(*topic, *deletion)),
+        DeletedPartitionsChanged { topic, changes } => Kind::DeletedPartitionsChanged(changed(*topic, changes)),
+        TopicRestored { topic, changes } => Kind::TopicRestored(changed(*topic, changes)),
+        TopicPurged { topic } => Kind::TopicPurged(proto::TopicDeleted { topic_id: id(topic.0) }),
         PartitionsCreated { topic, first, partitions } => {
             Kind::PartitionsCreated(columns::encode_created(id(topic.0), *first, partitions))
         }
-        PartitionsChanged { topic, changes } => Kind::PartitionsChanged(columns::encode_changed(id(topic.0), changes)),
+        PartitionsChanged { topic, changes } => Kind::PartitionsChanged(changed(*topic, changes)),
         PartitionsReassigned { topic, partitions } => {
             Kind::PartitionsReassigned(columns::encode_reassigned(id(topic.0), partitions))
         }
@@ -211,6 +216,25 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
     proto::MetadataRecord { metadata_record: Some(kind) }
 }
 
+fn encode_activation(node: NodeId, epoch: ControllerEpoch, activation: Activation) -> Kind {
+    let (node_id, controller_epoch, activation_count) = (node.0, epoch.0, activation.0);
+    Kind::ControllerActivated(proto::ControllerActivated { node_id, controller_epoch, activation_count })
+}
+
+fn encode_full_dirs(node: NodeId, epoch: BrokerEpoch, log_dirs: &[String]) -> Kind {
+    let (node_id, broker_epoch, log_dirs) = (node.0, epoch.0, log_dirs.to_vec());
+    Kind::NodeLogDirsFull(proto::NodeLogDirsFull { node_id, broker_epoch, log_dirs })
+}
+
+fn encode_deletion(topic: TopicId, deletion: Deletion) -> proto::TopicSoftDeleted {
+    let Deletion { sequence, deleted_at, expires_at } = deletion;
+    proto::TopicSoftDeleted { topic_id: id(topic.0), sequence, deleted_ms: deleted_at.0, expires_ms: expires_at.0 }
+}
+
+fn decode_deletion(it: &proto::TopicSoftDeleted) -> Deletion {
+    Deletion { sequence: it.sequence, deleted_at: WallMillis(it.deleted_ms), expires_at: WallMillis(it.expires_ms) }
+}
+
 fn node_logs(node: NodeId, topics: Vec<proto::TopicLogs>) -> proto::NodeLogs {
     proto::NodeLogs { node_id: node.0, topics }
 }
@@ -219,15 +243,19 @@ fn encode_tombstones(topics: &[TopicId]) -> proto::TopicTombstones {
     proto::TopicTombstones { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() }
 }
 
+fn decode_feature(it: &proto::FeatureSet) -> Result<MetadataRecord, MalformedRecord> {
+    Ok(MetadataRecord::FeatureSet {
+        feature: Feature::named(&it.feature).ok_or(MalformedRecord::UnknownValue("feature"))?.name,
+        level: it.level.try_into().map_err(|_| MalformedRecord::OutOfRange("level"))?,
+    })
+}
+
 fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, MalformedRecord> {
     use MetadataRecord::*;
     Ok(match record.metadata_record.ok_or(MalformedRecord::UnknownKind)? {
         Kind::ClusterBootstrapped(it) => ClusterCreated { cluster: ClusterId(uuid(&it.cluster_id, "cluster_id")?) },
         Kind::FeatureLevelSet(it) => FeatureLevelSet { level: FeatureLevel(it.level) },
-        Kind::FeatureSet(it) => FeatureSet {
-            feature: Feature::named(&it.feature).ok_or(MalformedRecord::UnknownValue("feature"))?.name,
-            level: it.level.try_into().map_err(|_| MalformedRecord::OutOfRange("level"))?,
-        },
+        Kind::FeatureSet(it) => decode_feature(&it)?,
         Kind::ControllerActivated(it) => {
             let (node, epoch) = (NodeId(it.node_id), ControllerEpoch(it.controller_epoch));
             ControllerActivated { node, epoch, activation: Activation(it.activation_count) }
@@ -262,6 +290,12 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::NodeRemoved(it) => NodeRemoved { node: NodeId(it.node_id) },
         Kind::TopicCreated(it) => TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
         Kind::TopicDeleted(it) => TopicDeleted { topic: topic(&it.topic_id)? },
+        Kind::TopicSoftDeleted(it) => TopicSoftDeleted { topic: topic(&it.topic_id)?, deletion: decode_deletion(&it) },
+        Kind::DeletedPartitionsChanged(it) => {
+            DeletedPartitionsChanged { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? }
+        }
+        Kind::TopicRestored(it) => TopicRestored { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? },
+        Kind::TopicPurged(it) => TopicPurged { topic: topic(&it.topic_id)? },
         Kind::PartitionsCreated(it) => {
             let (topic, first) = (topic(&it.topic_id)?, PartitionIndex(it.first_partition));
             PartitionsCreated { topic, first, partitions: columns::decode_created(it)? }

@@ -21,6 +21,9 @@ pub(crate) const CLUSTER_DURABILITY: &str = "dohle.durability";
 /// The durability value that requires records to be flushed before they are committed.
 pub(crate) const FSYNC: &str = "fsync";
 
+/// The key for how long a deleted topic can be restored.
+pub(crate) const TOPIC_DELETE_GRACE: &str = "dohle.topic.delete.grace.ms";
+
 /// The key for the number of voters in the controller quorum.
 pub(crate) const QUORUM_VOTERS: &str = "dohle.quorum.voters";
 /// The key that controls whether a node votes in the controller quorum: always, never, or only when needed.

@@ -24,7 +24,8 @@ pub struct Delta {
 /// The changes to one topic.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TopicDelta {
-    /// Whether the topic was deleted. If so, look it up in the older of the two metadata images.
+    /// Whether the topic was deleted. If so, look it up in the older of the two metadata images. The newer image
+    /// has it too if the same batch restored it.
     pub deleted: bool,
     /// The partitions that were created or changed.
     pub partitions: BTreeSet<PartitionIndex>,
@@ -57,6 +58,13 @@ impl Delta {
         delta
     }
 
+    /// Returns what the records change.
+    pub(crate) fn of(records: &[MetadataRecord]) -> Self {
+        let mut delta = Self::default();
+        records.iter().for_each(|record| delta.add(record));
+        delta
+    }
+
     pub(super) fn add(&mut self, record: &MetadataRecord) {
         match record {
             MetadataRecord::ClusterCreated { .. }
@@ -65,6 +73,8 @@ impl Delta {
             | MetadataRecord::ControllerActivated { .. }
             | MetadataRecord::SecurityStageSet { .. }
             | MetadataRecord::TopicTombstones { .. }
+            | MetadataRecord::DeletedPartitionsChanged { .. }
+            | MetadataRecord::TopicPurged { .. }
             | MetadataRecord::ProducerIdsAllocated { .. } => self.cluster = true,
             MetadataRecord::NodeIdAllocated { node, .. }
             | MetadataRecord::NodeRegistered { node, .. }
@@ -82,12 +92,14 @@ impl Delta {
             MetadataRecord::TopicCreated { topic, .. } => {
                 self.topics.entry(*topic).or_default();
             }
-            MetadataRecord::TopicDeleted { topic } => self.topics.entry(*topic).or_default().deleted = true,
+            MetadataRecord::TopicDeleted { topic } | MetadataRecord::TopicSoftDeleted { topic, .. } => {
+                self.topics.entry(*topic).or_default().deleted = true;
+            }
             MetadataRecord::PartitionsCreated { topic, first, partitions } => {
                 let new = (first.0..).map(PartitionIndex).take(partitions.len());
                 self.topics.entry(*topic).or_default().partitions.extend(new);
             }
-            MetadataRecord::PartitionsChanged { topic, changes } => {
+            MetadataRecord::PartitionsChanged { topic, changes } | MetadataRecord::TopicRestored { topic, changes } => {
                 let changed = changes.iter().map(|change| change.partition);
                 self.topics.entry(*topic).or_default().partitions.extend(changed);
             }

@@ -46,6 +46,7 @@ pub(super) enum DigestKind {
     Credential = 9,
     Quota = 10,
     SecurityStage = 11,
+    Deletion = 12,
 }
 
 /// The hash of one metadata entry, built up field by field.

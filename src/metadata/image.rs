@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::StateHash;
 use super::acls::Acls;
 use super::configs::Configs;
+use super::deleted::RestorableTopics;
 use super::features::Features;
 use super::hash::{Digest, DigestKind};
 use super::nodes::Nodes;
@@ -25,6 +26,7 @@ pub struct Image {
     pub(super) cluster: Cluster,
     pub(super) nodes: Nodes,
     pub(super) topics: Topics,
+    pub(super) restorable: RestorableTopics,
     pub(super) configs: Configs,
     pub(super) acls: Arc<Acls>,
     pub(super) users: Arc<Users>,
@@ -47,6 +49,11 @@ impl Image {
 
     pub fn topics(&self) -> &Topics {
         &self.topics
+    }
+
+    /// Returns the deleted topics that can still be restored.
+    pub fn restorable(&self) -> &RestorableTopics {
+        &self.restorable
     }
 
     pub fn configs(&self) -> &Configs {

@@ -22,6 +22,7 @@ pub mod record;
 
 pub mod acls;
 pub mod configs;
+pub mod deleted;
 pub mod features;
 pub mod image;
 pub mod nodes;

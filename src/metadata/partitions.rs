@@ -37,6 +37,8 @@ pub struct PartitionState {
     /// The latest leader epoch that began with an unclean election. It is never cleared: a replica that missed the
     /// election can return at any time, and must then truncate the records that the elected leader lacked.
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// The leader epoch in which the topic was last restored after a deletion. That epoch has no leader.
+    pub restored_epoch: Option<LeaderEpoch>,
     /// The replicas in the ISR or ELR that have flushed all committed records, as reported by the leader. They keep
     /// those records even if their machine crashes. `durability=fsync` alone does not guarantee this, because records
     /// committed before it was set may still be only in memory.
@@ -114,6 +116,11 @@ impl Partition {
     /// Only a metadata recovery leaves an unclean epoch without a leader: an unclean election always sets one.
     pub(crate) fn awaits_recovery(&self) -> bool {
         self.state.leader.is_none() && self.state.unclean_epoch == Some(self.state.leader_epoch)
+    }
+
+    /// Returns whether the partition is still waiting for its first leader after its deleted topic was restored.
+    pub fn awaits_restore(&self) -> bool {
+        self.state.restored_epoch == Some(self.state.leader_epoch)
     }
 
     pub fn is_reassigning(&self) -> bool {

@@ -6,6 +6,7 @@
 use super::StateHash;
 use super::acls::Acl;
 use super::configs::ConfigScope;
+use super::deleted::Deletion;
 use super::nodes::{LogEnds, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
@@ -46,6 +47,12 @@ pub enum MetadataRecord {
     PartitionsChanged { topic: TopicId, changes: Vec<PartitionChange> },
     PartitionsReassigned { topic: TopicId, partitions: Vec<(PartitionIndex, Partition)> },
 
+    // `deleted.rs` describes these records. `TopicRestored` has the new state of every partition of the topic.
+    TopicSoftDeleted { topic: TopicId, deletion: Deletion },
+    DeletedPartitionsChanged { topic: TopicId, changes: Vec<PartitionChange> },
+    TopicRestored { topic: TopicId, changes: Vec<PartitionChange> },
+    TopicPurged { topic: TopicId },
+
     ConfigSet { scope: ConfigScope, key: String, value: String },
     ConfigUnset { scope: ConfigScope, key: String },
 
@@ -72,6 +79,10 @@ impl MetadataRecord {
             | Self::CredentialChanged { .. }
             | Self::QuotaChanged { .. }
             | Self::SecurityStageSet { .. } => Some(FeatureLevel::SECURITY),
+            Self::TopicSoftDeleted { .. }
+            | Self::DeletedPartitionsChanged { .. }
+            | Self::TopicRestored { .. }
+            | Self::TopicPurged { .. } => Some(FeatureLevel::TOPIC_RESTORE),
             Self::ClusterCreated { .. }
             | Self::FeatureLevelSet { .. }
             | Self::FeatureSet { .. }
@@ -130,6 +141,10 @@ pub struct RecordOrigin {
     pub principal: String,
     pub api: String,
     pub client_id: String,
+    /// The client's IP address. Empty if a node issued the command by itself, or if an older release handled it.
+    pub address: String,
+    /// Why a node issued the command by itself, such as the evidence that a broker has failed. Empty for clients.
+    pub reason: String,
     pub record_count: u32,
     /// The ACLs with which a node authorized the request, or `None` if the request does not depend on ACLs. The
     /// controller rejects the command if they are no longer current.
@@ -153,9 +168,11 @@ impl FeatureLevel {
     pub(crate) const DATA_PROTECTION: Self = Self(3);
     /// The level that adds ACLs, users, client quotas and the security stage.
     pub const SECURITY: Self = Self(4);
+    /// The level at which a deleted topic can be restored during a grace period.
+    pub const TOPIC_RESTORE: Self = Self(5);
 
     /// The highest level that this release supports.
-    pub const MAX: Self = Self::SECURITY;
+    pub const MAX: Self = Self::TOPIC_RESTORE;
 
     /// Returns the highest feature level that this node advertises: `MAX`, capped by `dohle.feature.level.max`.
     pub(crate) fn max_supported(settings: &ResolvedConfig) -> Self {

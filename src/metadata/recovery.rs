@@ -28,6 +28,8 @@ pub(crate) fn highest_leader_epoch(image: &Image) -> LeaderEpoch {
 pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: RecoveryId, lost: &[NodeId]) -> Image {
     let steps = u64::try_from(next.epoch().0 - previous.epoch().0).expect("the recovery epoch must increase");
     let jump = steps * COUNTER_STRIDE;
+    // The lost metadata may have restored a deleted topic, so its expiry must not delete files. They become strays.
+    let image = &Image { restorable: Default::default(), ..image.clone() };
     let kept = snapshot::records(image).filter_map(|mut record| {
         match &mut record {
             MetadataRecord::NodeUnfenced { .. } | MetadataRecord::NodeShuttingDown { .. } => return None,

@@ -4,6 +4,7 @@
 //! than it declares is rejected.
 
 use super::codec::MetadataError;
+use super::deleted::RestorableTopic;
 use super::nodes::{Node, NodeState};
 use super::quotas::QuotaValue;
 use super::record::MetadataRecord;
@@ -21,6 +22,8 @@ pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         .chain(image.nodes().ids().map(|(node, directory)| MetadataRecord::NodeIdAllocated { node, directory }))
         .chain(image.nodes().iter().flat_map(node_records))
         .chain(removed.flat_map(|it| node_records(it).chain([MetadataRecord::NodeRemoved { node: it.id }])))
+        // Deleted topics come first, because an existing topic may have the same name.
+        .chain(image.restorable().iter().flat_map(restorable_records))
         .chain(image.topics().iter().flat_map(topic_records))
         .chain(tombstone_record(image))
         .chain(image.configs().scopes().flat_map(|scope| config_records(image, scope)))
@@ -86,6 +89,16 @@ fn topic_records(it: &Topic) -> impl Iterator<Item = MetadataRecord> + '_ {
         let partitions = partitions.by_ref().take(PARTITIONS_PER_RECORD).map(|(_, partition)| partition.clone());
         Some(MetadataRecord::PartitionsCreated { topic, first, partitions: partitions.collect() })
     }))
+}
+
+fn restorable_records(it: &RestorableTopic) -> impl Iterator<Item = MetadataRecord> + '_ {
+    let topic = it.topic.id;
+    let configs = it.configs.iter().map(move |(key, value)| MetadataRecord::ConfigSet {
+        scope: ConfigScope::Topic(topic),
+        key: key.clone(),
+        value: value.clone(),
+    });
+    topic_records(&it.topic).chain(configs).chain([MetadataRecord::TopicSoftDeleted { topic, deletion: it.deletion }])
 }
 
 fn tombstone_record(image: &Image) -> Option<MetadataRecord> {

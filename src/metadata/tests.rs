@@ -173,6 +173,8 @@ fn batch(image: &Image, records: Vec<MetadataRecord>) -> MetadataBatch {
         principal: "User:ada".into(),
         api: "CreateTopics".into(),
         client_id: "cli".into(),
+        address: "10.0.0.7".into(),
+        reason: "a test".into(),
         record_count: 3,
         acl_version: Some(AclVersion(0)),
     };

@@ -105,6 +105,7 @@ pub(super) fn partition_digest(topic: TopicId, index: PartitionIndex, partition:
     // Hash the fields below only when set, so that metadata logs that predate these fields keep their hashes.
     let digest = if state.offline.is_empty() { digest } else { digest.word(u64::from(state.offline.0)) };
     let digest = state.unclean_epoch.map_or(digest, |epoch| digest.pair(1, epoch.0 as u32));
+    let digest = state.restored_epoch.map_or(digest, |epoch| digest.pair(4, epoch.0 as u32));
     let digest = if state.flushed.is_empty() { digest } else { digest.pair(2, state.flushed.0) };
     if partition.is_reassigning() { digest.word(3).pair(state.adding.0, state.removing.0) } else { digest }
 }

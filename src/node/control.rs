@@ -296,8 +296,9 @@ impl Startup<'_> {
         let moves = Box::pin(follow_controllers(self.world.clone(), services.bootstrap.clone(), quorum.clone()));
         let watchers =
             [executor.spawn_essential("node.health", health), executor.spawn_essential("node.controllers", moves)];
-        let _housekeeping = spawn_maintenance(self.world, &controller, &self.config.settings);
-        let plane = ControlPlane { quorum, controller, _housekeeping, _tasks: tasks, _watchers: watchers };
+        let mut periodic = spawn_maintenance(self.world, &controller, &self.config.settings);
+        periodic.push(controller.start_history(self.world, &self.config.data_dir, &self.config.settings));
+        let plane = ControlPlane { quorum, controller, _housekeeping: periodic, _tasks: tasks, _watchers: watchers };
         self.wait_for_leader(identity, services, &plane).await?;
         Ok(plane)
     }
@@ -370,6 +371,7 @@ impl Startup<'_> {
                 partitions: count(key!("num.partitions")),
                 replication_factor: count(key!("default.replication.factor")),
                 is_factor_capped: *settings.origin::<i64>(key!("default.replication.factor")) == Origin::Default,
+                delete_grace_ms: settings.number(key!("dohle.topic.delete.grace.ms")),
             },
             settings: settings.clone(),
         }

@@ -1,6 +1,7 @@
 //! The public interface of a controller: submitting commands, the metadata feed, and broker sessions.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,6 +11,7 @@ use tonic::Status;
 
 use super::active::decision_loop::{CommittedReply, ControllerConfig, DecisionError, DecisionLoop, PendingCommand};
 use super::feed::FeedSubscriber;
+use super::history::HistoryStore;
 use super::image::ImageReceiver;
 use super::liveness::probes::{SuspectProber, SuspectsReceiver};
 use super::liveness::sessions::{Session, SessionEvent, SessionId, SessionMonitor};
@@ -20,10 +22,12 @@ use super::raft::counters::RaftCounts;
 use super::raft::handle::{LeaderTerm, Quorum};
 use super::raft::log::RaftLog;
 use super::raft::types::{Member, RaftId};
+use super::set_once::SetOnce;
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::limits::{MAX_QUEUED_COMMANDS, MAX_QUEUED_SESSION_EVENTS, MAX_VOTER_SILENCE};
+use crate::config::ResolvedConfig;
 use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::metadata::Image;
@@ -42,6 +46,7 @@ pub struct Controller {
     suspects: SuspectsReceiver,
     reconciler: VoterReconciler,
     failovers: FailoverStats,
+    history: SetOnce<HistoryStore>,
     next_stream_id: Arc<AtomicU64>,
 }
 
@@ -77,6 +82,7 @@ impl Controller {
             suspects,
             reconciler: reconciler.clone(),
             failovers: FailoverStats::default(),
+            history: SetOnce::default(),
             next_stream_id: Arc::default(),
         };
         let contacts = LastContacts::default();
@@ -110,6 +116,18 @@ impl Controller {
             _active: world.executor.spawn_essential("controller.active", Box::pin(active.run())),
         };
         (controller, tasks)
+    }
+
+    /// Starts recording the metadata history under `data_dir`. Dropping the task stops the recording.
+    pub(crate) fn start_history(&self, world: &World, data_dir: &Path, settings: &ResolvedConfig) -> Task {
+        let source = (self.quorum.clone(), self.log.clone(), self.image.clone());
+        let (store, task) = HistoryStore::start(world, (data_dir, settings), source);
+        self.history.set(store);
+        task
+    }
+
+    pub(crate) fn history(&self) -> Result<&HistoryStore, Status> {
+        self.history.get()
     }
 
     pub(crate) fn cluster(&self) -> ClusterIdentity {

@@ -16,6 +16,7 @@
 mod active;
 mod bootstrap;
 mod feed;
+mod history;
 mod image;
 mod liveness;
 mod membership;
@@ -33,6 +34,8 @@ pub(crate) use bootstrap::join::{allocate_node_id, follow_controllers, request_j
 pub use bootstrap::recovery::{Backup, StoredMetadata};
 pub(crate) use bootstrap::recovery::{create_store, find_recovery};
 pub use controller::{Controller, ControllerTasks};
+pub(crate) use history::HistoryStore;
+pub use history::{Change, SegmentDecoder, Step};
 pub use image::{ImageReceiver, ImageState};
 pub use membership::raft_members::VoterSets;
 pub(crate) use raft::counters::RaftCounts;

@@ -392,6 +392,12 @@ impl Leader {
         Ok(self.high_watermark)
     }
 
+    /// Returns the log end, the start of this leader epoch, and the log ends that followers have reported in it.
+    pub fn progress(&self) -> (Offset, Offset, Vec<(NodeId, Offset)>) {
+        let ends = self.followers.iter().filter_map(|follower| Some((follower.id, follower.offsets()?.end)));
+        (self.log.end, self.epoch_start, ends.collect())
+    }
+
     /// Returns the low watermark for DeleteRecords: the lowest log start among the leader and its live followers.
     pub fn low_watermark(&self) -> Offset {
         let live = self.followers.iter().filter(|follower| follower.is_live()).filter_map(RemoteReplica::offsets);

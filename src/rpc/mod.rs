@@ -3,6 +3,7 @@
 //! The fields are documented in the `.proto` files.
 #![allow(unused_qualifications, clippy::large_enum_variant, clippy::too_many_lines, reason = "generated code")]
 
+pub(crate) mod sentences;
 pub mod words;
 
 /// Mirrors the protobuf package hierarchy, because the generated code refers to other packages by relative path.

@@ -2,6 +2,7 @@
 
 use serde::Serializer;
 
+use super::admin::ChangeOrigin;
 use super::admin::{Change, NodeState};
 
 pub fn node_state(number: i32) -> String {
@@ -12,6 +13,24 @@ pub fn node_state(number: i32) -> String {
 pub fn change(number: i32) -> String {
     let change = Change::try_from(number).unwrap_or_default();
     short_name(change.as_str_name(), "CHANGE_")
+}
+
+/// Names the client that made a change, or returns `None` if the controller made it by itself.
+pub fn origin(origin: &ChangeOrigin) -> Option<String> {
+    let ChangeOrigin { principal, api, client_id, address, is_hidden, .. } = origin;
+    if principal.is_empty() && !is_hidden {
+        return None;
+    }
+    let mut text = if *is_hidden { "another user".to_owned() } else { principal.clone() };
+    if !address.is_empty() {
+        text += &format!(" from {address}");
+    }
+    match (client_id.as_str(), api.as_str()) {
+        (_, "") => {}
+        ("", api) => text += &format!(" ({api})"),
+        (client_id, api) => text += &format!(" (client {client_id}, {api})"),
+    }
+    Some(text)
 }
 
 fn short_name(name: &str, prefix: &str) -> String {

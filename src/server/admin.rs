@@ -31,7 +31,7 @@ pub struct AdminPort {
 impl AdminPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, health: Health, gate: AdminGate) -> Self {
         let (admin, gate) = (AdminServices::default(), Arc::new(gate));
-        let routes = grpc::admin::routes(&admin, health.clone()).merge(http::health::routes(health));
+        let routes = grpc::admin::routes::routes(&admin, health.clone()).merge(http::health::routes(health));
         let routes = routes.merge(http::metrics::routes(admin.clone(), Arc::clone(&gate), world));
         // A layer covers only the routes that exist already, so this must come last.
         let routes = routes.layer(from_fn_with_state(Arc::clone(&gate), admin_auth::authorize));

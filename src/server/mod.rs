@@ -7,6 +7,7 @@ pub mod authorizer;
 pub mod grpc;
 pub mod http;
 pub mod kafka;
+mod lazy_reactor;
 pub mod login;
 pub mod peer;
 mod relay;

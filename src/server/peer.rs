@@ -99,6 +99,7 @@ impl LaneRouter {
                 let services = lane.server().add_service(grpc::peer::replication_service(self.leader.clone()));
                 let services = services.add_service(grpc::peer::kafka_service(self.broker.clone()));
                 let services = services.add_service(grpc::log_stats::service(self.broker.clone()));
+                let services = services.add_service(grpc::client_traffic::service(self.broker.clone()));
                 reactor.run(Box::new(move || Box::pin(serve_replication(services, connection)))).await;
             }
             Err(error) => debug!(event = "peer.connection_lost", %error, "failed to hand off a peer connection"),

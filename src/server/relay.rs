@@ -41,7 +41,7 @@ impl Network for RelayNetwork {
             let mut connection = self.inner.connect_peer(address).await?;
             Lane::Relay.send_handshake(&mut connection).await?;
             connection.flush().await?;
-            // The buffer has room for enough of a text to tell an older release from a node that requires the secret.
+            // The buffer is large enough to distinguish an older release from a node that requires the secret.
             let mut first = [0; 16];
             match (connection.read(&mut first).await?, first[0]) {
                 (0, _) => return Err(io::Error::other("the node's broker is not running")),

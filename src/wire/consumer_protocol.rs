@@ -37,7 +37,12 @@ pub struct ConsumerAssignment {
 
 impl ConsumerSubscription {
     pub fn decode(metadata: Bytes) -> Result<Self, DecodeError> {
-        let mut r = Reader::new(metadata, false);
+        Self::decode_within(metadata, &mut { usize::MAX })
+    }
+
+    /// Decodes a subscription and deducts its memory from `budget_bytes`. Fails if the budget is too small.
+    pub(crate) fn decode_within(metadata: Bytes, budget_bytes: &mut usize) -> Result<Self, DecodeError> {
+        let mut r = Reader::new(metadata, false).with_budget(*budget_bytes);
         let version = r.int16("version")?.min(LATEST_VERSION);
         let topics = r.array("topics", 2, |r| r.text("topic"))?;
         r.nullable_bytes("user_data")?;
@@ -46,18 +51,25 @@ impl ConsumerSubscription {
             r.int32("generation_id")?;
         }
         let rack_id = if version >= 3 { r.nullable_text("rack_id")? } else { None };
+        *budget_bytes = r.remaining_budget();
         Ok(Self { version, topics, owned, rack_id })
     }
 }
 
 impl ConsumerAssignment {
     pub fn decode(assignment: Bytes) -> Result<Self, DecodeError> {
+        Self::decode_within(assignment, &mut { usize::MAX })
+    }
+
+    /// Decodes an assignment and deducts its memory from `budget_bytes`. Fails if the budget is too small.
+    pub(crate) fn decode_within(assignment: Bytes, budget_bytes: &mut usize) -> Result<Self, DecodeError> {
         if assignment.is_empty() {
             return Ok(Self::default()); // the member has not received an assignment from SyncGroup yet
         }
-        let mut r = Reader::new(assignment, false);
+        let mut r = Reader::new(assignment, false).with_budget(*budget_bytes);
         r.int16("version")?;
         let partitions = r.array("assigned_partitions", 6, read_partitions)?;
+        *budget_bytes = r.remaining_budget();
         Ok(Self { partitions, user_data: r.nullable_bytes("user_data")?.unwrap_or_default() })
     }
 

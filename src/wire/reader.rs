@@ -93,6 +93,15 @@ impl Reader {
         }
     }
 
+    /// Limits the memory for array elements to `budget_bytes`.
+    pub(super) fn with_budget(self, budget_bytes: usize) -> Self {
+        Self { budget_bytes, ..self }
+    }
+
+    pub(super) fn remaining_budget(&self) -> usize {
+        self.budget_bytes
+    }
+
     /// Returns the unread bytes.
     pub fn rest(self) -> Bytes {
         self.bytes.slice(self.pos..)

@@ -205,8 +205,8 @@ async fn a_controller_only_node_serves_reads_and_redirects_writes_to_a_broker() 
     images.send_modify(|image| {
         *image = apply_entry(image, vec![MetadataRecord::NodeFenced { node: NODE, epoch: EPOCH }])
     });
-    assert_eq!(events.message().await.unwrap().map(|event| (event.sequence, event.applied_index)), Some((1, 2)));
-    let event = run_json(&address, "events").await;
+    let event = serde_json::to_value(events.message().await.unwrap().unwrap()).unwrap();
+    assert_eq!([&event["sequence"], &event["applied_index"]], [1, 2]);
     let changed = json!({
         "node_id": 1, "before": "active", "after": "fenced", "broker_epoch": 3, "draining": false, "full_log_dirs": [],
     });

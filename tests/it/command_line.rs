@@ -101,6 +101,11 @@ fn a_terminal_gets_questions_and_colour() {
         create();
         assert_eq!(dohle(&cluster, 1, &format!("{delete} orders")).0, Some(0), "a script should not be asked");
     }
+    json(&cluster, 1, "user create alice");
+    for command in ["user set-password alice", "cluster secure", "stray purge BwcHBwcHBwcHBwcHBwcHBw"] {
+        let (code, text) = on_terminal("", command, "n\n");
+        assert!(code == Some(1) && text.contains("[y/N]") && text.contains("not confirmed"), "{command}: {text}");
+    }
     assert!(on_terminal("", "status", "").1.contains("\x1b[32mactive"));
     for (code, text) in
         [on_terminal("1", "status", ""), on_terminal("", "status -o json", ""), dohle(&cluster, 1, "status")]

@@ -138,7 +138,7 @@ fn start_controller(
 ) -> (Controller, ControllerTasks) {
     let initial_voters = vec![(NODE, DIRECTORY)];
     let create_cluster = CreateCluster { cluster: IDENTITY, initial_voters, configs: Vec::new(), security: None };
-    let defaults = Defaults { partitions: 1, replication_factor: 1, is_factor_capped: false };
+    let defaults = Defaults { partitions: 1, replication_factor: 1, is_factor_capped: false, delete_grace_ms: 0 };
     let config = ControllerConfig { node: NODE, create_cluster, defaults, settings: ResolvedConfig::default() };
     let detector = FailureDetectorConfig { session_timeout, ..FailureDetectorConfig::default() };
     Controller::start(world, quorum, log, image, config, detector)

@@ -1,4 +1,4 @@
-//! Tests of the adapters that run under the names of Kafka's tools. They need no JVM.
+//! Tests of the adapters that run under the names of Kafka's tools.
 //!
 //! `kafka_tools.txt` has the commands of common Kafka tutorials, and what the Java tools print for them.
 
@@ -13,9 +13,10 @@ use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use tempfile::TempDir;
 
+use crate::clients::tools::is_missing;
 use crate::cluster::{free_address, loopback_host};
 use crate::harness;
-use crate::process::{DOHLE, Server, TIMEOUT, eventually};
+use crate::process::{DOHLE, Server, TIMEOUT, eventually, with_timeout};
 
 /// A working directory with the links in `bin`, and a host on which port 9092 is free.
 struct Tutorial {
@@ -124,6 +125,44 @@ impl Tutorial {
     }
 }
 
+/// Reports why a test cannot run. Fails with `CI=true`, so that CI cannot pass without running the test.
+fn skip(reason: &str) {
+    assert!(!std::env::var("CI").is_ok_and(|value| value == "true"), "{reason}");
+    println!("skipped: {reason}");
+}
+
+/// Runs `course-notes.sh` with a network of its own, in which all default ports are free.
+fn run_course_notes(part: &str) {
+    let flags = ["--user", "--map-root-user", "--mount", "--net", "--pid", "--kill-child", "--mount-proc"];
+    if !Command::new("unshare").args(flags).arg("true").status().is_ok_and(|status| status.success()) {
+        return skip("`unshare` cannot create user and network namespaces");
+    }
+    harness::acquire_process_permit();
+    let dir = TempDir::new().unwrap();
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/course-notes.sh");
+    let mut command = with_timeout("unshare");
+    let output = command.args(flags).args([script, DOHLE, part]).current_dir(dir.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+}
+
+#[test]
+fn course_notes_run_without_a_jvm() {
+    if !is_missing(&["ip", "kcat"]) {
+        run_course_notes("native");
+    }
+}
+
+/// The tests in this module are left out of quick test runs, like all tests that need Java.
+mod clients {
+    #[test]
+    fn course_notes_run_with_the_java_programs() {
+        if !super::is_missing(&["ip", "curl", "java", "mvn"]) {
+            crate::clients::tools::install_client("kafka-tools.sh");
+            super::run_course_notes("java");
+        }
+    }
+}
+
 fn install(directory: &Path) -> Output {
     Command::new(DOHLE).args(["kafka-tools", "install"]).arg(directory).output().unwrap()
 }
@@ -131,6 +170,10 @@ fn install(directory: &Path) -> Output {
 #[test]
 fn tutorial_commands_print_what_the_java_tools_print() {
     let tutorial = Tutorial::new();
+    // No other test uses this host, but a developer's broker may listen on port 9092 of every address.
+    if let Err(error) = std::net::TcpListener::bind((tutorial.host.as_str(), 9092)) {
+        return skip(&format!("port 9092 is in use: {error}"));
+    }
     let (code, notice, _) = tutorial.run("zookeeper-server-start.sh config/zookeeper.properties");
     assert!(code == 0 && notice.starts_with("Dohle does not need ZooKeeper"), "{notice}");
     let mut server = tutorial.start_server();
@@ -181,7 +224,8 @@ fn unsupported_and_misplaced_flags_are_errors() {
         ("kafka-topics", "--list --partitions 3", "--partitions"),
         ("kafka-topics", "--alter --topic t --partitions 3 --config a=b", "--config"),
         ("kafka-topics", "--delete --topic t --unavailable-partitions", "--unavailable-partitions"),
-        ("kafka-configs", "--describe --entity-type users", "dohle user"),
+        ("kafka-configs", "--describe --entity-type ips", "users or clients"),
+        ("kafka-configs", "--alter --entity-type users --add-config producer_byte_rate=1", "--entity-name"),
         ("kafka-configs", "--describe --topic t --add-config a=b", "--add-config"),
         ("kafka-configs", "--alter --topic t", "--add-config"),
         ("kafka-configs", "--alter --entity-type topics --add-config a=b", "--entity-name"),

@@ -230,7 +230,7 @@ fn an_error_without_its_own_hint_points_to_the_help_of_the_subcommand() {
         ("topic -o json create", 2, "topic create"),
         ("server --config /no/such/file", 2, "server"),
         ("config check /no/such/file", 1, "config check"),
-        ("config explain no.such.key", 1, "config explain"),
+        ("config explain no.such.key", 2, "config explain"),
         ("metadata restore /no/such/file --data-dir /no/such/dir", 4, "metadata restore"),
     ] {
         let output = Command::new(DOHLE).args(args.split(' ')).output().unwrap();

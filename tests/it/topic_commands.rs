@@ -128,6 +128,7 @@ fn rates_show_the_busiest_partition() {
     let busiest = &top["partitions"][0];
     assert!(busiest["topic"] == "orders" && busiest["partition"] == 1, "{top}");
     assert!(busiest["rates"]["bytes_in"].as_f64() > Some(0.0), "{top}");
+    assert!(top["clients"][0]["client_id"] == "test" && top["clients"][0]["bytes_in"].as_f64() > Some(0.0), "{top}");
     assert_eq!(top["topics"][1]["rates"], json!({"records_in": 0.0, "bytes_in": 0.0, "bytes_out": 0.0}));
     assert!(listed[0]["name"] == "orders" && listed[0]["rates"]["records_in"].as_f64() > Some(0.0), "{listed}");
 }

@@ -2,8 +2,9 @@
 # Archives a release's data directory, to test that later releases can read it: `record.sh PROGRAM FEATURE_LEVEL`.
 #
 # The data is a topic with one config override, 100 non-transactional records, an aborted and a committed transaction of
-# 100 records each, and a group's committed offset. From level 4 on, there are also a user, an ACL and a quota. The node
-# is killed, so a node that starts on the directory has to run recovery. An existing archive is never overwritten.
+# 100 records each, and a group's committed offset. From level 4 on, there are also a user, an ACL and a quota, and from
+# level 5 on a deleted topic that can be restored. The node is killed, so a node that starts on the directory has to run
+# recovery. An existing archive is never overwritten.
 set -euo pipefail
 program=$(realpath "$1") here=$(dirname "$(realpath "$0")")
 archive=$here/level-$2.tar.gz
@@ -22,6 +23,10 @@ if [ "$2" -ge 4 ]; then
     echo release-test-password | "$program" user create alice --password-stdin
     "$program" acl grant alice --operation read --topic orders
     "$program" quota set --user alice producer_byte_rate=1048576
+fi
+if [ "$2" -ge 5 ]; then
+    "$program" topic create obsolete --partitions 1
+    "$program" topic delete obsolete --yes
 fi
 kill -9 $!
 wait || true

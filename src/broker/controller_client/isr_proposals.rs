@@ -31,7 +31,13 @@ pub(crate) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, IsrP
         partitions: proposals.iter().map(|(partition, proposal)| to_request(partition, proposal)).collect(),
     });
     let max_wait = COMMAND_TIMEOUT;
-    let altered = match submit(&broker, &command, max_wait).await {
+    let shrinks = proposals.iter().filter(|(_, proposal)| !proposal.lagging.is_empty()).count();
+    let reason = match shrinks {
+        0 => "the leader reported that its followers had caught up",
+        _ if shrinks == proposals.len() => "a follower did not catch up with the leader in time",
+        _ => "some followers fell behind the leader, and others caught up",
+    };
+    let altered = match submit(&broker, &command, reason, max_wait).await {
         Ok(Reply::AlteredPartitions(altered)) => altered,
         Ok(other) => unreachable!("unexpected reply to AlterPartitions: {other:?}"),
         Err(error) => {
@@ -66,8 +72,10 @@ fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrPr
 
 /// Submits a command, then waits until this broker has applied the metadata log up to the index in the reply. Partition
 /// leaders thus handle the reply with metadata at least as new as the controller used for the command.
-async fn submit(broker: &Broker, command: &Command, max_wait: Duration) -> Result<Reply, SubmitError> {
-    let (reply, index) = broker.0.link.submit(command, &broker_origin("AlterPartition"), max_wait).await?;
+async fn submit(broker: &Broker, command: &Command, reason: &str, max_wait: Duration) -> Result<Reply, SubmitError> {
+    let mut origin = broker_origin("AlterPartition");
+    reason.clone_into(&mut origin.reason);
+    let (reply, index) = broker.0.link.submit(command, &origin, max_wait).await?;
     match timeout(max_wait, broker.wait_for_index(index)).await {
         Ok(()) => Ok(reply),
         Err(_) => Err(SubmitError::Unknown(

@@ -399,7 +399,22 @@ pub(crate) fn client(channel: Channel) -> ControllerClient<Channel> {
 
 /// Returns the sender details (principal and API name) for a command that the broker itself initiates.
 pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
-    RecordOrigin { principal: "broker".to_owned(), api: api.to_owned(), ..RecordOrigin::default() }
+    let reason = match api {
+        "Register" => "the node started",
+        "Unfence" => "the node caught up with the metadata",
+        "ControlledShutdown" => "controlled shutdown",
+        "CreateTopics" => "a client needed the internal topic",
+        "AlterConfigs" => "the node's configuration sets a value that the cluster lacked",
+        "AllocateProducerIds" => "the node needed more producer ids",
+        "TakeOffline" => "the node could not read or write the replicas",
+        "ReportFull" => "a log directory became full, or has free space again",
+        "ReportDiskSize" => "the node measured its disks",
+        "ReportStrays" => "the node compared the replicas on its disks with the metadata",
+        "ReportLogEnds" => "the node reported its logs for partitions without a leader",
+        _ => "",
+    };
+    let (principal, api, reason) = ("broker".to_owned(), api.to_owned(), reason.to_owned());
+    RecordOrigin { principal, api, reason, ..RecordOrigin::default() }
 }
 
 #[cfg(test)]

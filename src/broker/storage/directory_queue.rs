@@ -18,6 +18,19 @@ pub(crate) type PartitionKey = (TopicId, PartitionIndex);
 /// Maximum number of logs opened per batch, so that a large new topic becomes available gradually.
 const OPENS_PER_BATCH: usize = 256;
 
+/// What happens to the files of a replica that is removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Disposal {
+    Delete,
+    /// The files are set aside, because their topic was deleted but can be restored.
+    Keep,
+    /// The files are deleted if they could not be set aside. Otherwise, another topic may already use their name.
+    DeleteIfUnmoved,
+}
+
+/// The topic name and the disposal of each replica to remove.
+pub(crate) type Removals = BTreeMap<PartitionKey, (Arc<str>, Disposal)>;
+
 /// The queue of directories to create or remove. A replica has at most one creation and one removal queued.
 #[derive(Default)]
 pub(crate) struct DirectoryQueue(watch::Sender<Pending>);
@@ -26,8 +39,7 @@ pub(crate) struct DirectoryQueue(watch::Sender<Pending>);
 struct Pending {
     is_enabled: bool,
     is_batch_running: bool,
-    /// The topic name of each partition to remove.
-    removals: BTreeMap<PartitionKey, Arc<str>>,
+    removals: Removals,
     opens: BTreeSet<PartitionKey>,
 }
 
@@ -45,8 +57,12 @@ impl DirectoryQueue {
     }
 
     /// Queues a directory for removal. Returns false if the queue is not running; the caller must then remove it.
-    pub fn push_removal(&self, key: PartitionKey, name: &Arc<str>) -> bool {
-        self.0.send_if_modified(|pending| pending.is_enabled && pending.removals.insert(key, name.clone()).is_none());
+    /// A removal that is already queued is not replaced, because it states why the files stopped being used.
+    pub fn push_removal(&self, key: PartitionKey, name: &Arc<str>, disposal: Disposal) -> bool {
+        self.0.send_if_modified(|pending| {
+            let is_new = pending.is_enabled && !pending.removals.contains_key(&key);
+            is_new && pending.removals.insert(key, (Arc::clone(name), disposal)).is_none()
+        });
         self.0.borrow().is_enabled
     }
 
@@ -76,7 +92,7 @@ impl DirectoryQueue {
     }
 
     /// Dequeues the next batch: all directories to remove, and up to `OPENS_PER_BATCH` logs to open.
-    pub fn start_batch(&self) -> (BTreeMap<PartitionKey, Arc<str>>, Vec<PartitionKey>) {
+    pub fn start_batch(&self) -> (Removals, Vec<PartitionKey>) {
         let mut batch = Default::default();
         self.0.send_modify(|pending| {
             pending.is_batch_running = true;

@@ -12,6 +12,7 @@
 //! To remove a partition, the broker detaches its log (`Partition::mark_removed`), renames its directory, drops it from
 //! the checkpoints, and later deletes its files.
 
+mod deleted;
 mod dir;
 mod last_run;
 mod saved_ids;
@@ -31,6 +32,7 @@ use crate::base::world::World;
 use crate::log::{DirMeta, LastShutdown, Log, LogError, RecoveryParams};
 use crate::metadata::nodes::Strays;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, PartitionError, ProducerLoader, TopicSettings};
+pub(crate) use deleted::KeptSizes;
 use dir::{CheckpointEntry, Dir};
 pub use saved_ids::{MissingLogDir, check_for_missing_log_dirs};
 
@@ -48,6 +50,7 @@ pub struct LogDirs {
     are_strays_changed: AtomicBool,
     /// False if no log directory has held an unassigned (stray) replica since startup.
     may_have_strays: AtomicBool,
+    kept: Mutex<deleted::Kept>,
     last_run: Mutex<last_run::LastRun>,
 }
 
@@ -97,6 +100,7 @@ impl LogDirs {
             strays,
             are_strays_changed,
             may_have_strays,
+            kept: Mutex::default(),
             last_run: Mutex::default(),
         };
         match first_failure {
@@ -261,6 +265,7 @@ impl LogDirs {
             }
         };
         dir.track_topic(topic, &name, index);
+        self.take_unmoved((topic, index));
         Ok(Partition::new(Arc::clone(context), (topic, name, index), log, found.producers, high_watermark, settings))
     }
 
@@ -365,6 +370,7 @@ impl LogDirs {
 
     /// Removes a replica that was deleted or reassigned. `remove_discarded` deletes its files later.
     pub fn remove_partition(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
+        self.take_unmoved((topic, index));
         for dir in &self.dirs {
             if dir.failure_reason().is_some() {
                 dir.forget(name, index); // the files are found again once the log directory is repaired

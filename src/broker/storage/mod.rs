@@ -3,5 +3,6 @@
 pub(crate) mod compaction;
 pub(crate) mod directory_queue;
 pub(crate) mod log_dirs;
+pub(crate) mod low_space;
 pub(crate) mod maintenance;
 pub(crate) mod wiped_replicas;

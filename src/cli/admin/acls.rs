@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use clap::{ArgGroup, Args, Subcommand};
 
+use super::dry_run::DryRun;
 use super::target::{AdminClient, CliError};
 use super::users::parse_user_name;
 use super::{join_ids, render};
@@ -134,6 +135,8 @@ pub(in crate::cli) struct RuleArgs {
     /// Apply only to clients at this address [default: all addresses]
     #[arg(long, value_name = "IP")]
     host: Option<IpAddr>,
+    #[command(flatten)]
+    dry_run: DryRun,
 }
 
 impl RuleArgs {
@@ -148,7 +151,7 @@ impl RuleArgs {
         shortcuts.copied().chain(self.operation.iter().map(String::as_str)).collect()
     }
 
-    fn to_acls(&self, effect: &str) -> Result<AclList, CliError> {
+    async fn to_request(&self, effect: &str, admin: &AdminClient) -> Result<AclList, CliError> {
         let mut acls = Vec::new();
         for (resource_type, name) in self.resources.list() {
             let operations = self.operations_on(resource_type);
@@ -166,7 +169,7 @@ impl RuleArgs {
                 effect: effect.to_owned(),
             }));
         }
-        Ok(AclList { acls })
+        Ok(AclList { acls, validate_only: self.dry_run.validate_only(admin).await? })
     }
 }
 
@@ -196,19 +199,24 @@ pub(super) async fn run(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let mut client = AclsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
-    let acls = match command {
-        AclCommand::Grant(rules) => create(rules.to_acls("allow")?, admin, console).await?,
-        AclCommand::Deny(rules) => create(rules.to_acls("deny")?, admin, console).await?,
-        AclCommand::List { user } => admin.call_stream(client.list(ListAclsRequest { principal: user })).await?,
+    let (rules, effect) = match command {
+        AclCommand::Grant(rules) => (rules, "allow"),
+        AclCommand::Deny(rules) => (rules, "deny"),
+        AclCommand::List { user } => {
+            let acls = admin.call_stream(client.list(ListAclsRequest { principal: user })).await?;
+            return Ok(render(&acls, output, |acls| format_acls(acls)));
+        }
         AclCommand::Revoke { rules, deny, yes } => {
-            let selected = rules.to_acls(if deny { "deny" } else { "allow" })?;
-            console.confirm(&format!("{}Delete these ACLs?", format_acls(&selected.acls)), yes)?;
+            let selected = rules.to_request(if deny { "deny" } else { "allow" }, admin).await?;
+            let verb = if selected.validate_only { "would delete" } else { "deleted" };
+            let question = format!("{}Delete these ACLs?", format_acls(&selected.acls));
+            console.confirm(&question, yes || selected.validate_only)?;
             let deleted = admin.call(client.delete(selected)).await?.acls;
             if deleted.is_empty() {
                 let message = "none of these ACLs exists\nhint: run `dohle acl list`; to delete a DENY, add --deny";
                 return Err(CliError { exit: Exit::NotFound, message: message.to_owned() });
             }
-            return Ok(render(&deleted, output, |acls| format!("deleted these ACLs:\n{}", format_acls(acls))));
+            return Ok(render(&deleted, output, |acls| format!("{verb} these ACLs:\n{}", format_acls(acls))));
         }
         AclCommand::Check(args) => return check(&args, admin, output, console).await,
         AclCommand::Missing => {
@@ -218,7 +226,9 @@ pub(super) async fn run(
             return Ok(render(&missing, output, |_| commands));
         }
     };
-    Ok(render(&acls, output, |acls| format_acls(acls)))
+    let acls = create(rules.to_request(effect, admin).await?, admin, console).await?;
+    let heading = if rules.dry_run.is_set() { "would create these ACLs:\n" } else { "" };
+    Ok(render(&acls, output, |acls| format!("{heading}{}", format_acls(acls))))
 }
 
 /// Creates ACLs for one principal, and prints a note for each reason why they may not have the intended effect.

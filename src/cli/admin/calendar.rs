@@ -1,8 +1,9 @@
 //! Parses and formats UTC timestamps and durations for the command line.
 
-use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime};
 use toml::value::{Datetime, Offset, Time};
+
+use crate::base::clock::WallMillis;
 
 const SECOND_MS: i64 = 1000;
 const MINUTE_MS: i64 = 60 * SECOND_MS;
@@ -11,12 +12,9 @@ const DAY_MS: i64 = 24 * HOUR_MS;
 
 const UNIX_EPOCH: DateTime = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0);
 
-/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp in UTC, or as a number if the year would have
-/// more than four digits.
+/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp in UTC.
 pub(super) fn format_utc(ms: i64) -> String {
-    UNIX_EPOCH
-        .checked_add(SignedDuration::from_millis(ms))
-        .map_or_else(|_| ms.to_string(), |time| format!("{time:.3}Z"))
+    WallMillis(ms).to_rfc3339()
 }
 
 /// Parses a timestamp into milliseconds since the Unix epoch. The default time zone is UTC, as in Kafka's tools.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::dry_run::DryRun;
 use super::nodes::format_nodes;
 use super::target::{AdminClient, CliError, Target};
 use super::{join_ids, quorum, readiness, render, secure};
@@ -46,7 +47,7 @@ pub(in crate::cli) struct StatusArgs {
     wait: bool,
     /// Maximum time to wait, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "wait")]
-    timeout: u64,
+    timeout: u32,
     /// Also wait until at least this many brokers have joined
     #[arg(long, value_name = "N", default_value_t = 1, requires = "wait")]
     brokers: usize,
@@ -78,8 +79,9 @@ pub(super) async fn run(
         ClusterCommand::Secure(arguments) => secure::run(&arguments, target, world, console).await,
         ClusterCommand::Upgrade(command) => {
             let node = AdminClient::connect(target.address(host::environment()), world).await?;
-            if let UpgradeCommand::Finalize { yes } = command {
-                console.confirm("Finalize the upgrade? Older releases cannot join the cluster afterwards.", yes)?;
+            if let UpgradeCommand::Finalize { dry_run, yes } = command {
+                let question = "Finalize the upgrade? Older releases cannot join the cluster afterwards.";
+                console.confirm(question, yes || dry_run.is_set())?;
             }
             run_upgrade(command, &node, target.output).await.map(|text| console.print_report(&text))
         }
@@ -95,7 +97,7 @@ pub(super) async fn print_status(
     let address = target.address(host::environment());
     let status = if args.wait {
         let broker_check = |status: &ClusterStatus| readiness::check_broker_count(status, args.brokers);
-        readiness::wait(&address, world, Duration::from_secs(args.timeout), broker_check).await?
+        readiness::wait(&address, world, Duration::from_secs(args.timeout.into()), broker_check).await?
     } else {
         readiness::fetch_status(&address, world).await?
     };
@@ -151,7 +153,11 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     for node in status.nodes.iter().filter(|node| !node.full_log_dirs.is_empty()) {
         info.push(["full log dirs".into(), format!("node {}: {}", node.node_id, node.full_log_dirs.join(", "))]);
     }
-    format!("{}\n{}{}", info.render(), format_nodes(&status.nodes), rebalance_hint(status).unwrap_or_default())
+    let mut hint = rebalance_hint(status).unwrap_or_default();
+    if counts.under_replicated + counts.offline > 0 {
+        hint += "\nhint: run `dohle explain cluster` to see why partitions are unhealthy\n";
+    }
+    format!("{}\n{}{hint}", info.render(), format_nodes(&status.nodes))
 }
 
 /// If one active broker has no replicas while another has several, returns a hint that suggests rebalancing.
@@ -178,6 +184,8 @@ Exits with status 5 if any node, including a stopped one, does not support the n
 Examples:
   dohle cluster upgrade finalize")]
     Finalize {
+        #[command(flatten)]
+        dry_run: DryRun,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -192,7 +200,15 @@ pub(super) async fn run_upgrade(
     let mut client = ClusterClient::new(admin.channel());
     let upgrade = match command {
         UpgradeCommand::Status => admin.call(client.describe_upgrade(DescribeUpgradeRequest {})).await?,
-        UpgradeCommand::Finalize { .. } => admin.call(client.finalize_upgrade(FinalizeUpgradeRequest {})).await?,
+        UpgradeCommand::Finalize { dry_run, .. } => {
+            let validate_only = dry_run.validate_only(admin).await?;
+            let upgrade = admin.call(client.finalize_upgrade(FinalizeUpgradeRequest { validate_only })).await?;
+            if validate_only {
+                let text = format!("would finalize the upgrade at feature level {}\n", upgrade.feature_level);
+                return Ok(render(&upgrade, output, |_| text));
+            }
+            upgrade
+        }
     };
     Ok(render(&upgrade, output, format_upgrade))
 }

@@ -3,18 +3,22 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::target::{AdminClient, CliError, Target, render};
 use crate::base::World;
-use crate::base::limits::CONFIG_LOOKUP_TIMEOUT;
+use crate::base::limits::{CONFIG_LOOKUP_TIMEOUT, EXPLAIN_HISTORY_TIMEOUT};
 use crate::cli::console::{TextTable, printable};
 use crate::cli::{Console, Exit, Output};
 use crate::config::report::SourcedValue;
 use crate::config::{Key, Scope, ValueType, table};
 use crate::host;
+use crate::rpc::admin::ExplainSettingRequest;
 use crate::rpc::admin::configs_client::ConfigsClient;
-use crate::rpc::admin::{AlterConfigRequest, ConfigEntry, ConfigValue, Configuration, DescribeConfigRequest};
+use crate::rpc::admin::explain_client::ExplainClient;
+use crate::rpc::admin::{
+    AlterConfigRequest, CappedMinIsr, ConfigEntry, ConfigValue, Configuration, DescribeConfigRequest,
+};
 
 const HIDDEN: &str = "[hidden]";
 
@@ -116,11 +120,34 @@ impl Owner {
     }
 }
 
-pub(super) fn parse_key_value(text: &str) -> Result<(String, String), String> {
+/// Splits a `KEY=VALUE` argument, and removes the spaces around the key.
+pub(in crate::cli) fn parse_key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.to_owned())),
         _ => Err("expected KEY=VALUE, such as retention.ms=86400000".to_owned()),
     }
+}
+
+/// Collects `KEY=VALUE` arguments. Fails if a key is repeated.
+pub(super) fn to_unique_map<T>(pairs: Vec<(String, T)>) -> Result<BTreeMap<String, T>, CliError> {
+    let mut map = BTreeMap::new();
+    for (key, value) in pairs {
+        if map.insert(key.clone(), value).is_some() {
+            return Err(CliError { exit: Exit::Usage, message: format!("{} is set twice", printable(&key)) });
+        }
+    }
+    Ok(map)
+}
+
+/// Warns that topics have fewer replicas than their `min.insync.replicas` suggests.
+pub(super) fn warn_about_min_isr(capped: &CappedMinIsr, console: &mut Console) {
+    let CappedMinIsr { topics, topic, min_insync_replicas: min_isr, replication_factor } = capped;
+    let others =
+        if *topics > 1 { format!("; this also applies to {} other topic(s)", topics - 1) } else { String::new() };
+    console.eprintln(&format!(
+        "warning: min.insync.replicas is {min_isr}, but the replication factor is {replication_factor}, so writes to \
+         {topic} are acknowledged with fewer than {min_isr} replicas{others}"
+    ));
 }
 
 /// The flags with which `dohle config` reaches a cluster.
@@ -146,10 +173,10 @@ impl ClusterAccess {
             let text = match command {
                 SettingCommand::Get { keys, all, owner } => get(&owner, keys, all, &admin, output).await?,
                 SettingCommand::Set { settings, owner, dry_run } => {
-                    alter(&owner, settings, Vec::new(), dry_run, &admin, output).await?
+                    alter(&owner, settings, Vec::new(), dry_run, &admin, output, console).await?
                 }
                 SettingCommand::Unset { keys, owner, dry_run } => {
-                    alter(&owner, Vec::new(), keys, dry_run, &admin, output).await?
+                    alter(&owner, Vec::new(), keys, dry_run, &admin, output, console).await?
                 }
             };
             console.print_report(&text);
@@ -173,7 +200,33 @@ impl ClusterAccess {
             let message = format!("the cluster did not respond within {} s", CONFIG_LOOKUP_TIMEOUT.as_secs());
             timeout(CONFIG_LOOKUP_TIMEOUT, fetch).await.unwrap_or(Err(CliError { exit: Exit::CannotConnect, message }))
         })?;
-        Ok(RunningConfig { owner, configuration })
+        let changes = block_on(async {
+            // All values share one time limit, because a frozen controller delays each lookup.
+            let deadline = Instant::now() + EXPLAIN_HISTORY_TIMEOUT;
+            let (admin, mut changes) = (self.connect(world).await?, BTreeMap::new());
+            for ConfigEntry { level, key, .. } in &configuration.entries {
+                let request = ExplainSettingRequest { key: key.clone(), ..Default::default() };
+                let request = match level.as_str() {
+                    _ if changes.contains_key(&(level.clone(), key.clone())) => continue,
+                    "topic" => ExplainSettingRequest { topic: owner.topic.clone(), ..request },
+                    "group" => ExplainSettingRequest { group: owner.group.clone(), ..request },
+                    "node" => ExplainSettingRequest { node_id: Some(configuration.responder_id), ..request },
+                    "cluster" => request,
+                    _ => continue,
+                };
+                let mut client = ExplainClient::new(admin.channel());
+                let change = match timeout_at(deadline, admin.call(client.setting(request))).await {
+                    Ok(Ok(reply)) => reply.findings.into_iter().map(|finding| finding.sentence).collect::<String>(),
+                    Ok(Err(error)) => {
+                        format!("at an unknown time: {}", error.message.lines().next().unwrap_or_default())
+                    }
+                    Err(_) => "at an unknown time: the metadata history did not arrive in time".to_owned(),
+                };
+                changes.insert((level.clone(), key.clone()), printable(&change));
+            }
+            Ok(changes)
+        });
+        Ok(RunningConfig { owner, configuration, changes: changes.unwrap_or_default() })
     }
 
     async fn connect(&self, world: &World) -> Result<AdminClient, CliError> {
@@ -194,6 +247,8 @@ fn block_on<T>(task: impl Future<Output = Result<T, CliError>>) -> Result<T, Cli
 pub(in crate::cli) struct RunningConfig {
     owner: Owner,
     configuration: Configuration,
+    /// Who set each dynamic value that is in effect and when, by level and key.
+    changes: BTreeMap<(String, String), String>,
 }
 
 impl RunningConfig {
@@ -240,7 +295,12 @@ impl RunningConfig {
             set_by += &format!(" (as {})", value.key);
         }
         let is_hidden = key.kind == ValueType::Password && !is_default;
-        SourcedValue { value: if is_hidden { HIDDEN.to_owned() } else { value.value.unwrap_or_default() }, set_by }
+        let changed = self.changes.get(&(value.level, value.key)).cloned();
+        SourcedValue {
+            changed,
+            value: if is_hidden { HIDDEN.to_owned() } else { value.value.unwrap_or_default() },
+            set_by,
+        }
     }
 }
 
@@ -289,13 +349,9 @@ pub(super) async fn alter(
     dry_run: bool,
     admin: &AdminClient,
     output: Output,
+    console: &mut Console,
 ) -> Result<String, CliError> {
-    let mut set = BTreeMap::new();
-    for (key, value) in settings {
-        if set.insert(key.clone(), value).is_some() {
-            return Err(CliError { exit: Exit::Usage, message: format!("{} is set twice", printable(&key)) });
-        }
-    }
+    let set = to_unique_map(settings)?;
     let is_secret = |name: &str| owner.find_key(name).is_some_and(|key| key.kind == ValueType::Password);
     if set.keys().any(|key| is_secret(key)) {
         admin.reject_downgrade()?;
@@ -306,6 +362,9 @@ pub(super) async fn alter(
     let Owner { topic, group, node: node_id } = owner.clone();
     let request = AlterConfigRequest { topic, group, node_id, set: set.clone(), validate_only: dry_run, unset };
     let altered = admin.call(ConfigsClient::new(admin.channel()).alter(request)).await?;
+    if let Some(capped) = altered.capped_min_isr.as_ref().filter(|_| output == Output::Table) {
+        warn_about_min_isr(capped, console);
+    }
     let ((level, name), would) = (owner.describe(), if dry_run { "would " } else { "" });
     let old = |key: &str| before.iter().find(|entry| entry.name == key);
     let was = |entry: &ConfigEntry| match format_entry(entry) {

@@ -21,6 +21,14 @@ impl Console {
         drop(write!(self.err, "{question} [y/N] ").and_then(|()| self.err.flush()));
         require_yes(host::read_stdin_line())
     }
+
+    /// Like [`Self::confirm`], but a script must pass `--yes` too. Without it, the command fails with `warning`.
+    pub(super) fn confirm_always(&mut self, warning: &str, yes: bool) -> Result<(), CliError> {
+        if yes || host::is_stdin_terminal() {
+            return self.confirm(&format!("warning: {warning}\nContinue?"), yes);
+        }
+        Err(CliError { exit: Exit::Unsafe, message: format!("{warning}\nhint: add --yes to confirm") })
+    }
 }
 
 fn require_yes(answer: io::Result<String>) -> Result<(), CliError> {

@@ -1,114 +1,266 @@
-//! `dohle events`: prints recent cluster events, and streams new ones with `--follow`.
+//! `dohle events` and `dohle metadata log|at|diff`: print the changes and the past states in the metadata history.
 
-use clap::Args;
+use clap::{Args, Subcommand};
+use prost::Message;
+use tonic::Streaming;
 
-use super::calendar::format_utc;
+use super::calendar::{format_utc, parse_duration, parse_time};
+use super::origin::format_origin;
 use super::target::{AdminClient, CliError, Target};
-use super::{id_or_none, join_ids, to_json};
+use super::{to_json, tree};
+use crate::base::World;
+use crate::base::limits::{DEFAULT_EVENTS_AGE_MS, EVENTS_FOLLOW_DELAY, MAX_LOG_FOLLOW_DELAY};
+use crate::cli::console::printable;
 use crate::cli::{Console, Output};
-use crate::rpc::admin::event::Kind;
-use crate::rpc::admin::events_client::EventsClient;
-use crate::rpc::admin::{Acl, Event, WatchRequest};
-use crate::rpc::words;
+use crate::rpc::admin::metadata_client::MetadataClient;
+use crate::rpc::admin::{
+    Event, HistoryRange, MetadataAtRequest, MetadataDiffRequest, MetadataLogEntry, MetadataLogReply,
+    MetadataLogRequest, MetadataState,
+};
+use crate::rpc::sentences::describe;
 
 #[derive(Args)]
 #[command(after_help = "\
-Each node keeps the last few thousand events since it started. Timestamps are in UTC, from the queried node's clock.
+Prints the last hour by default. Consecutive ISR expansions are merged into one line. Times are in UTC.
 
 Examples:
-  dohle events                                                  # Print recent events
-  dohle events --follow                                         # Stream new events until Ctrl-C
-  dohle events --follow -o json | jq 'select(.leader_changed)'  # Stream only leader changes")]
+  dohle events               # Print recent events
+  dohle events --expand 412  # Print every change of entry 412
+  dohle events --follow      # Stream new events until Ctrl-C
+  dohle events --follow --expand -o json | jq '.changes[] | select(.leader_changed)'")]
 pub(in crate::cli) struct EventsArgs {
-    /// Keep running and print new events as they occur
-    #[arg(short, long)]
-    pub(super) follow: bool,
+    #[command(flatten)]
+    pub(super) log: LogArgs,
     #[command(flatten)]
     pub(super) target: Target,
 }
 
-pub(super) async fn run(args: &EventsArgs, admin: &AdminClient, console: &mut Console) -> Result<(), CliError> {
-    let mut client = EventsClient::new(admin.channel());
-    let mut events = admin.call(client.watch(WatchRequest { follow: args.follow })).await?;
-    let mut last_sequence = 0;
-    while let Some(event) = events.message().await.map_err(|status| admin.status_error(&status))? {
-        let missed = event.sequence.saturating_sub(last_sequence + 1);
-        let line = match args.target.output {
-            Output::Json => to_json(&event, serde_json::to_string),
-            Output::Table if missed > 0 => {
-                format!("({missed} events are no longer available)\n{}", format_event(&event))
+#[derive(Args)]
+pub(in crate::cli) struct LogArgs {
+    /// Start a duration ago, such as 10m, or at a UTC time, such as 2024-03-01T12:30:00
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    since: Option<Moment>,
+    /// Stop at this time
+    #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with = "follow")]
+    until: Option<Moment>,
+    /// Print only the changes of this topic
+    #[arg(long)]
+    topic: Option<String>,
+    /// Print only the changes that involve this node
+    #[arg(long, value_name = "N")]
+    node: Option<i32>,
+    /// Print each change of all entries, or only of the entry with this index or range of indexes
+    #[arg(long, value_name = "INDEX", value_parser = parse_indexes)]
+    expand: Option<Option<Indexes>>,
+    /// Include routine changes, such as the allocation of producer ids
+    #[arg(long)]
+    all: bool,
+    /// Keep running and print new changes as they occur
+    #[arg(short, long)]
+    pub(super) follow: bool,
+}
+
+#[derive(Subcommand)]
+pub(in crate::cli) enum HistoryCommand {
+    /// Show what changed in the metadata, when, and who changed it
+    #[command(after_help = "Examples:
+  dohle metadata log --topic orders  # Find out who changed or deleted a topic
+  dohle metadata log --since 10m --node 2 --expand")]
+    Log(LogArgs),
+    /// Show the metadata as it was at a past time
+    #[command(after_help = "Examples:
+  dohle metadata at 10m
+  dohle metadata at 2024-03-01T12:30:00 /config/topics/orders")]
+    At {
+        /// A duration ago, a UTC time, or "now"
+        #[arg(value_parser = parse_moment)]
+        time: Moment,
+        /// A path, as for `dohle metadata get`
+        #[arg(value_parser = tree::parse_path)]
+        path: Option<String>,
+    },
+    /// Show how the metadata differs between two times
+    #[command(after_help = "Examples:
+  dohle metadata diff 1h now
+  dohle metadata diff 2d 1d --topic orders")]
+    Diff {
+        /// The earlier time: a duration ago, or a UTC time
+        #[arg(value_parser = parse_moment)]
+        from: Moment,
+        /// The later time, or "now"
+        #[arg(value_parser = parse_moment)]
+        to: Moment,
+        /// Compare only this topic
+        #[arg(long)]
+        topic: Option<String>,
+    },
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::cli) enum Moment {
+    Now,
+    MillisAgo(i64),
+    Timestamp(i64),
+}
+
+impl Moment {
+    /// Returns `None` for the present, which must not depend on this machine's clock.
+    fn resolve(self, world: &World) -> Option<i64> {
+        match self {
+            Self::Now => None,
+            Self::MillisAgo(ms) => Some(world.clock.now().0.saturating_sub(ms)),
+            Self::Timestamp(time) => Some(time),
+        }
+    }
+}
+
+fn parse_moment(text: &str) -> Result<Moment, &'static str> {
+    if text == "now" {
+        return Ok(Moment::Now);
+    }
+    let moment = parse_duration(text).map(Moment::MillisAgo).or_else(|_| parse_time(text).map(Moment::Timestamp));
+    moment.map_err(|_| "expected a duration such as 10m, a timestamp such as 2024-03-01T12:30:00, or now")
+}
+
+#[derive(Clone, Copy)]
+struct Indexes(u64, u64);
+
+fn parse_indexes(text: &str) -> Result<Indexes, &'static str> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.parse(), last.parse()) {
+        (Ok(first), Ok(last)) if first <= last => Ok(Indexes(first, last)),
+        _ => Err("expected an index such as 412, or a range such as 412-430"),
+    }
+}
+
+impl LogArgs {
+    fn to_request(&self, world: &World) -> MetadataLogRequest {
+        let indexes = self.expand.flatten();
+        MetadataLogRequest {
+            topic: self.topic.clone(),
+            node_id: self.node,
+            since_ms: self.since.map(|since| since.resolve(world).unwrap_or(world.clock.now().0)),
+            until_ms: self.until.and_then(|until| until.resolve(world)),
+            expand: self.expand.is_some(),
+            follow: self.follow,
+            include_routine: self.all,
+            merge_isr_expansions: false,
+            first_index: indexes.map(|it| it.0),
+            last_index: indexes.map(|it| it.1),
+            max_delay_ms: MAX_LOG_FOLLOW_DELAY.as_millis() as u32,
+        }
+    }
+}
+
+pub(super) async fn run(
+    args: &EventsArgs,
+    admin: &AdminClient,
+    world: &World,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    let mut request = args.log.to_request(world);
+    (request.merge_isr_expansions, request.max_delay_ms) = (true, EVENTS_FOLLOW_DELAY.as_millis() as u32);
+    if request.first_index.is_none() {
+        request.since_ms.get_or_insert(request.until_ms.unwrap_or(world.clock.now().0) - DEFAULT_EVENTS_AGE_MS);
+    }
+    let since = request.since_ms;
+    let replies = admin.call(MetadataClient::new(admin.channel()).log(request)).await?;
+    print_replies(replies, since, format_entry, admin, args.target.output, console).await
+}
+
+pub(super) async fn run_history(
+    command: HistoryCommand,
+    admin: &AdminClient,
+    world: &World,
+    output: Output,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    let mut client = MetadataClient::new(admin.channel());
+    match command {
+        HistoryCommand::Log(args) => {
+            let mut request = args.to_request(world);
+            request.expand |= output == Output::Json;
+            let since = request.since_ms;
+            print_replies(admin.call(client.log(request)).await?, since, format_entry, admin, output, console).await
+        }
+        HistoryCommand::Diff { from, to, topic } => {
+            let request = MetadataDiffRequest { topic, from_ms: from.resolve(world), to_ms: to.resolve(world) };
+            let replies = admin.call(client.diff(request)).await?;
+            print_replies(replies, Some(i64::MAX), format_difference, admin, output, console).await
+        }
+        HistoryCommand::At { time, path } => {
+            let topic = path.as_deref().and_then(tree::topic_in);
+            let request = MetadataAtRequest { topic, timestamp_ms: time.resolve(world) };
+            let mut state = MetadataState::default();
+            for part in admin.call_stream(client.at(request)).await? {
+                state.merge(part.encode_to_vec().as_slice()).expect("an encoded message should be valid");
             }
-            Output::Table => format_event(&event),
+            state.range.iter().for_each(|range| print_range(range, Some(i64::MAX), console));
+            console.print_report(&tree::render_past(&state, path.as_deref(), output).await?);
+            Ok(())
+        }
+    }
+}
+
+async fn print_replies(
+    mut replies: Streaming<MetadataLogReply>,
+    since: Option<i64>,
+    format: fn(&MetadataLogEntry) -> String,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    let mut is_empty = true;
+    while let Some(reply) = replies.message().await.map_err(|status| admin.status_error(&status))? {
+        reply.range.iter().for_each(|range| print_range(range, since, console));
+        if let Some(gap) = reply.gap {
+            let (from, to) = (format_utc(gap.from_ms), format_utc(gap.to_ms));
+            console.eprintln(&format!("warning: the history lacks the changes between {from} and {to}"));
+        }
+        let Some(entry) = reply.entry else { continue };
+        let text = match output {
+            Output::Json => to_json(&entry, serde_json::to_string),
+            Output::Table => format(&entry),
         };
-        if console.println(&line).is_err() {
+        if console.println(&text).is_err() {
             return Ok(()); // stdout was closed, for example by `head`
         }
-        last_sequence = event.sequence;
+        is_empty = false;
+    }
+    if is_empty {
+        console.eprintln("note: no changes were found");
     }
     Ok(())
 }
 
-pub(super) fn format_event(event: &Event) -> String {
-    format!(
-        "{}  {}",
-        format_utc(event.timestamp_ms),
-        event.kind.as_ref().map_or_else(|| "unknown event".to_owned(), describe)
-    )
-}
-
-fn describe(kind: &Kind) -> String {
-    match kind {
-        Kind::LeaderChanged(e) => {
-            let change = format_change(&id_or_none(e.before), &id_or_none(e.after), e.leader_epoch);
-            format!("partition {topic}-{partition}: leader {change}", topic = e.topic, partition = e.partition)
-        }
-        Kind::IsrChanged(e) => {
-            let (before, after, elr) = (format_ids(&e.before), format_ids(&e.after), format_ids(&e.elr));
-            format!("partition {topic}-{id}: ISR {before} -> {after}, ELR {elr}", topic = e.topic, id = e.partition)
-        }
-        Kind::NodeChanged(e) => {
-            let [before, after] = [e.before, e.after].map(words::node_state).map(|state| match state.as_str() {
-                "unspecified" => "unregistered".to_owned(),
-                _ => state,
-            });
-            let change = if before != after { format!("{before} -> {after}") } else { "updated".to_owned() };
-            let draining = if e.draining { ", draining" } else { "" };
-            let full: String = e.full_log_dirs.iter().map(|dir| format!(", {dir} is full")).collect();
-            format!("node {node}: {change}{draining}{full}, epoch {epoch}", node = e.node_id, epoch = e.broker_epoch)
-        }
-        Kind::ControllerChanged(e) => {
-            format!("controller: {}", format_change(&id_or_none(e.before), &e.after.to_string(), e.epoch))
-        }
-        Kind::TopicChanged(e) => {
-            let (change, count) = (words::change(e.change), e.partitions);
-            format!("topic {topic}: {change}, partitions {count}, id {id}", topic = e.topic, id = e.topic_id)
-        }
-        Kind::AclChanged(e) => {
-            let Acl { resource_type, pattern_type, name, principal, host, operation, effect } =
-                e.acl.clone().unwrap_or_default();
-            let [name, principal, host] = [&name, &principal, &host].map(|text| text.escape_debug());
-            let change = if e.is_deleted { "deleted" } else { "created" };
-            format!(
-                "acl {change}: {effect} {principal} from {host} to {operation} {pattern_type} {resource_type} {name}"
-            )
-        }
-        Kind::UserChanged(e) if e.mechanisms.is_empty() => format!("user {}: deleted", e.name.escape_debug()),
-        Kind::UserChanged(e) => {
-            let change = if e.is_new { "created" } else { "credentials changed" };
-            format!("user {}: {change}, mechanisms {}", e.name.escape_debug(), e.mechanisms.join(","))
-        }
-        Kind::QuotaChanged(e) => {
-            format!("quota {}: {} {}", e.entity, e.key, if e.is_removed { "removed" } else { "set" })
-        }
-        Kind::SecurityStageChanged(e) => format!("security stage: {} -> {}", e.before, e.after),
+fn print_range(range: &HistoryRange, since: Option<i64>, console: &mut Console) {
+    if let Some(reason) = &range.unavailable_reason {
+        return console.eprintln(&format!("warning: showing only new changes: {reason}"));
+    }
+    if since < Some(range.start_ms) {
+        console.eprintln(&format!("note: the history begins at {}", format_utc(range.start_ms)));
+    }
+    if !range.is_complete {
+        console.eprintln("warning: the latest changes may be missing, because the quorum did not confirm them");
     }
 }
 
-/// Describes a new epoch of a leader or controller. The old and the new node are shown only if they differ.
-fn format_change(before: &str, after: &str, epoch: impl std::fmt::Display) -> String {
-    if before == after { format!("epoch {epoch}") } else { format!("{before} -> {after}, epoch {epoch}") }
+fn format_entry(entry: &MetadataLogEntry) -> String {
+    let MetadataLogEntry { index, last_index, summary, .. } = entry;
+    let indexes = if last_index > index { format!("{index}-{last_index}") } else { index.to_string() };
+    let origin = entry.origin.as_ref().filter(|origin| origin.principal != "broker").and_then(format_origin);
+    let origin = origin.map(|origin| format!(", by {origin}")).unwrap_or_default();
+    let header = format!("{}  {indexes}  {}{origin}", format_utc(entry.timestamp_ms), printable(summary));
+    let details = entry.changes.iter().map(format_change).filter(|line| *line != printable(summary));
+    let changes = details.map(|line| format!("    {line}"));
+    (!entry.is_continuation).then_some(header).into_iter().chain(changes).collect::<Vec<_>>().join("\n")
 }
 
-fn format_ids(nodes: &[i32]) -> String {
-    format!("[{}]", join_ids(nodes))
+/// Formats the changes without a header, because a difference has neither a time nor an origin.
+fn format_difference(entry: &MetadataLogEntry) -> String {
+    entry.changes.iter().map(format_change).collect::<Vec<_>>().join("\n")
+}
+
+pub(super) fn format_change(event: &Event) -> String {
+    event.kind.as_ref().map_or_else(|| "unknown change".to_owned(), |kind| printable(&describe(kind)))
 }

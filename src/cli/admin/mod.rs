@@ -4,8 +4,11 @@
 
 pub(super) mod calendar;
 mod confirm;
+mod deleted_topics;
+mod dry_run;
 mod failover;
 mod login;
+mod origin;
 mod target;
 
 mod acls;
@@ -41,7 +44,7 @@ mod tests;
 
 use clap::{Args, Subcommand};
 
-pub(super) use self::configs::{ClusterAccess, Owner, SettingCommand};
+pub(super) use self::configs::{ClusterAccess, Owner, SettingCommand, parse_key_value};
 pub(super) use self::operator::Operator;
 pub(super) use self::restart::RestartArgs;
 pub(super) use self::target::CliError;
@@ -64,7 +67,7 @@ pub(super) enum AdminCommand {
     Cluster(WithTarget<cluster::ClusterCommand>),
     /// Manage the controller quorum that replicates the cluster metadata
     Quorum(WithTarget<QuorumCommand>),
-    /// Browse, back up or restore the cluster metadata
+    /// Browse the cluster metadata and its history, back it up or restore it
     Metadata(WithTarget<MetadataCommand>),
     /// List, drain and remove nodes
     Node(WithTarget<nodes::NodeCommand>),
@@ -72,7 +75,7 @@ pub(super) enum AdminCommand {
     Rebalance(WithTarget<rebalance::RebalanceCommand>),
     /// Create, list, describe, alter and delete topics
     Topic(WithTarget<topics::TopicCommand>),
-    /// Show the busiest topics and partitions, live
+    /// Show the busiest topics, partitions and clients, live
     Top(top::TopArgs),
     /// List, adopt or purge replicas whose topic is missing from the metadata
     Stray(WithTarget<strays::StrayCommand>),
@@ -86,7 +89,7 @@ pub(super) enum AdminCommand {
     Acl(WithTarget<acls::AclCommand>),
     /// Limit the throughput and request rate of clients
     Quota(WithTarget<quotas::QuotaCommand>),
-    /// Find out why a consumer group is rebalancing or stuck
+    /// Find out why the cluster, a node, a topic, a partition or a group is in its current state
     Explain(WithTarget<explain::ExplainCommand>),
     /// Print changes to leaders, ISRs, nodes, topics and the active controller
     Events(events::EventsArgs),
@@ -152,6 +155,9 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Metadata(WithTarget { command: MetadataCommand::Backup { file }, .. }) => {
             recovery::backup(&file, &admin, world, output).await?
         }
+        AdminCommand::Metadata(WithTarget { command: MetadataCommand::History(command), .. }) => {
+            return events::run_history(command, &admin, world, output, console).await;
+        }
         AdminCommand::Metadata(WithTarget { command: MetadataCommand::Tree(command), .. }) => {
             tree::run(&command, &admin, output).await?
         }
@@ -166,7 +172,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Rebalance(args) => rebalance::run(args.command, &admin, output, console).await?,
         AdminCommand::Topic(args) => topics::run(args.command, &admin, world, output, console).await?,
         AdminCommand::Top(args) => return top::run(&args, &admin, world, console).await,
-        AdminCommand::Stray(args) => strays::run(args.command, &admin, output).await?,
+        AdminCommand::Stray(args) => strays::run(args.command, &admin, output, console).await?,
         AdminCommand::Group(args) => groups::run(args.command, &admin, world, output, console).await?,
         AdminCommand::Transaction(args) => transactions::run(args.command, &admin, output, console).await?,
         AdminCommand::User(args) => {
@@ -176,7 +182,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Acl(args) => acls::run(args.command, &admin, output, console).await?,
         AdminCommand::Quota(args) => quotas::run(args.command, &admin, output).await?,
         AdminCommand::Explain(args) => explain::run(args.command, &admin, output).await?,
-        AdminCommand::Events(args) => return events::run(&args, &admin, console).await,
+        AdminCommand::Events(args) => return events::run(&args, &admin, world, console).await,
         AdminCommand::Health(args) => health::run(&args, &admin).await?,
     };
     console.print_report(&text);

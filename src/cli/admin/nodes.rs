@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
 
-use super::rebalance::{MoveLimit, Progress, reassign};
+use super::dry_run::DryRun;
+use super::rebalance::{MoveLimit, Progress, reassign, validate_emptying};
 use super::target::{AdminClient, CliError};
 use super::{quorum, render};
 use crate::cli::console::TextTable;
@@ -60,6 +61,8 @@ Examples:
     Undrain {
         /// Id of the drained node
         node: i32,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Drain a node, remove it from the quorum, wait for it to stop, and unregister it
     #[command(after_help = "\
@@ -73,6 +76,8 @@ Examples:
         node: i32,
         #[command(flatten)]
         pace: MoveLimit,
+        #[command(flatten)]
+        dry_run: DryRun,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -93,6 +98,9 @@ pub(in crate::cli) struct RemoveArgs {
     /// Id of the node to remove
     #[arg(value_name = "NODE")]
     node: i32,
+    /// Run the checks and show what would happen, without changing anything
+    #[arg(long)]
+    dry_run: bool,
     /// Do not ask for confirmation, and remove the node even if replicas are still assigned to it
     #[arg(long)]
     yes: bool,
@@ -107,6 +115,8 @@ pub(in crate::cli) struct DrainArgs {
     leaders_only: bool,
     #[command(flatten)]
     pace: MoveLimit,
+    #[command(flatten)]
+    dry_run: DryRun,
 }
 
 /// The interval between checks of whether a node has stopped.
@@ -127,25 +137,33 @@ pub(super) async fn run(
                 Some(reason) => Err(CliError {
                     exit: Exit::Unsafe,
                     message: format!(
-                        "node {node_id} cannot be stopped safely: {reason}\nhint: run `dohle cluster status` to check \
-                         for unavailable nodes and replicas"
+                        "node {node_id} cannot be stopped safely: {reason}\nhint: run `dohle explain cluster` to see \
+                         which nodes and replicas are unavailable"
                     ),
                 }),
             }
         }
-        NodeCommand::Drain(DrainArgs { node: node_id, leaders_only, pace }) => {
-            let mut drained = drain(admin, node_id, true).await?;
+        NodeCommand::Drain(DrainArgs { node: node_id, leaders_only, pace, dry_run }) => {
+            if dry_run.validate_only(admin).await? {
+                let (node, text) = preview_drain(admin, node_id, leaders_only).await?;
+                return Ok(render(&node, output, |_| text));
+            }
+            let mut drained = drain(admin, node_id, true, false).await?;
             if !leaders_only {
                 drained = move_replicas(admin, node_id, pace, &mut Progress::new(console, output)).await?;
             }
             Ok(render(&drained, output, format_drained))
         }
-        NodeCommand::Undrain { node: node_id } => {
-            let undrained = drain(admin, node_id, false).await?;
-            Ok(render(&undrained, output, |n| format!("node {} is no longer draining\n", n.node_id)))
+        NodeCommand::Undrain { node: node_id, dry_run } => {
+            let undrained = drain(admin, node_id, false, dry_run.validate_only(admin).await?).await?;
+            let state = if dry_run.is_set() { "would no longer be" } else { "is no longer" };
+            Ok(render(&undrained, output, |_| format!("node {node_id} {state} draining\n")))
         }
-        NodeCommand::Decommission { node: node_id, pace, yes } => {
+        NodeCommand::Decommission { node: node_id, pace, dry_run, yes } => {
             ensure_other_node(admin, node_id).await?;
+            if dry_run.validate_only(admin).await? {
+                return preview_decommission(admin, node_id, output).await;
+            }
             console.confirm(&format!("Move all replicas off node {node_id} and remove it from the cluster?"), yes)?;
             let mut progress = Progress::new(console, output);
             evacuate(admin, node_id, pace, &mut progress).await?;
@@ -156,17 +174,57 @@ pub(super) async fn run(
             let reply = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?;
             Ok(render(&reply.nodes, output, |nodes| format_nodes(nodes)))
         }
-        NodeCommand::Remove(RemoveArgs { node: node_id, yes }) => {
-            let mut client = NodesClient::new(admin.channel());
-            if !yes {
-                let dry_run = RemoveNodeRequest { node_id, validate_only: true };
-                ensure_no_replicas(&admin.call(client.remove(dry_run)).await?)?;
-            }
-            console.confirm(&format!("Remove node {node_id} from the cluster?"), yes)?;
-            let removed = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
-            Ok(render(&removed, output, format_removed))
-        }
+        NodeCommand::Remove(args) => remove(args, admin, output, console).await,
     }
+}
+
+async fn remove(
+    RemoveArgs { node: node_id, dry_run, yes }: RemoveArgs,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    let mut client = NodesClient::new(admin.channel());
+    if dry_run || !yes {
+        let impact = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: true })).await?;
+        if dry_run {
+            return Ok(render(&impact, output, |impact| format_removal("would remove", impact)));
+        }
+        ensure_no_replicas(&impact)?;
+    }
+    console.confirm(&format!("Remove node {node_id} from the cluster?"), yes)?;
+    let removed = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
+    Ok(render(&removed, output, format_removed))
+}
+
+/// Validates draining a node, and returns the unchanged node with a description. The node must support dry runs.
+async fn preview_drain(admin: &AdminClient, node_id: i32, leaders_only: bool) -> Result<(Node, String), CliError> {
+    let node = drain(admin, node_id, true, true).await?;
+    let mut text = format!("would drain node {node_id}, which leads {} partition(s)\n", node.leaders);
+    if !leaders_only {
+        let stuck = node.replicas.saturating_sub(validate_emptying(admin, node_id).await?);
+        if stuck > 0 {
+            let message = format!(
+                "{stuck} replica(s) would remain on node {node_id}: every eligible broker already has a replica of \
+                 those partitions\nhint: add a broker or lower the replication factor of those topics"
+            );
+            return Err(CliError { exit: Exit::Unsafe, message });
+        }
+        text += &format!("would move {} replica(s) to other brokers\n", node.replicas);
+    }
+    Ok((node, text))
+}
+
+/// Validates the steps of decommissioning a node, and describes them. The node must support dry runs.
+async fn preview_decommission(admin: &AdminClient, node_id: i32, output: Output) -> Result<String, CliError> {
+    let ((node, mut text), mut progress) = (preview_drain(admin, node_id, false).await?, Progress::default());
+    let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), &mut progress).await?;
+    if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
+        let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id], validate_only: true };
+        quorum::change_voters(admin, &request, &mut progress).await?;
+        text += &format!("would remove node {node_id} from the voters\n");
+    }
+    Ok(render(&node, output, |_| format!("{text}would remove node {node_id} once it has stopped\n")))
 }
 
 fn format_can_stop(impact: &CanStopReply) -> String {
@@ -181,7 +239,7 @@ pub(super) async fn evacuate(
     limit: MoveLimit,
     progress: &mut Progress<'_>,
 ) -> Result<(), CliError> {
-    drain(admin, node_id, true).await?;
+    drain(admin, node_id, true, false).await?;
     move_replicas(admin, node_id, limit, progress).await?;
     remove_voter(admin, node_id, progress).await
 }
@@ -197,8 +255,8 @@ pub(super) async fn unregister(
     admin.call(NodesClient::new(admin.channel()).remove(request)).await
 }
 
-async fn drain(admin: &AdminClient, node_id: i32, draining: bool) -> Result<Node, CliError> {
-    admin.call(NodesClient::new(admin.channel()).drain(DrainNodeRequest { node_id, draining })).await
+async fn drain(admin: &AdminClient, node_id: i32, draining: bool, validate_only: bool) -> Result<Node, CliError> {
+    admin.call(NodesClient::new(admin.channel()).drain(DrainNodeRequest { node_id, draining, validate_only })).await
 }
 
 async fn describe(admin: &AdminClient, node_id: i32) -> Result<Node, CliError> {
@@ -243,7 +301,7 @@ async fn ensure_other_node(admin: &AdminClient, node_id: i32) -> Result<(), CliE
 async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
     let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;
     if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
-        let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id] };
+        let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id], validate_only: false };
         let updated = quorum::change_voters(admin, &request, progress).await?;
         if updated.voters.len() < quorum.voters.len() {
             let (count, tolerance) = (updated.voters.len(), quorum::format_tolerance(&updated));
@@ -290,8 +348,12 @@ fn ensure_no_replicas(node: &RemovedNode) -> Result<(), CliError> {
 }
 
 pub(super) fn format_removed(node: &RemovedNode) -> String {
+    format_removal("removed", node)
+}
+
+fn format_removal(verb: &str, node: &RemovedNode) -> String {
     let suffix = removal_impact(node).map(|impact| format!(", leaving {impact}")).unwrap_or_default();
-    format!("removed node {}{suffix}\n", node.node_id)
+    format!("{verb} node {}{suffix}\n", node.node_id)
 }
 
 /// Describes how removing the node affects its partitions. Returns `None` if the node has no replicas.

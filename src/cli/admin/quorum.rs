@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use tokio::time::sleep;
 
+use super::dry_run::DryRun;
 use super::rebalance::Progress;
 use super::recovery::RecoverArgs;
 use super::target::{AdminClient, CliError};
@@ -33,6 +34,8 @@ Examples:
     Add {
         /// Id of the node to add, which must have the controller role
         node: i32,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Remove a voter; another node with the controller role replaces it if one is available
     #[command(after_help = "\
@@ -44,6 +47,8 @@ Examples:
     Remove {
         /// Node id of the voter to remove
         node: i32,
+        #[command(flatten)]
+        dry_run: DryRun,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -55,6 +60,8 @@ Examples:
         old: i32,
         /// Id of the node that replaces it, which must have the controller role
         new: i32,
+        #[command(flatten)]
+        dry_run: DryRun,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -78,26 +85,32 @@ pub(super) async fn run(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    let change = match command {
+    let (add, remove, dry_run) = match command {
         QuorumCommand::Status => {
             let status = admin.call(QuorumClient::new(admin.channel()).status(QuorumStatusRequest {})).await?;
             let text = render(&status, output, format_quorum);
             return check_leader(&status).inspect_err(|_| console.print(&text)).map(|()| text);
         }
-        QuorumCommand::Add { node } => ChangeQuorumRequest { add: vec![node], remove: Vec::new() },
-        QuorumCommand::Remove { node, yes } => {
-            console.confirm(&format!("Remove node {node} from the quorum?"), yes)?;
-            ChangeQuorumRequest { add: Vec::new(), remove: vec![node] }
+        QuorumCommand::Add { node, dry_run } => (vec![node], Vec::new(), dry_run),
+        QuorumCommand::Remove { node, dry_run, yes } => {
+            console.confirm(&format!("Remove node {node} from the quorum?"), yes || dry_run.is_set())?;
+            (Vec::new(), vec![node], dry_run)
         }
-        QuorumCommand::Replace { old, new, yes } => {
-            console.confirm(&format!("Replace node {old} with node {new} in the quorum?"), yes)?;
-            ChangeQuorumRequest { add: vec![new], remove: vec![old] }
+        QuorumCommand::Replace { old, new, dry_run, yes } => {
+            console.confirm(&format!("Replace node {old} with node {new} in the quorum?"), yes || dry_run.is_set())?;
+            (vec![new], vec![old], dry_run)
         }
         QuorumCommand::Recover(_) => {
             unreachable!("`quorum recover` should have been handled before connecting to a node")
         }
     };
+    let change = ChangeQuorumRequest { add, remove, validate_only: dry_run.validate_only(admin).await? };
     let status = change_voters(admin, &change, &mut Progress::new(console, output)).await?;
+    if change.validate_only {
+        let added = change.add.iter().map(|node| format!("would add node {node} to the voters\n"));
+        let removed = change.remove.iter().map(|node| format!("would remove node {node} from the voters\n"));
+        return Ok(render(&status, output, |_| added.chain(removed).collect()));
+    }
     Ok(render(&status, output, format_quorum))
 }
 
@@ -109,19 +122,20 @@ pub(super) fn check_leader(status: &QuorumStatus) -> Result<(), CliError> {
     let unreachable = if status.unreachable.is_empty() { "none".to_owned() } else { join_ids(&status.unreachable) };
     let message = format!(
         "no controller is active, so this data may be stale (unreachable nodes: {unreachable})\nhint: start a majority \
-         of the voters, or see docs/recovery.md if they are permanently lost"
+         of the voters, or see docs/recovery.md if they are permanently lost\nhint: run `dohle explain cluster` for \
+         the last known state"
     );
     Err(CliError { exit: Exit::Failed, message })
 }
 
-/// Requests a change of voters and waits until it has been applied.
+/// Requests a change of voters and, unless it is a dry run, waits until it has been applied.
 pub(super) async fn change_voters(
     admin: &AdminClient,
     change: &ChangeQuorumRequest,
     progress: &mut Progress<'_>,
 ) -> Result<QuorumStatus, CliError> {
-    admin.call(QuorumClient::new(admin.channel()).change(change.clone())).await?;
-    wait_for_change(admin, change, progress).await
+    let status = admin.call(QuorumClient::new(admin.channel()).change(change.clone())).await?;
+    if change.validate_only { Ok(status) } else { wait_for_change(admin, change, progress).await }
 }
 
 /// Waits until the quorum has a leader and `change` has been applied to the set of voters.

@@ -5,8 +5,9 @@ use std::slice;
 
 use clap::{ArgGroup, Args, Subcommand};
 
+use super::dry_run::DryRun;
 use super::target::{AdminClient, CliError};
-use super::{render, topics, users};
+use super::{configs, render, topics, users};
 use crate::cli::Output;
 use crate::cli::console::{TextTable, printable};
 use crate::rpc::admin::quotas_client::QuotasClient;
@@ -27,6 +28,8 @@ Examples:
         /// Quotas to set
         #[arg(required = true, value_name = "QUOTA=LIMIT", value_parser = parse_limit)]
         limits: Vec<(String, f64)>,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Remove quotas
     #[command(after_help = "Examples:\n  dohle quota unset --user alice producer_byte_rate")]
@@ -36,6 +39,8 @@ Examples:
         /// Quotas to remove
         #[arg(required = true, value_name = "QUOTA")]
         quotas: Vec<String>,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// List all quotas
     #[command(after_help = "Examples:\n  dohle quota list")]
@@ -67,23 +72,23 @@ fn parse_limit(text: &str) -> Result<(String, f64), String> {
 
 pub(super) async fn run(command: QuotaCommand, admin: &AdminClient, output: Output) -> Result<String, CliError> {
     let mut client = QuotasClient::new(admin.channel());
-    let (entity, set, unset) = match command {
+    let (entity, set, unset, dry_run) = match command {
         QuotaCommand::List => {
             let quotas = admin.call_stream(client.list(ListQuotasRequest {})).await?;
             return Ok(render(&quotas, output, |quotas| format_quotas(quotas)));
         }
-        QuotaCommand::Set { entity, limits } => (entity, limits.into_iter().collect(), Vec::new()),
-        QuotaCommand::Unset { entity, quotas } => (entity, BTreeMap::new(), quotas),
+        QuotaCommand::Set { entity, limits, dry_run } => (entity, configs::to_unique_map(limits)?, Vec::new(), dry_run),
+        QuotaCommand::Unset { entity, quotas, dry_run } => (entity, BTreeMap::new(), quotas, dry_run),
     };
     let EntityArgs { user, default_user: is_default_user, client_id, default_client_id: is_default_client_id } = entity;
     let entity = Some(QuotaEntity { user, is_default_user, client_id, is_default_client_id });
-    let quota = admin.call(client.alter(AlterQuotaRequest { entity, set, unset })).await?;
-    Ok(render(&quota, output, |quota| {
-        if quota.limits.is_empty() {
-            "these clients have no quota of their own now\n".to_owned()
-        } else {
-            format_quotas(slice::from_ref(quota))
-        }
+    let validate_only = dry_run.validate_only(admin).await?;
+    let quota = admin.call(client.alter(AlterQuotaRequest { entity, set, unset, validate_only })).await?;
+    Ok(render(&quota, output, |quota| match (quota.limits.is_empty(), validate_only) {
+        (true, false) => "these clients have no quota of their own now\n".to_owned(),
+        (true, true) => "these clients would have no quota of their own\n".to_owned(),
+        (false, false) => format_quotas(slice::from_ref(quota)),
+        (false, true) => format!("these clients would have these quotas:\n{}", format_quotas(slice::from_ref(quota))),
     }))
 }
 

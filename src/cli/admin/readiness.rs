@@ -68,6 +68,8 @@ pub(super) async fn wait(
         };
         if Instant::now() >= deadline {
             let message = format!("cluster is not healthy after {}s: {problem}", timeout.as_secs());
+            let hint = if message.contains("\nhint: ") { "" } else { "\nhint: run `dohle explain cluster`" };
+            let message = message + hint;
             return Err(CliError { exit: Exit::Failed, message });
         }
         sleep(POLL_INTERVAL).await;

@@ -11,9 +11,10 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::sleep;
 
+use super::dry_run::DryRun;
 use super::target::{AdminClient, CliError};
 use super::{join_ids, render};
-use crate::base::limits::MAX_REBALANCE_SIZES;
+use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_REBALANCE_SIZES};
 use crate::cli::console::TextTable;
 use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::logs_client::LogsClient;
@@ -29,6 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The assumed copy rate of an unthrottled broker in bytes per second, roughly that of a 1 Gbit/s link.
 const ASSUMED_RATE: u64 = 100_000_000;
+
+/// The moves that one request validates, which keeps the request below the size limit even with long topic names.
+const MOVES_PER_DRY_RUN: usize = 500;
 
 /// The width of the progress bar, in characters.
 const BAR_WIDTH: usize = 20;
@@ -54,7 +58,12 @@ follower.replication.throttled.rate (incoming).
 Examples:
   dohle rebalance apply
   dohle rebalance apply --at-once 5")]
-    Apply(MoveLimit),
+    Apply {
+        #[command(flatten)]
+        limit: MoveLimit,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
 }
 
 /// The limit on concurrent partition reassignments.
@@ -126,14 +135,9 @@ pub(super) async fn run(
     console: &mut Console,
 ) -> Result<String, CliError> {
     match command {
-        RebalanceCommand::Plan => {
-            let sizes = fetch_sizes(admin).await?;
-            let plan = fetch_plan(admin, &[], &sizes).await?;
-            let moves: Vec<PlannedMove> = plan.into_iter().map(|m| PlannedMove::new(m, &sizes)).collect();
-            let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
-            Ok(render(&RebalancePlan::new(moves, &nodes), output, format_plan))
-        }
-        RebalanceCommand::Apply(limit) => {
+        RebalanceCommand::Plan => preview(DryRun::default(), admin, output).await,
+        RebalanceCommand::Apply { dry_run, .. } if dry_run.is_set() => preview(dry_run, admin, output).await,
+        RebalanceCommand::Apply { limit, .. } => {
             let sizes = fetch_sizes(admin).await.unwrap_or_else(|error| {
                 console.eprintln(&format!("warning: partition sizes are unavailable: {}", error.message));
                 Sizes::new()
@@ -147,6 +151,36 @@ pub(super) async fn run(
             Ok(render(&moved, output, text))
         }
     }
+}
+
+/// Describes the plan. For a dry run, the controller also validates its moves, which needs the permission to make them.
+async fn preview(dry_run: DryRun, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    let sizes = fetch_sizes(admin).await?;
+    let plan = fetch_plan(admin, &[], &sizes).await?;
+    if dry_run.validate_only(admin).await? {
+        validate_moves(admin, &plan).await?;
+    }
+    let moves: Vec<PlannedMove> = plan.into_iter().map(|m| PlannedMove::new(m, &sizes)).collect();
+    let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
+    Ok(render(&RebalancePlan::new(moves, &nodes), output, format_plan))
+}
+
+/// Validates the moves that would empty a broker. Returns the number of its replicas that would leave it or are already
+/// leaving it. The node must support dry runs.
+pub(super) async fn validate_emptying(admin: &AdminClient, broker: i32) -> Result<u64, CliError> {
+    let (moving, plan) = (list_moving(admin).await?, fetch_plan(admin, &[broker], &Sizes::new()).await?);
+    validate_moves(admin, &plan).await?;
+    let planned = plan.iter().filter(|m| m.before.contains(&broker) && !m.replicas.contains(&broker));
+    let mut leaving: BTreeSet<_> = planned.map(|m| (&m.topic, m.partition)).collect();
+    leaving.extend(moving.iter().filter(|m| m.removing.contains(&broker)).map(|m| (&m.topic, m.partition)));
+    Ok(leaving.len() as u64)
+}
+
+async fn validate_moves(admin: &AdminClient, plan: &[Reassignment]) -> Result<(), CliError> {
+    for moves in plan.chunks(MOVES_PER_DRY_RUN) {
+        submit_moves(admin, moves.to_vec(), true).await?;
+    }
+    Ok(())
 }
 
 /// Executes `first_plan`, then requests and executes further plans until no moves remain.
@@ -174,7 +208,7 @@ pub(super) async fn reassign(
         progress.report(&progress_bar(started.difference(&moving).count(), moving.len(), plan.len()));
         let next = next_moves(plan, &moving, limit);
         started.extend(next.iter().map(|m| (m.topic.clone(), m.partition)));
-        match start_moves(admin, next).await {
+        match submit_moves(admin, next, false).await {
             // The plan may be stale because the cluster has changed, so retry once with a new plan.
             Err(_) if !std::mem::replace(&mut has_failed, true) => first_plan.clear(),
             Err(error) => return Err(error),
@@ -216,11 +250,12 @@ async fn list_moving(admin: &AdminClient) -> Result<Vec<Partition>, CliError> {
     admin.call_stream(PartitionsClient::new(admin.channel()).list(request)).await
 }
 
-async fn start_moves(admin: &AdminClient, partitions: Vec<Reassignment>) -> Result<(), CliError> {
+async fn submit_moves(admin: &AdminClient, partitions: Vec<Reassignment>, validate_only: bool) -> Result<(), CliError> {
     if partitions.is_empty() {
         return Ok(());
     }
-    let reply = admin.call(PartitionsClient::new(admin.channel()).reassign(ReassignRequest { partitions })).await?;
+    let request = ReassignRequest { partitions, validate_only };
+    let reply = admin.call(PartitionsClient::new(admin.channel()).reassign(request)).await?;
     match reply.rejected.first() {
         None => Ok(()),
         Some(rejected) => {
@@ -236,7 +271,8 @@ type Sizes = BTreeMap<(String, i32), u64>;
 async fn fetch_sizes(admin: &AdminClient) -> Result<Sizes, CliError> {
     let request = DescribeLogsRequest { topic: None, include_internal: true };
     let mut sizes = Sizes::new();
-    for topic in admin.call_stream(LogsClient::new(admin.channel()).describe(request)).await? {
+    let mut client = LogsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
+    for topic in admin.call_stream(client.describe(request)).await? {
         sizes.extend(topic.logs.iter().map(|log| ((topic.name.clone(), log.partition), log.size_bytes)));
     }
     Ok(sizes)

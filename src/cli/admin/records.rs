@@ -2,11 +2,13 @@
 
 use std::io::{self, Write};
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use prost::Message;
+use tokio::time::Instant;
 
 use super::calendar::{parse_duration, parse_time};
 use super::login::AdminChannel;
@@ -15,7 +17,10 @@ use super::target::{AdminClient, CliError};
 use super::to_json;
 use super::topics::parse_key_value;
 use crate::base::World;
-use crate::base::limits::{MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_PRODUCE_RECORDS, MAX_READER_BATCH_BYTES};
+use crate::base::limits::{
+    ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
+    MAX_READER_BATCH_BYTES,
+};
 use crate::cli::console::printable;
 use crate::cli::{Console, Exit, Output};
 use crate::host;
@@ -79,7 +84,8 @@ pub(in crate::cli) struct ProduceArgs {
 #[derive(Args)]
 #[command(after_help = "\
 The command starts at the oldest record and stops at the current end of each partition. With --group, it starts at the
-group's committed offsets where they exist, and commits only the records that it has printed.
+group's committed offsets where they exist, and commits the records that it has written to standard output. A pipe
+accepts more records than its reader may use, so with --group, use --limit instead of `| head`.
 
 Examples:
   dohle topic consume orders
@@ -175,14 +181,14 @@ async fn produce(
     while let Some(lines) = input.recv().await {
         for line in lines.map_err(read_failure)? {
             let record = args.parse_line(line.into());
-            if !record.as_ref().is_ok_and(|record| upload.bytes + record.encoded_len() <= MAX_CALL_BYTES) {
+            if !record.as_ref().is_ok_and(|record| upload.bytes + call_bytes(record) <= MAX_CALL_BYTES) {
                 upload.send(console).await?;
             }
             let record = record.map_err(|problem| {
                 let hint = "the lines before it were accepted; correct the input and continue from this line";
                 CliError { exit: Exit::Usage, message: format!("line {}: {problem}\nhint: {hint}", upload.sent + 1) }
             })?;
-            upload.bytes += record.encoded_len();
+            upload.bytes += call_bytes(&record);
             upload.records.push(record);
         }
         upload.send(console).await?;
@@ -193,6 +199,11 @@ async fn produce(
         console.print(&format!("{verb} {} {noun} to {}\n", upload.sent, args.topic));
     }
     Ok(())
+}
+
+/// Returns how much of a call a record uses. Headers count extra, so that a call also respects the limit on headers.
+fn call_bytes(record: &TopicRecord) -> usize {
+    record.encoded_len() + record.headers.len() * (MAX_ADMIN_PRODUCE_BYTES / MAX_ADMIN_PRODUCE_HEADERS)
 }
 
 impl ProduceArgs {
@@ -211,7 +222,7 @@ impl ProduceArgs {
         record.partition = record.partition.or(self.partition);
         let headers = self.header.iter().cloned().map(|(key, value)| RecordHeader { key, value: Some(value.into()) });
         record.headers.extend(headers);
-        match record.encoded_len() {
+        match call_bytes(&record) {
             size if size > MAX_CALL_BYTES => Err(format!("the record has {size} bytes; the limit is {MAX_CALL_BYTES}")),
             _ => Ok(record),
         }
@@ -271,11 +282,12 @@ async fn consume(
     let mut chunks = admin.call(client.consume(request)).await?;
     // With a group, a signal must not end the process between printing and committing.
     let mut stop = pin!(host::wait_for_stop_signal());
+    let mut longest_pause = Duration::ZERO;
     loop {
         let chunk = tokio::select! {
             biased;
             _ = &mut stop, if args.group.is_some() => None,
-            chunk = chunks.message() => chunk.map_err(|status| admin.status_error(&status))?,
+            chunk = chunks.message() => chunk.map_err(|it| explain_pause(admin.status_error(&it), longest_pause))?,
         };
         let Some(chunk) = chunk else { return Ok(()) };
         let mut text = Vec::new();
@@ -286,15 +298,45 @@ async fn consume(
             });
             text.push(b'\n');
         }
+        let started_at = Instant::now();
         match console.out.write_all(&text).and_then(|()| console.out.flush()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()), // `head` has read enough
             result => result.map_err(|error| io_failure("write standard output", &error))?,
         }
+        longest_pause = longest_pause.max(started_at.elapsed());
         let Some(group) = &args.group else { continue };
         let request = CommitRecordsRequest { commit_token: chunk.commit_token, validate_only: false };
-        if !admin.call(client.commit(request)).await?.is_committed {
+        if !admin.call(client.commit(request)).await.map_err(|it| explain_pause(it, longest_pause))?.is_committed {
             let group = printable(group);
             console.eprintln(&format!("warning: group {group} has rebalanced, and may receive some records again"));
         }
+    }
+}
+
+/// Explains an error that follows a long pause of the output, as in a pager. The node's timer may start a little before
+/// the command's.
+fn explain_pause(error: CliError, pause: Duration) -> CliError {
+    if pause < ADMIN_STALL_TIMEOUT.mul_f32(0.9) {
+        return error;
+    }
+    let (pause, limit) = (pause.as_secs(), ADMIN_STALL_TIMEOUT.as_secs());
+    let cause = error.message.lines().next().unwrap_or_default();
+    let message = format!(
+        "the output was not read for {pause}s, and a node ends a reader after {limit}s ({cause})\nhint: redirect the \
+         output to a file, or select fewer records with --limit"
+    );
+    CliError { exit: Exit::Failed, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_after_a_long_pause_names_the_pause() {
+        let error = || CliError { exit: Exit::CannotConnect, message: "reset\nhint: check the port".to_owned() };
+        assert_eq!(explain_pause(error(), Duration::from_secs(60)).message, error().message);
+        let message = explain_pause(error(), Duration::from_secs(400)).message;
+        assert!(message.starts_with("the output was not read for 400s") && !message.contains("port"), "{message}");
     }
 }

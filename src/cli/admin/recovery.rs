@@ -24,6 +24,8 @@ use crate::rpc::admin::metadata_client::MetadataClient;
 pub(in crate::cli) enum MetadataCommand {
     #[command(flatten)]
     Tree(TreeCommand),
+    #[command(flatten)]
+    History(super::events::HistoryCommand),
     /// Back up the metadata of a running cluster to a file
     #[command(after_help = "\
 The backup contains topics, replica assignments, configuration and nodes, but no records or group offsets.
@@ -60,6 +62,9 @@ pub(in crate::cli) struct RestoreArgs {
     /// Confirm that the cluster was not locked after the backup was taken
     #[arg(long)]
     not_locked: bool,
+    /// Run the checks and show what would happen, without changing anything
+    #[arg(long)]
+    dry_run: bool,
     /// Overwrite any metadata that is still in the data directory
     #[arg(long)]
     yes: bool,
@@ -73,6 +78,9 @@ pub(in crate::cli) struct RecoverArgs {
     /// Ids of other voters that still have their partition data and will be restarted
     #[arg(long, value_name = "N,…", value_delimiter = ',')]
     wait_for: Vec<i32>,
+    /// Run the checks and show what would happen, without changing anything
+    #[arg(long)]
+    dry_run: bool,
     /// Perform the recovery instead of previewing what may be lost
     #[arg(long)]
     yes: bool,
@@ -110,7 +118,7 @@ pub(super) async fn backup(
 }
 
 pub(super) async fn restore(
-    RestoreArgs { file, data_dir, node_id, locked, not_locked, yes }: &RestoreArgs,
+    RestoreArgs { file, data_dir, node_id, locked, not_locked, dry_run, yes }: &RestoreArgs,
     world: &World,
     output: Output,
     console: &mut Console,
@@ -129,11 +137,18 @@ pub(super) async fn restore(
     recovery.starts_locked = *locked;
     let unconfirmed = "the data directory still has metadata, which is probably newer than the backup\nhint: run \
                        `dohle quorum recover` to keep it, or add --yes to replace it";
-    finish(&recovery, (recovery.summary.replaces_metadata && !yes).then_some(unconfirmed), world, output, console)
+    finish(
+        &recovery,
+        (recovery.summary.replaces_metadata && !yes).then_some(unconfirmed),
+        *dry_run,
+        world,
+        output,
+        console,
+    )
 }
 
 pub(super) async fn recover(
-    RecoverArgs { data_dir, wait_for, yes }: &RecoverArgs,
+    RecoverArgs { data_dir, wait_for, dry_run, yes }: &RecoverArgs,
     world: &World,
     output: Output,
     console: &mut Console,
@@ -142,18 +157,25 @@ pub(super) async fn recover(
     let recovery = PreparedRecovery::from_survivor(world, &host::absolute(data_dir), &wait_for).await?;
     let unconfirmed = "the recovery was not confirmed, so nothing was changed\nhint: add --yes if the lost voters \
                        cannot be started again";
-    finish(&recovery, (!yes).then_some(unconfirmed), world, output, console)
+    finish(&recovery, (!yes).then_some(unconfirmed), *dry_run, world, output, console)
 }
 
 /// Prints a summary of the prepared metadata recovery and applies it. Fails instead if `unconfirmed` holds a message.
 fn finish(
     recovery: &PreparedRecovery,
     unconfirmed: Option<&str>,
+    dry_run: bool,
     world: &World,
     output: Output,
     console: &mut Console,
 ) -> Result<(), CliError> {
     console.print(&render(&recovery.summary, output, format_summary));
+    if dry_run {
+        if output == Output::Table {
+            console.print(&format!("\nNode {} would become the only voter.\n", recovery.summary.node_id));
+        }
+        return Ok(());
+    }
     if let Some(message) = unconfirmed {
         return Err(failure(Exit::Unsafe, message.to_owned()));
     }

@@ -39,7 +39,7 @@ pub(in crate::cli) struct RestartArgs {
     rolling: bool,
     /// Maximum time to wait for all replicas to be in sync after each restart, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    timeout: u64,
+    timeout: u32,
     #[command(flatten)]
     pub(super) target: Target,
 }
@@ -61,7 +61,7 @@ pub(super) async fn run(args: &RestartArgs, world: &World, console: &mut Console
                 "{reason}\nhint: this command only restarts lab nodes; see --help for how to restart other clusters"
             ))
         })?;
-    let timeout = Duration::from_secs(args.timeout);
+    let timeout = Duration::from_secs(args.timeout.into());
     for node in restart_order(&lab, world, timeout).await? {
         let report = restart(&lab, node, world, timeout).await?;
         let line = match args.target.output {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
+use super::dry_run::DryRun;
 use super::login::AdminChannel;
 use super::target::{AdminClient, CliError, Target};
 use super::{acls, join_ids, render};
@@ -32,7 +33,7 @@ const MAX_REJECTIONS: usize = 5;
 #[derive(Args)]
 pub(in crate::cli) struct SecureArgs {
     /// Show each node's progress and the remaining plaintext clients, without changing anything
-    #[arg(long, conflicts_with_all = ["require_tls", "enforce_acls", "force"])]
+    #[arg(long, conflicts_with_all = ["require_tls", "enforce_acls", "force", "dry_run"])]
     status: bool,
     /// Disconnect plaintext clients; this cannot be undone
     #[arg(long)]
@@ -43,6 +44,8 @@ pub(in crate::cli) struct SecureArgs {
     /// Continue even if clients would be cut off
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    dry_run: DryRun,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -51,15 +54,30 @@ pub(in crate::cli) struct SecureArgs {
     timeout: u64,
 }
 
+impl SecureArgs {
+    fn goal(&self) -> SecurityStage {
+        match self {
+            Self { enforce_acls: true, .. } => SecurityStage::Locked,
+            Self { require_tls: true, .. } => SecurityStage::ClientTlsRequired,
+            _ => SecurityStage::Audit,
+        }
+    }
+}
+
 pub(super) async fn run(
     args: &SecureArgs,
     target: &Target,
     world: &World,
     console: &mut Console,
 ) -> Result<(), CliError> {
+    if args.dry_run.is_set() {
+        return preview(args, target, world).await.map(|text| console.print(&text));
+    }
     if args.require_tls || args.enforce_acls {
         let clients = if args.enforce_acls { "without TLS or without a matching ACL" } else { "without TLS" };
         console.confirm(&format!("Reject clients {clients} from now on? This cannot be undone."), args.yes)?;
+    } else if !args.status {
+        console.confirm("Lock the peer and admin ports? This cannot be undone.", args.yes)?;
     }
     let status = if args.status {
         let admin = connect(target, world).await?;
@@ -84,6 +102,24 @@ fn cluster_client(admin: &AdminClient) -> ClusterClient<AdminChannel> {
     ClusterClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
+/// Validates the next step, and describes what the command would do. Later steps depend on the effects of that one.
+async fn preview(args: &SecureArgs, target: &Target, world: &World) -> Result<String, CliError> {
+    let (admin, goal) = (connect(target, world).await?, args.goal());
+    let validate_only = args.dry_run.validate_only(&admin).await?;
+    let request = SecureRequest { stage: goal.name().to_owned(), force: args.force, validate_only };
+    let status = admin.call(cluster_client(&admin).secure(request)).await?;
+    Ok(render(&status, target.output, |SecurityStatus { stage, nodes, waiting_for, .. }| {
+        if SecurityStage::from_name(stage) >= Some(goal) {
+            return format!("the cluster is already at stage {stage}\n");
+        }
+        let is_new = nodes.iter().all(|node| node.secret_fingerprint.is_none());
+        let secret = if is_new { "would create a cluster secret on this node, which every node needs\n" } else { "" };
+        let awaited = waiting_for.iter().filter(|node| !is_new || node.hint.is_some());
+        let awaited: String = awaited.map(|node| format!("{}\n", format_awaited(node))).collect();
+        format!("{secret}would advance the cluster from stage {stage} to stage {}\n{awaited}", goal.name())
+    }))
+}
+
 /// Repeats the request until every node has confirmed the stage that `args` selects.
 async fn advance(
     args: &SecureArgs,
@@ -91,17 +127,13 @@ async fn advance(
     world: &World,
     console: &mut Console,
 ) -> Result<SecurityStatus, CliError> {
-    let goal = match args {
-        SecureArgs { enforce_acls: true, .. } => SecurityStage::Locked,
-        SecureArgs { require_tls: true, .. } => SecurityStage::ClientTlsRequired,
-        _ => SecurityStage::Audit,
-    };
+    let goal = args.goal();
     let (start, mut rejections, mut reported) = (Instant::now(), 0, Vec::<String>::new());
     loop {
         // Each attempt connects again, because the admin port starts to require credentials at the `audit` stage.
         let attempt = async {
             let admin = connect(target, world).await?;
-            let request = SecureRequest { stage: goal.name().to_owned(), force: args.force };
+            let request = SecureRequest { stage: goal.name().to_owned(), force: args.force, validate_only: false };
             admin.call(cluster_client(&admin).secure(request)).await
         };
         let obstacle = match attempt.await {

@@ -2,11 +2,13 @@
 
 use clap::Subcommand;
 
+use super::dry_run::DryRun;
 use super::target::{AdminClient, CliError};
-use super::{join_ids, render, topic_views, topics};
+use super::{configs, join_ids, render, topic_views, topics};
+use crate::base::ids::TopicId;
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::console::TextTable;
-use crate::cli::{Exit, Output};
+use crate::cli::{Console, Output};
 use crate::rpc::admin::cluster_client::ClusterClient;
 use crate::rpc::admin::strays_client::StraysClient;
 use crate::rpc::admin::{AdoptStraysRequest, ClusterStatusRequest, PurgeStraysRequest, StrayTopic};
@@ -26,46 +28,61 @@ Examples:
   dohle stray adopt 4L6g3nShT-eMCtK--X86sw --name orders-old --config cleanup.policy=compact")]
     Adopt {
         /// Id of the topic, as shown by `dohle stray list`
-        topic_id: String,
+        topic_id: TopicId,
         /// Name of the recreated topic [default: its previous name]
         #[arg(long)]
         name: Option<String>,
         /// Set a topic configuration property (repeatable)
         #[arg(short, long, value_name = "KEY=VALUE", value_parser = topics::parse_key_value)]
         config: Vec<(String, String)>,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Permanently delete a topic's stray replicas on all brokers
     #[command(after_help = "Examples:\n  dohle stray purge 4L6g3nShT-eMCtK--X86sw --yes")]
     Purge {
         /// Id of the topic, as shown by `dohle stray list`
-        topic_id: String,
-        /// Confirm the deletion
+        topic_id: TopicId,
+        #[command(flatten)]
+        dry_run: DryRun,
+        /// Do not ask for confirmation; a script must pass this flag
         #[arg(long)]
         yes: bool,
     },
 }
 
-pub(super) async fn run(command: StrayCommand, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+pub(super) async fn run(
+    command: StrayCommand,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
     let mut client = StraysClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
     match command {
         StrayCommand::List => {
             let status = admin.call(ClusterClient::new(admin.channel()).status(ClusterStatusRequest {})).await?;
             Ok(render(&status.strays, output, |strays| format_strays(strays)))
         }
-        StrayCommand::Adopt { topic_id, name, config } => {
-            let request = AdoptStraysRequest { topic_id, name, configs: config.into_iter().collect() };
-            Ok(topic_views::measure_and_render(&admin.call(client.adopt(request)).await?, false, admin, output).await)
-        }
-        StrayCommand::Purge { topic_id, yes: false } => {
-            let message =
-                format!("a purge permanently deletes all records of topic id {topic_id}\nhint: add --yes to confirm");
-            Err(CliError { exit: Exit::Unsafe, message })
-        }
-        StrayCommand::Purge { topic_id, yes: true } => {
-            let reply = admin.call(client.purge(PurgeStraysRequest { topic_id })).await?;
-            Ok(render(&reply, output, |reply| {
-                format!("started deleting the stray replicas of topic id {}\n", reply.topic_id)
+        StrayCommand::Adopt { topic_id, name, config, dry_run } => {
+            let (configs, validate_only) = (configs::to_unique_map(config)?, dry_run.validate_only(admin).await?);
+            let request = AdoptStraysRequest { topic_id: topic_id.to_string(), name, configs, validate_only };
+            let topic = admin.call(client.adopt(request)).await?;
+            if !validate_only {
+                return Ok(topic_views::measure_and_render(&topic, admin, output).await);
+            }
+            Ok(render(&topic.summary.unwrap_or_default(), output, |topic| {
+                let (name, count) = (&topic.name, topic.partitions.unwrap_or_default().total);
+                format!("would adopt the stray replicas as topic {name} with {count} partition(s)\n")
             }))
+        }
+        StrayCommand::Purge { topic_id, dry_run, yes } => {
+            let validate_only = dry_run.validate_only(admin).await?;
+            let warning = format!("a purge permanently deletes all records of topic id {topic_id}");
+            console.confirm_always(&warning, yes || validate_only)?;
+            let request = PurgeStraysRequest { topic_id: topic_id.to_string(), validate_only };
+            let reply = admin.call(client.purge(request)).await?;
+            let verb = if validate_only { "would delete" } else { "started deleting" };
+            Ok(render(&reply, output, |_| format!("{verb} the stray replicas of topic id {topic_id}\n")))
         }
     }
 }

@@ -121,6 +121,7 @@ fn parses_topic_create_flags() {
         replication_factor: Some(3),
         config: configs.into(),
         if_not_exists: true,
+        dry_run: false,
     };
     assert_eq!(full, expected);
 }
@@ -131,6 +132,17 @@ fn rejects_invalid_arguments_before_connecting() {
     assert!(no_value.contains("expected KEY=VALUE, such as retention.ms=86400000"), "{no_value}");
     let zero_partitions = parse_error("dohle topic create orders --partitions 0");
     assert!(zero_partitions.contains("0 is not in 1.."), "{zero_partitions}");
+    for line in [
+        "status --wait --timeout 18446744073709551615",
+        "top -n 0",
+        "topic create orders --partitions 10001",
+        "topic delete a/b",
+        "stray purge orders",
+        "transaction abort ",
+    ] {
+        let error = parse_error(&format!("dohle {line}"));
+        assert!(error.contains("invalid value") || error.contains("a value is required"), "{line}: {error}");
+    }
     let no_topic = parse_error("dohle topic describe");
     assert!(no_topic.contains("<TOPIC>"), "{no_topic}");
 }
@@ -179,6 +191,8 @@ full log dirs        node 2: /data
 NODE  STATE                 ROLES              KAFKA        PEER         ADMIN        RACK    REPLICAS  LEADERS
 1     active                controller,broker  node-1:9092  node-1:9093  node-1:9094  -       12        4
 2     fenced,draining,full  broker             node-2:9092  node-2:9093  node-2:9094  cellar  12        4
+
+hint: run `dohle explain cluster` to see why partitions are unhealthy
 ";
     assert_eq!(cluster::format_status(&status), expected);
 }
@@ -252,7 +266,7 @@ PARTITION  LEADER  EPOCH  REPLICAS  ISR    ELR  OFFLINE  START  END  SIZE
 #[test]
 fn formats_events() {
     let event = |kind| proto::Event { sequence: 1, timestamp_ms: 951_782_400_000, applied_index: 9, kind: Some(kind) };
-    let line = |kind| events::format_event(&event(kind));
+    let line = |kind| events::format_change(&event(kind));
     let kinds = [
         Kind::NodeChanged(proto::NodeChanged {
             node_id: 3,
@@ -293,18 +307,19 @@ fn formats_events() {
             topic_id: "BwcHBwcHBwcHBwcHBwcHBw".into(),
             change: proto::Change::Deleted.into(),
             partitions: 3,
+            restorable_until_ms: Some(951_782_400_000),
         }),
     ];
     let lines: Vec<String> = kinds.into_iter().map(line).collect();
     let expected = [
-        "2000-02-29T00:00:00.000Z  node 3: active -> fenced, /data is full, epoch 30",
-        "2000-02-29T00:00:00.000Z  partition orders-2: leader 3 -> none, epoch 5",
-        "2000-02-29T00:00:00.000Z  partition orders-2: ISR [1,3] -> [1], ELR []",
-        "2000-02-29T00:00:00.000Z  controller: none -> 2, epoch 60",
-        "2000-02-29T00:00:00.000Z  controller: epoch 61",
-        "2000-02-29T00:00:00.000Z  node 3: updated, draining, epoch 0",
-        "2000-02-29T00:00:00.000Z  node 3: shutting_down -> unregistered, draining, epoch 30",
-        "2000-02-29T00:00:00.000Z  topic orders: deleted, partitions 3, id BwcHBwcHBwcHBwcHBwcHBw",
+        "node 3: active -> fenced, /data is full, epoch 30",
+        "partition orders-2: leader 3 -> none, epoch 5",
+        "partition orders-2: ISR [1,3] -> [1], ELR []",
+        "controller: none -> 2, epoch 60",
+        "controller: epoch 61",
+        "node 3: updated, draining, epoch 0",
+        "node 3: shutting_down -> unregistered, draining, epoch 30",
+        "topic orders: deleted, partitions 3, id BwcHBwcHBwcHBwcHBwcHBw, restorable until 2000-02-29T00:00:00Z",
     ];
     assert_eq!(lines, expected);
 }

@@ -1,19 +1,22 @@
-//! `dohle top`, a live view of the busiest topics and partitions.
+//! `dohle top`, a live view of the busiest topics, partitions and clients.
 
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::RangedU64ValueParser;
 use serde::Serialize;
 use tokio::time::sleep_until;
 
 use super::calendar::{format_utc, parse_duration};
-use super::target::{AdminClient, CliError, Target, to_json};
-use super::usage::{Measurement, RATE_COLUMNS, Sample, Usage};
+use super::target::{AdminClient, CliError, Target, join_ids, to_json};
+use super::usage::{Measurement, RATE_COLUMNS, Sample, Usage, format_bytes};
 use crate::base::World;
-use crate::cli::console::TextTable;
+use crate::base::limits::CLIENT_MEASUREMENT_TIME;
+use crate::cli::console::{TextTable, printable};
 use crate::cli::{Console, Output};
 use crate::host;
-use crate::rpc::admin::DescribeLogsRequest;
+use crate::rpc::admin::clients_client::ClientsClient;
+use crate::rpc::admin::{BusiestClients, DescribeLogsRequest, MeasureClientsRequest};
 
 /// Moves the cursor to the top left corner, and clears the terminal.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -23,19 +26,22 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 The rates count what clients produce and fetch at partition leaders. A ? means that a leader is missing, has changed or
 did not respond. Without a terminal, each page follows the previous one. With -o json, each page is one line.
 
+The list of clients needs the Describe permission on the cluster. It counts whole requests and responses of all kinds.
+
 Examples:
   dohle top                 # Press Ctrl-C to quit
   dohle top --topic orders  # Find the busiest partitions of one topic
   dohle top --once -o json")]
 pub(in crate::cli) struct TopArgs {
-    /// Show only this topic
+    /// Show only this topic, and no clients
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
     /// Include internal topics such as `__consumer_offsets`
     #[arg(long)]
     internal: bool,
-    /// Number of topics, and of partitions, to show
+    /// Number of rows in each table
     #[arg(short = 'n', long, value_name = "N", default_value_t = 8)]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     limit: usize,
     /// Time between two samples
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_interval)]
@@ -61,6 +67,11 @@ struct Page<'a> {
     unknown_partitions: usize,
     topics: Vec<Row<'a>>,
     partitions: Vec<Row<'a>>,
+    /// Absent with `--topic`, or if the clients could not be measured.
+    #[serde(flatten)]
+    clients: Option<BusiestClients>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clients_error: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -82,9 +93,17 @@ pub(super) async fn run(
     let clear = if host::is_interactive() && !args.once { CLEAR_SCREEN } else { "" };
     let mut earlier = Sample::take(admin, &request).await?;
     loop {
-        sleep_until(earlier.taken_at + args.interval).await;
+        // The brokers measure their clients during the last part of the interval.
+        let (end, duration) = (earlier.taken_at + args.interval, args.interval.min(*CLIENT_MEASUREMENT_TIME.end()));
+        sleep_until(end - duration).await;
+        let clients = measure_clients(args, duration, admin).await;
+        sleep_until(end).await;
         let measurement = Measurement { earlier: Some(earlier), latest: Sample::take(admin, &request).await? };
-        let page = rank(&measurement, args.limit, world.clock.now().0);
+        let mut page = rank(&measurement, args.limit, world.clock.now().0);
+        match clients {
+            Ok(clients) => page.clients = clients,
+            Err(error) => page.clients_error = error.message.lines().next().map(str::to_owned),
+        }
         let text = match args.target.output {
             Output::Table => format!("{clear}{}", format_page(&page)),
             Output::Json => to_json(&page, serde_json::to_string),
@@ -94,6 +113,20 @@ pub(super) async fn run(
         }
         earlier = measurement.latest;
     }
+}
+
+/// Returns the busiest clients, or `None` if a topic is selected, because their traffic is not counted by topic.
+async fn measure_clients(
+    args: &TopArgs,
+    duration: Duration,
+    admin: &AdminClient,
+) -> Result<Option<BusiestClients>, CliError> {
+    if args.topic.is_some() {
+        return Ok(None);
+    }
+    let limit = args.limit.try_into().unwrap_or(u32::MAX);
+    let request = MeasureClientsRequest { duration_ms: duration.as_millis() as u32, limit };
+    admin.call(ClientsClient::new(admin.channel()).measure(request)).await.map(Some)
 }
 
 /// Selects the topics and partitions with the most bytes per second. Among equally busy ones, the largest come first.
@@ -112,7 +145,7 @@ fn rank(measurement: &Measurement, limit: usize, timestamp_ms: i64) -> Page<'_> 
         });
         rows.truncate(limit);
     }
-    Page { timestamp_ms, unknown_partitions, topics, partitions }
+    Page { timestamp_ms, unknown_partitions, topics, partitions, clients: None, clients_error: None }
 }
 
 fn format_page(page: &Page<'_>) -> String {
@@ -129,6 +162,22 @@ fn format_page(page: &Page<'_>) -> String {
             table.push([name, records_in, bytes_in, bytes_out, usage.size_cell()]);
         }
         text += &format!("\n{}", table.render());
+    }
+    text.extend(page.clients.as_ref().map(format_clients));
+    text.extend(page.clients_error.as_ref().map(|error| format!("\nclients are not shown: {error}\n")));
+    text
+}
+
+fn format_clients(BusiestClients { clients, missing_brokers }: &BusiestClients) -> String {
+    let mut table = TextTable::new(["PRINCIPAL", "CLIENT-ID", "ADDRESS", "REQUESTS/S", "BYTES-IN/S", "BYTES-OUT/S"]);
+    for client in clients {
+        let [principal, id, address] = [&client.principal, &client.client_id, &client.address].map(|it| printable(it));
+        let [bytes_in, bytes_out] = [client.bytes_in, client.bytes_out].map(format_bytes);
+        table.push([principal, id, address, format!("{:.1}", client.requests), bytes_in, bytes_out]);
+    }
+    let mut text = format!("\n{}", table.render());
+    if !missing_brokers.is_empty() {
+        text += &format!("these brokers did not report their clients: {}\n", join_ids(missing_brokers));
     }
     text
 }

@@ -5,9 +5,9 @@ use clap::{ArgGroup, Args};
 use super::calendar::{parse_duration, parse_time};
 use super::configs::{self, Owner, parse_key_value};
 use super::target::{AdminClient, CliError, render};
-use super::topic_views::new_client;
+use super::topic_views::{new_client, parse_topic_name};
 use crate::base::World;
-use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
+use crate::base::limits::{MAX_PARTITIONS_PER_REQUEST, MAX_PEER_MESSAGE_BYTES};
 use crate::cli::console::TextTable;
 use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::logs_client::LogsClient;
@@ -23,6 +23,7 @@ Examples:
   dohle topic alter orders --unset retention.ms            # Use the cluster's retention again")]
 pub(in crate::cli) struct AlterArgs {
     /// Name of the topic
+    #[arg(value_parser = parse_topic_name)]
     topic: String,
     /// Set a topic configuration property (repeatable)
     #[arg(short, long, visible_alias = "set", group = "change", value_name = "KEY=VALUE")]
@@ -46,9 +47,11 @@ Examples:
   dohle topic add-partitions orders --total 12 --dry-run")]
 pub(in crate::cli) struct AddPartitionsArgs {
     /// Name of the topic
+    #[arg(value_parser = parse_topic_name)]
     topic: String,
     /// Add this many partitions
-    #[arg(long, group = "number", value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, group = "number", value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(i32).range(1..=MAX_PARTITIONS_PER_REQUEST as i64))]
     count: Option<i32>,
     /// Add partitions until the topic has this many
     #[arg(long, group = "number", value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
@@ -68,6 +71,7 @@ Examples:
   dohle topic trim orders --all --yes")]
 pub(in crate::cli) struct TrimArgs {
     /// Name of the topic
+    #[arg(value_parser = parse_topic_name)]
     topic: String,
     /// Delete the records before this offset
     #[arg(long, group = "limit", value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
@@ -92,8 +96,13 @@ pub(in crate::cli) struct TrimArgs {
     yes: bool,
 }
 
-pub(super) async fn alter(args: AlterArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
-    configs::alter(&Owner::topic(args.topic), args.config, args.unset, args.dry_run, admin, output).await
+pub(super) async fn alter(
+    args: AlterArgs,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    configs::alter(&Owner::topic(args.topic), args.config, args.unset, args.dry_run, admin, output, console).await
 }
 
 pub(super) async fn add_partitions(

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use clap::{Args, ValueEnum};
+use futures_util::future::try_join;
 use serde::Serialize;
 
 use super::login::AdminChannel;
@@ -12,6 +13,7 @@ use super::usage::{Measurement, RATE_COLUMNS, Usage, or_unknown};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::Output;
 use crate::cli::console::{TextTable, printable};
+use crate::metadata::topics::check_name;
 use crate::rpc::admin::topics_client::TopicsClient;
 use crate::rpc::admin::{DescribeLogsRequest, DescribeTopicRequest, ListTopicsRequest, Partition, Topic, TopicSummary};
 
@@ -30,6 +32,9 @@ pub(in crate::cli) struct ListArgs {
     /// Include internal topics such as `__consumer_offsets`
     #[arg(long)]
     internal: bool,
+    /// List the deleted topics that can still be restored, and until when
+    #[arg(long, conflicts_with_all = ["internal", "sort", "rates"])]
+    deleted: bool,
     /// Sort by name, or put the largest or busiest topic first
     #[arg(long, value_enum, value_name = "ORDER", default_value_t = Order::Name)]
     sort: Order,
@@ -70,16 +75,25 @@ struct TopicView<'a> {
     configs: &'a BTreeMap<String, String>,
 }
 
+pub(super) fn parse_topic_name(text: &str) -> Result<String, &'static str> {
+    let expected = "a topic name has 1 to 249 ASCII letters, digits, dots, underscores and hyphens";
+    check_name(text).map(|()| text.to_owned()).map_err(|_| expected)
+}
+
 /// Returns a client that accepts large responses, because all partitions of a topic arrive in one message.
 pub(super) fn new_client(admin: &AdminClient) -> TopicsClient<AdminChannel> {
     TopicsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
 pub(super) async fn list(args: ListArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    if args.deleted {
+        return super::deleted_topics::list(admin, output).await;
+    }
     let include_internal = args.internal;
-    let topics = admin.call_stream(new_client(admin).list(ListTopicsRequest { include_internal })).await?;
-    let request = DescribeLogsRequest { topic: None, include_internal };
-    let measurement = Measurement::take(admin, &request, args.rates || args.sort == Order::Rate).await;
+    let (mut client, request) = (new_client(admin), DescribeLogsRequest { topic: None, include_internal });
+    let topics = admin.call_stream(client.list(ListTopicsRequest { include_internal }));
+    let measurement = async { Ok(Measurement::take(admin, &request, args.rates || args.sort == Order::Rate).await) };
+    let (topics, measurement) = try_join(topics, measurement).await?;
     let mut topics: Vec<_> =
         topics.iter().map(|it| Measured { message: it, usage: measurement.topic(&it.topic_id) }).collect();
     // Topics with unknown figures come last.
@@ -98,15 +112,19 @@ pub(super) async fn describe(
     admin: &AdminClient,
     output: Output,
 ) -> Result<String, CliError> {
-    let topic = admin.call(new_client(admin).describe(DescribeTopicRequest { name })).await?;
-    Ok(measure_and_render(&topic, with_rates, admin, output).await)
+    let (mut client, request) =
+        (new_client(admin), DescribeLogsRequest { topic: Some(name.clone()), include_internal: true });
+    let measurement = async { Ok(Measurement::take(admin, &request, with_rates).await) };
+    let (topic, measurement) =
+        try_join(admin.call(client.describe(DescribeTopicRequest { name })), measurement).await?;
+    Ok(render_topic(&topic, &measurement, output))
 }
 
 /// Fetches the figures of a topic, and formats them together with its metadata.
-pub(super) async fn measure_and_render(topic: &Topic, with_rates: bool, admin: &AdminClient, output: Output) -> String {
+pub(super) async fn measure_and_render(topic: &Topic, admin: &AdminClient, output: Output) -> String {
     let name = topic.summary.as_ref().map(|summary| summary.name.clone());
     let request = DescribeLogsRequest { topic: name, include_internal: true };
-    render_topic(topic, &Measurement::take(admin, &request, with_rates).await, output)
+    render_topic(topic, &Measurement::take(admin, &request, false).await, output)
 }
 
 pub(super) fn render_topic(topic: &Topic, measurement: &Measurement, output: Output) -> String {

@@ -3,14 +3,20 @@
 use clap::{Args, Subcommand};
 use tonic::Code;
 
+use super::configs;
 pub(super) use super::configs::parse_key_value;
+use super::deleted_topics::{self, DeletedTopicArgs};
+use super::dry_run::DryRun;
 use super::target::{AdminClient, CliError};
-use super::topic_views::{self, new_client};
+use super::topic_views::{self, new_client, parse_topic_name};
 use super::{render, topic_changes};
 use crate::base::World;
+use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::cli::console::printable;
 use crate::cli::{Console, Output};
-use crate::rpc::admin::{CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DescribeTopicRequest};
+use crate::rpc::admin::{
+    CappedMinIsr, CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DescribeTopicRequest,
+};
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum TopicCommand {
@@ -35,6 +41,7 @@ Examples:
   dohle topic describe orders -o json | jq '.partitions[] | {partition, leader, isr}'")]
     Describe {
         /// Name of the topic
+        #[arg(value_parser = parse_topic_name)]
         topic: String,
         /// Measure the records and bytes per second, which takes one second
         #[arg(long)]
@@ -48,11 +55,33 @@ Examples:
     AddPartitions(topic_changes::AddPartitionsArgs),
     /// Permanently delete a topic's oldest records
     Trim(topic_changes::TrimArgs),
-    /// Permanently delete a topic and its records
+    /// Bring back a deleted topic with its records and settings, during the grace period
+    #[command(after_help = "If several deleted topics had the name, the newest is restored.
+
+Examples:
+  dohle topic list --deleted
+  dohle topic restore orders")]
+    Restore(DeletedTopicArgs),
+    /// Permanently erase the records of all deleted topics with a name, before their grace period ends
+    #[command(after_help = "Examples:\n  dohle topic purge orders")]
+    Purge {
+        #[command(flatten)]
+        args: DeletedTopicArgs,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Delete a topic and its records; `dohle topic restore` can undo this during the grace period
     #[command(after_help = "Examples:\n  dohle topic delete orders")]
     Delete {
         /// Name of the topic to delete
+        #[arg(value_parser = parse_topic_name)]
         topic: String,
+        /// Erase the records now, so that the topic cannot be restored
+        #[arg(long)]
+        purge: bool,
+        #[command(flatten)]
+        dry_run: DryRun,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -69,7 +98,8 @@ pub(in crate::cli) struct CreateArgs {
     /// Name of the new topic
     pub(super) topic: String,
     /// Number of partitions [default: the cluster's num.partitions]
-    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(short, long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(i32).range(1..=MAX_PARTITIONS_PER_REQUEST as i64))]
     pub(super) partitions: Option<i32>,
     /// Number of replicas per partition [default: default.replication.factor if set, otherwise one per broker, up to 3]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
@@ -80,6 +110,9 @@ pub(in crate::cli) struct CreateArgs {
     /// Succeed if the topic already exists, even with different settings
     #[arg(long)]
     pub(super) if_not_exists: bool,
+    /// Run the checks and show what would happen, without changing anything
+    #[arg(long)]
+    pub(super) dry_run: bool,
 }
 
 pub(super) async fn run(
@@ -97,13 +130,24 @@ pub(super) async fn run(
         TopicCommand::Records(command) => {
             super::records::run(command, admin, world, output, console).await.map(|()| String::new())
         }
-        TopicCommand::Alter(args) => topic_changes::alter(args, admin, output).await,
+        TopicCommand::Alter(args) => topic_changes::alter(args, admin, output, console).await,
         TopicCommand::AddPartitions(args) => topic_changes::add_partitions(args, admin, output).await,
         TopicCommand::Trim(args) => topic_changes::trim(args, admin, world, output, console).await,
-        TopicCommand::Delete { topic, yes } => {
-            console.confirm(&format!("Delete topic {} and all of its records?", printable(&topic)), yes)?;
-            let deleted = admin.call(client.delete(DeleteTopicRequest { name: topic })).await?;
-            let format = |deleted: &DeletedTopic| format!("deleted topic {} (id {})\n", deleted.name, deleted.topic_id);
+        TopicCommand::Restore(args) => deleted_topics::restore(args, admin, output).await,
+        TopicCommand::Purge { args, yes } => deleted_topics::purge(args, yes, admin, output, console).await,
+        TopicCommand::Delete { topic, purge, dry_run, yes } => {
+            let validate_only = dry_run.validate_only(admin).await?;
+            let action = if purge { "Permanently erase" } else { "Delete" };
+            let question = format!("{action} topic {} and all of its records?", printable(&topic));
+            console.confirm(&question, yes || validate_only)?;
+            let mut deleted = admin.call(client.delete(DeleteTopicRequest { name: topic, validate_only })).await?;
+            if purge && !validate_only {
+                deleted_topics::purge_deleted(&mut deleted, admin).await?;
+            }
+            let undo = deleted_topics::format_undo(&deleted);
+            let verb = if validate_only { "would delete" } else { "deleted" };
+            let format =
+                |deleted: &DeletedTopic| format!("{verb} topic {} (id {})\n{undo}", deleted.name, deleted.topic_id);
             Ok(render(&deleted, output, format))
         }
     }
@@ -120,8 +164,8 @@ async fn create(
         name: args.topic.clone(),
         partitions: args.partitions,
         replication_factor: args.replication_factor,
-        configs: args.config.into_iter().collect(),
-        validate_only: false,
+        configs: configs::to_unique_map(args.config)?,
+        validate_only: args.dry_run,
     };
     let created = admin.call(async {
         match client.create(request).await {
@@ -131,11 +175,18 @@ async fn create(
     });
     if let Some(created) = created.await? {
         if let Some(min_isr) = created.min_insync_replicas.filter(|min_isr| *min_isr > created.replication_factor) {
-            let factor = created.replication_factor;
-            console.eprintln(&format!(
-                "warning: min.insync.replicas is {min_isr}, but the replication factor is {factor}, so writes are \
-                 acknowledged with fewer than {min_isr} replicas"
-            ));
+            let (topic, replication_factor) = (created.name.clone(), created.replication_factor);
+            let capped = CappedMinIsr { topics: 1, topic, min_insync_replicas: min_isr, replication_factor };
+            configs::warn_about_min_isr(&capped, console);
+        }
+        if args.dry_run {
+            // The id that the controller chose is discarded with the rest.
+            let planned = CreatedTopic { topic_id: String::new(), ..created };
+            return Ok(render(&planned, output, |CreatedTopic { name, partitions, replication_factor, .. }| {
+                format!(
+                    "would create topic {name} (partitions {partitions}, replication factor {replication_factor})\n"
+                )
+            }));
         }
         return Ok(render(&created, output, |topic| format!("created topic {}", format_created(topic))));
     }

@@ -1,6 +1,7 @@
 //! `dohle transaction list|describe|abort`, which call the `Transactions` service.
 
 use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
 
 use super::render;
 use super::target::{AdminClient, CliError};
@@ -35,7 +36,7 @@ Examples:
   dohle transaction describe payments-1")]
     Describe {
         /// Transactional id of the producer, as shown by `dohle transaction list`
-        #[arg(value_name = "TRANSACTIONAL_ID")]
+        #[arg(value_name = "TRANSACTIONAL_ID", value_parser = NonEmptyStringValueParser::new())]
         id: String,
     },
     /// Abort a transaction and fence its producer
@@ -47,7 +48,7 @@ Examples:
   dohle transaction abort payments-1")]
     Abort {
         /// Transactional id of the producer, as shown by `dohle transaction list`
-        #[arg(value_name = "TRANSACTIONAL_ID")]
+        #[arg(value_name = "TRANSACTIONAL_ID", value_parser = NonEmptyStringValueParser::new())]
         id: String,
         /// Run the checks without changing anything
         #[arg(long)]

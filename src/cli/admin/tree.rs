@@ -11,15 +11,15 @@ use serde_json::{Value, json};
 use super::login::AdminChannel;
 use super::target::{AdminClient, CliError, render};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
-use crate::cli::console::printable;
+use crate::cli::console::{TextTable, printable};
 use crate::cli::{Exit, Output};
 use crate::config::listener::Address;
 use crate::rpc::admin::cluster_client::ClusterClient;
 use crate::rpc::admin::nodes_client::NodesClient;
 use crate::rpc::admin::topics_client::TopicsClient;
 use crate::rpc::admin::{
-    ClusterStatus, ClusterStatusRequest, DescribeTopicRequest, ListNodesRequest, ListTopicsRequest, Listener, Node,
-    NodeState, Partition, Topic,
+    ClusterStatus, ClusterStatusRequest, DescribeTopicRequest, ListNodesRequest, ListTopicsRequest, Listener,
+    MetadataState, Node, NodeState, Partition, Topic,
 };
 
 #[derive(Subcommand)]
@@ -53,7 +53,7 @@ Examples:
     },
 }
 
-fn parse_path(text: &str) -> Result<String, &'static str> {
+pub(super) fn parse_path(text: &str) -> Result<String, &'static str> {
     if text.starts_with('/') { Ok(text.to_owned()) } else { Err("a path must start with /, as in /brokers/ids") }
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn run(command: &TreeCommand, admin: &AdminClient, output: Outp
     let (TreeCommand::Ls { path } | TreeCommand::Get { path }) = command;
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let path = printable(path);
-    let Some(Entry { value, children }) = look_up(&segments, admin).await? else {
+    let Some(Entry { value, children }) = look_up(&segments, Source::Live(admin)).await? else {
         let parent = printable(&segments[..segments.len().saturating_sub(1)].join("/"));
         let message = format!("path {path} does not exist\nhint: run `dohle metadata ls /{parent}`");
         return Err(CliError { exit: Exit::NotFound, message });
@@ -96,31 +96,82 @@ pub(super) async fn run(command: &TreeCommand, admin: &AdminClient, output: Outp
     }
 }
 
+/// The metadata from which the tree is built.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    Live(&'a AdminClient),
+    Past(&'a MetadataState),
+}
+
+/// Returns the topic that a path belongs to.
+pub(super) fn topic_in(path: &str) -> Option<String> {
+    match path.split('/').filter(|segment| !segment.is_empty()).collect::<Vec<_>>()[..] {
+        ["brokers" | "config", "topics", name, ..] => Some(name.to_owned()),
+        _ => None,
+    }
+}
+
+/// Formats the value at a path of a past state, or else its children. Without a path, formats an overview.
+pub(super) async fn render_past(state: &MetadataState, path: Option<&str>, output: Output) -> Result<String, CliError> {
+    let Some(path) = path else { return Ok(render(state, output, format_overview)) };
+    let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+    match look_up(&segments, Source::Past(state)).await? {
+        Some(Entry { value: Some(value), .. }) => Ok(render(&value, output, |it| printable(&it.to_string()) + "\n")),
+        Some(Entry { children, .. }) => {
+            Ok(render(&children, output, |names| names.iter().map(|name| printable(name) + "\n").collect()))
+        }
+        None => {
+            let message =
+                format!("path {} did not exist at that time\nhint: run `dohle metadata log`", printable(path));
+            Err(CliError { exit: Exit::NotFound, message })
+        }
+    }
+}
+
+fn format_overview(state: &MetadataState) -> String {
+    let mut facts = TextTable::default();
+    facts.push(["index".to_owned(), state.index.to_string()]);
+    facts.push(["controller".to_owned(), state.controller.map(|it| it.node_id.to_string()).unwrap_or_default()]);
+    for node in &state.nodes {
+        facts.push([format!("node {}", node.node_id), crate::rpc::words::node_state(node.state)]);
+    }
+    let mut topics = TextTable::new(["TOPIC", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE"]);
+    for topic in &state.topics {
+        let counts = topic.partitions.unwrap_or_default();
+        let [total, under, offline] = [counts.total, counts.under_replicated, counts.offline].map(|it| it.to_string());
+        topics.push([printable(&topic.name), total, under, offline]);
+    }
+    format!("{}\n{}", facts.render(), topics.render())
+}
+
 /// Returns the entry at a path, or `None` if the path does not exist.
-async fn look_up(path: &[&str], admin: &AdminClient) -> Result<Option<Entry>, CliError> {
+async fn look_up(path: &[&str], source: Source<'_>) -> Result<Option<Entry>, CliError> {
     Ok(match path {
         [] => Some(Entry::directory(["brokers", "cluster", "config", "controller"])),
         ["brokers"] => Some(Entry::directory(["ids", "topics"])),
         ["cluster"] => Some(Entry::directory(["id"])),
         ["config"] => Some(Entry::directory(["topics"])),
-        ["brokers", "ids"] => Some(Entry::directory(live_brokers(admin).await?.iter().map(|node| node.node_id))),
+        ["brokers", "ids"] => Some(Entry::directory(live_brokers(source).await?.iter().map(|node| node.node_id))),
         ["brokers", "ids", id] => {
-            live_brokers(admin).await?.iter().find(|node| node.node_id.to_string() == *id).map(broker_entry)
+            live_brokers(source).await?.iter().find(|node| node.node_id.to_string() == *id).map(broker_entry)
         }
         ["brokers" | "config", "topics"] => {
             let request = ListTopicsRequest { include_internal: true };
-            let topics = admin.call_stream(topics_client(admin).list(request)).await?;
+            let topics = match source {
+                Source::Live(admin) => admin.call_stream(topics_client(admin).list(request)).await?,
+                Source::Past(state) => state.topics.clone(),
+            };
             Some(Entry::directory(topics.iter().map(|topic| &topic.name)))
         }
         ["brokers", "topics", name, rest @ ..] => {
-            describe_topic(name, admin).await?.and_then(|topic| topic_entry(&topic, rest))
+            describe_topic(name, source).await?.and_then(|topic| topic_entry(&topic, rest))
         }
         ["config", "topics", name] => {
-            let topic = describe_topic(name, admin).await?;
+            let topic = describe_topic(name, source).await?;
             topic.map(|topic| Entry::leaf(json!({ "version": 1, "config": topic.configs })))
         }
-        ["cluster", "id"] => Some(Entry::leaf(json!({ "version": "1", "id": status(admin).await?.cluster_id }))),
-        ["controller"] => status(admin).await?.controller.map(|controller| {
+        ["cluster", "id"] => Some(Entry::leaf(json!({ "version": "1", "id": status(source).await?.cluster_id }))),
+        ["controller"] => status(source).await?.controller.map(|controller| {
             Entry::leaf(
                 json!({ "version": 2, "brokerid": controller.node_id, "kraftControllerEpoch": controller.epoch }),
             )
@@ -130,20 +181,38 @@ async fn look_up(path: &[&str], admin: &AdminClient) -> Result<Option<Entry>, Cl
 }
 
 /// Returns the brokers that are not fenced. ZooKeeper likewise dropped a broker's path when its session ended.
-async fn live_brokers(admin: &AdminClient) -> Result<Vec<Node>, CliError> {
-    let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
+async fn live_brokers(source: Source<'_>) -> Result<Vec<Node>, CliError> {
+    let nodes = match source {
+        Source::Live(admin) => admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes,
+        Source::Past(state) => state.nodes.clone(),
+    };
     Ok(nodes.into_iter().filter(|node| node.is_broker && node.state() != NodeState::Fenced).collect())
 }
 
-async fn status(admin: &AdminClient) -> Result<ClusterStatus, CliError> {
-    admin.call(ClusterClient::new(admin.channel()).status(ClusterStatusRequest {})).await
+async fn status(source: Source<'_>) -> Result<ClusterStatus, CliError> {
+    match source {
+        Source::Live(admin) => admin.call(ClusterClient::new(admin.channel()).status(ClusterStatusRequest {})).await,
+        Source::Past(state) if state.cluster_id.is_empty() => {
+            let message = "this path needs the Describe permission on the cluster\nhint: run `dohle acl list`";
+            Err(CliError { exit: Exit::Failed, message: message.to_owned() })
+        }
+        Source::Past(state) => Ok(ClusterStatus {
+            cluster_id: state.cluster_id.clone(),
+            controller: state.controller,
+            ..Default::default()
+        }),
+    }
 }
 
 fn topics_client(admin: &AdminClient) -> TopicsClient<AdminChannel> {
     TopicsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-async fn describe_topic(name: &str, admin: &AdminClient) -> Result<Option<Topic>, CliError> {
+async fn describe_topic(name: &str, source: Source<'_>) -> Result<Option<Topic>, CliError> {
+    let admin = match source {
+        Source::Live(admin) => admin,
+        Source::Past(state) => return Ok(state.topic.clone()),
+    };
     match admin.call(topics_client(admin).describe(DescribeTopicRequest { name: name.to_owned() })).await {
         Err(CliError { exit: Exit::NotFound, .. }) => Ok(None),
         result => result.map(Some),

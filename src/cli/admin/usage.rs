@@ -146,7 +146,7 @@ pub(super) fn or_unknown(figure: Option<impl ToString>) -> String {
 }
 
 /// Formats a size without a space, so that scripts can split a table's lines on whitespace.
-fn format_bytes(bytes: f64) -> String {
+pub(super) fn format_bytes(bytes: f64) -> String {
     let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)].map(|(unit, bits)| (unit, (1_u64 << bits) as f64));
     match units.into_iter().find(|(_, size)| bytes >= *size) {
         Some((unit, size)) => format!("{:.1}{unit}", bytes / size),

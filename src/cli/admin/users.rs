@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use super::dry_run::DryRun;
 use super::render;
 use super::target::{AdminClient, CliError};
 use crate::base::World;
@@ -31,13 +32,21 @@ pub(in crate::cli) enum UserCommand {
     Create(PasswordArgs),
     /// Replace a user's password
     #[command(after_help = "Examples:\n  dohle user set-password alice --client-properties alice.properties")]
-    SetPassword(PasswordArgs),
+    SetPassword {
+        #[command(flatten)]
+        args: PasswordArgs,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
     /// Delete a user's credentials; the user's ACLs and quotas remain
     #[command(after_help = "Examples:\n  dohle user delete alice")]
     Delete {
         /// Name of the user
         #[arg(value_parser = parse_user_name)]
         name: String,
+        #[command(flatten)]
+        dry_run: DryRun,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -58,6 +67,8 @@ pub(in crate::cli) struct PasswordArgs {
     /// Write the user's settings for Kafka's clients and tools to this file, instead of printing the password
     #[arg(long, value_name = "FILE")]
     client_properties: Option<PathBuf>,
+    #[command(flatten)]
+    dry_run: DryRun,
 }
 
 /// The output of `create` and `set-password`.
@@ -90,22 +101,36 @@ pub(super) async fn run(
             let users = admin.call_stream(client.list(ListUsersRequest {})).await?;
             return Ok(render(&users, output, |users| format_users(users)));
         }
-        UserCommand::Delete { name, yes } => {
-            console.confirm(&format!("Delete the credentials of user {}?", printable(&name)), yes)?;
-            let user = admin.call(client.delete(DeleteUserRequest { name })).await?;
-            return Ok(render(&user, output, |user| format!("deleted user {}\n", printable(&user.name))));
+        UserCommand::Delete { name, dry_run, yes } => {
+            let validate_only = dry_run.validate_only(admin).await?;
+            console.confirm(&format!("Delete the credentials of user {}?", printable(&name)), yes || validate_only)?;
+            let user = admin.call(client.delete(DeleteUserRequest { name, validate_only })).await?;
+            let verb = if validate_only { "would delete" } else { "deleted" };
+            return Ok(render(&user, output, |user| format!("{verb} user {}\n", printable(&user.name))));
         }
         UserCommand::Create(args) => (args, true),
-        UserCommand::SetPassword(args) => (args, false),
+        UserCommand::SetPassword { args, yes } => {
+            let question =
+                format!("Replace the password of user {}? The old one stops working.", printable(&args.name));
+            console.confirm(&question, yes || args.dry_run.is_set())?;
+            (args, false)
+        }
     };
-    let password = if args.password_stdin { read_password().await? } else { generate_password(&*world.entropy) };
+    let validate_only = args.dry_run.validate_only(admin).await?;
+    let password = if args.password_stdin { read_password()? } else { generate_password(&*world.entropy) };
     let [sha256, sha512] = [ScramMechanism::Sha256, ScramMechanism::Sha512].map(|it| derive(it, &password, world));
-    let credentials = UserCredentials { name: args.name.clone(), sha256: Some(sha256), sha512: Some(sha512) };
+    let credentials =
+        UserCredentials { name: args.name.clone(), sha256: Some(sha256), sha512: Some(sha512), validate_only };
     let (user, action) = if is_new {
         (admin.call(client.create(credentials)).await?, "created")
     } else {
         (admin.call(client.set_password(credentials)).await?, "changed the password of")
     };
+    if validate_only {
+        let action = if is_new { "create" } else { "change the password of" };
+        let report = PasswordReport { name: &user.name, password: None, client_properties: None };
+        return Ok(render(&report, output, |_| format!("would {action} user {}\n", printable(&user.name))));
+    }
     if user.name == ADMIN_USER {
         console.eprintln("note: put the new password in the client.properties file of each node's data directory");
     }
@@ -127,11 +152,8 @@ pub(super) async fn run(
     }))
 }
 
-async fn read_password() -> Result<String, CliError> {
-    let line = match host::stdin_lines() {
-        Ok(mut lines) => lines.recv().await,
-        Err(_) => None,
-    };
+fn read_password() -> Result<String, CliError> {
+    let line = host::read_stdin_line().ok().and_then(|text| text.lines().next().map(str::to_owned));
     let message = "standard input has no password\nhint: pipe one in, or omit --password-stdin to generate one";
     line.filter(|line| !line.is_empty()).ok_or_else(|| CliError { exit: Exit::Usage, message: message.to_owned() })
 }

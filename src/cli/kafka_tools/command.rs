@@ -3,6 +3,7 @@
 use clap::Parser;
 
 use crate::cli::admin::CliError;
+pub(super) use crate::cli::admin::parse_key_value;
 use crate::cli::console::{Console, Exit, Output};
 use crate::host;
 
@@ -51,10 +52,4 @@ pub(super) fn usage_error(message: impl Into<String>) -> CliError {
 /// Returns the error for an operation that failed.
 pub(super) fn failure(message: impl Into<String>) -> CliError {
     CliError { exit: Exit::Failed, message: message.into() }
-}
-
-/// Splits a `KEY=VALUE` argument, and removes the spaces around the key. It can be used as a clap `value_parser`.
-pub(super) fn parse_key_value(text: &str) -> Result<(String, String), String> {
-    let pair = text.split_once('=').filter(|(key, _)| !key.trim().is_empty());
-    pair.map(|(key, value)| (key.trim().to_owned(), value.to_owned())).ok_or_else(|| "expected KEY=VALUE".to_owned())
 }

@@ -1,14 +1,15 @@
 //! `kafka-configs`: describes and changes the settings of topics, brokers, broker loggers and groups.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Parser};
 
-use super::command::{failure, parse_key_value, run_tool, usage_error};
+use super::command::{failure, run_tool, usage_error};
 use super::connection::{ConnectionArgs, REQUEST_TIMEOUT, check, fetch_metadata, read_properties};
 use super::java_format::{DEFAULT_CAPACITY, sort_like_hash_map, string_hash};
+use super::properties::parse_settings;
 use super::topics::select_topics;
+use super::user_configs;
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::cli::admin::CliError;
@@ -27,7 +28,7 @@ use crate::wire::{ErrorCode, Request, Text};
 #[command(
     name = "kafka-configs",
     after_help = "\
-For users, clients and IP addresses, use `dohle user` and `dohle quota`.
+For quotas and SCRAM credentials, run `kafka-configs --entity-type users --help`.
 
 Examples:
   kafka-configs --bootstrap-server localhost:9092 --entity-type topics --entity-name orders --describe
@@ -78,7 +79,7 @@ struct ConfigsFlags {
     #[arg(long, group = "changes", value_name = "FILE", conflicts_with = "add_config")]
     add_config_file: Option<PathBuf>,
     /// Settings to return to their defaults
-    #[arg(long, group = "changes", value_name = "KEY,…", value_delimiter = ',')]
+    #[arg(long, group = "changes", value_name = "KEY,…", value_delimiter = ',', num_args = 1..)]
     delete_config: Vec<String>,
 }
 
@@ -119,7 +120,7 @@ const DELETE_OPERATION: i8 = 1;
 
 fn parse_entity_type(text: &str) -> Result<EntityType, &'static str> {
     let found = [TOPIC, BROKER, BROKER_LOGGER, GROUP].into_iter().find(|it| text.strip_suffix('s') == Some(it.name));
-    found.ok_or("expected topics, brokers, broker-loggers or groups; see also `dohle user` and `dohle quota`")
+    found.ok_or("expected topics, brokers, broker-loggers, groups, users or clients")
 }
 
 /// A topic, broker or group. A broker with an empty name stands for the defaults of all brokers.
@@ -129,6 +130,9 @@ struct Entity {
 }
 
 pub(super) fn run(arguments: &[String], world: &World, console: &mut Console) -> Exit {
+    if user_configs::is_selected(arguments) {
+        return user_configs::run(arguments, world, console);
+    }
     run_tool(arguments, console, async |flags: ConfigsFlags, console: &mut Console| {
         let (kind, name) = flags.entity()?;
         let changes = flags.changes(world)?;
@@ -180,27 +184,14 @@ impl ConfigsFlags {
             value: value.map(Text::from),
             ..Default::default()
         };
-        let deleted = self.delete_config.iter().map(|name| change(name, DELETE_OPERATION, None));
+        // Some tutorials repeat the value, as in `--delete-config key = 2`.
+        let keys = match self.delete_config.as_slice() {
+            [key, equals, _] if equals == "=" => std::slice::from_ref(key),
+            keys => keys,
+        };
+        let deleted = keys.iter().map(|name| change(name, DELETE_OPERATION, None));
         Ok(deleted.chain(added.iter().map(|(name, value)| change(name, SET_OPERATION, Some(value)))).collect())
     }
-}
-
-/// Parses `a=1,b=[2,3]`. A comma in brackets is part of the value.
-fn parse_settings(text: &str) -> Result<BTreeMap<String, String>, CliError> {
-    let mut is_in_brackets = false;
-    let is_separator = |character: char| {
-        is_in_brackets = character == '[' || is_in_brackets && character != ']';
-        character == ',' && !is_in_brackets
-    };
-    let parse = |pair: &str| {
-        let hint = "put a list in brackets, as in cleanup.policy=[compact,delete]";
-        let invalid = |_| usage_error(format!("--add-config takes KEY=VALUE pairs\nhint: {hint}"));
-        let (key, value) = parse_key_value(pair).map_err(invalid)?;
-        let value = value.trim();
-        let list = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-        Ok((key, list.unwrap_or(value).trim().to_owned()))
-    };
-    text.split(is_separator).filter(|pair| !pair.is_empty()).map(parse).collect()
 }
 
 async fn list_entities(cluster: &KafkaCluster, kind: EntityType) -> Result<Vec<Text>, CliError> {

@@ -35,6 +35,8 @@ Client properties: group.id, auto.offset.reset, isolation.level, allow.auto.crea
 Formatter properties: print.timestamp, print.partition, print.offset, print.headers, print.key, print.value,
   key.separator, line.separator, headers.separator and null.literal.
 
+A pipe accepts more records than its reader may use, so with --group, use --max-messages instead of `| head`.
+
 Examples:
   kafka-console-consumer --bootstrap-server localhost:9092 --topic orders --from-beginning
   kafka-console-consumer --bootstrap-server localhost:9092 --topic orders --group billing \\

@@ -27,7 +27,7 @@ const TOPIC_TIMEOUT: Duration = Duration::from_secs(60);
     name = "kafka-console-producer",
     after_help = "\
 Client properties: acks, compression.type, batch.size, request.timeout.ms, delivery.timeout.ms, client.id,
-  security.protocol, ssl.* and sasl.*. With acks=0 the tool waits for the leader, as it does with acks=1.
+  security.protocol, ssl.* and sasl.*. The tool waits for acknowledgements, so acks must be 1 or all.
 Reader properties: parse.key, key.separator, parse.headers, headers.delimiter, headers.separator,
   headers.key.separator, null.marker and ignore.error.
 
@@ -122,7 +122,7 @@ fn producer_settings(flags: &Flags, properties: &mut Properties) -> Result<(Prod
     };
     let waits_for_isr = properties.take("acks", |text| match text {
         "all" | "-1" => Some(true),
-        "0" | "1" => Some(false),
+        "1" => Some(false),
         _ => None,
     })?;
     let codec = properties.take("compression.type", |text| match text {

@@ -14,7 +14,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::cli::admin::{CliError, calendar};
 use crate::cli::console::{Console, printable};
-use crate::client::{Coordinator, OffsetSpec, TopicPartition};
+use crate::client::{Coordinator, ResetTarget, TopicPartition};
 use crate::wire::Text;
 
 type Offsets = BTreeMap<TopicPartition, Offset>;
@@ -117,7 +117,7 @@ impl ResetFlags {
         }
     }
 
-    /// Computes the new offset of each partition, within the range of its log.
+    /// Computes the new offset of each partition.
     async fn plan(
         &self,
         client: &GroupClient,
@@ -131,34 +131,22 @@ impl ResetFlags {
         if let Some(partition) = partitions.iter().find(|partition| client.cluster.leader(partition).is_none()) {
             return Err(failure(format!("partition {partition} does not exist or has no leader")));
         }
-        let look_up = async |spec| Box::pin(client.cluster.offsets(partitions, spec, client.timeout)).await;
-        let (starts, ends) = (look_up(OffsetSpec::Earliest).await?, look_up(OffsetSpec::Latest).await?);
-        let at_time = match time {
-            // ListOffsets gives negative timestamps special meanings.
-            Some(time) => look_up(OffsetSpec::Timestamp(WallMillis(time.max(0)))).await?,
-            None => Offsets::new(),
+        let target = match (self, time) {
+            (_, Some(time)) => ResetTarget::Time(WallMillis(time)),
+            (Self { to_earliest: true, .. }, _) => ResetTarget::Earliest,
+            (Self { to_latest: true, .. }, _) => ResetTarget::Latest,
+            (Self { to_current: true, .. }, _) => ResetTarget::Current,
+            (Self { to_offset: Some(offset), .. }, _) => ResetTarget::Offset(*offset),
+            _ => ResetTarget::Shift(self.shift_by.unwrap_or(0)),
         };
         let mut plan = Offsets::new();
-        for (partition, Offset(start)) in starts {
-            let end = ends.get(&partition).map_or(start, |end| end.0.max(start));
-            let base = base.get(&partition).map(|offset| offset.0);
-            let offset = match (self, at_time.get(&partition)) {
-                (_, Some(found)) if found.0 >= 0 => found.0,
-                (_, Some(_)) => {
-                    let TopicPartition { topic, index } = &partition;
-                    let warning = format!("Partition {index} from topic {topic} is empty.");
-                    console.print(&format!("\nWarn: {warning} Falling back to latest known offset.\n"));
-                    end
-                }
-                (Self { to_earliest: true, .. }, _) => start,
-                (Self { to_latest: true, .. }, _) => end,
-                (Self { to_current: true, .. }, _) => base.unwrap_or(end),
-                (Self { to_offset: Some(offset), .. }, _) => (*offset).clamp(start, end),
-                _ => {
-                    let base = base.ok_or_else(|| failure(format!("{partition} has no committed offset to shift")))?;
-                    base.saturating_add(self.shift_by.unwrap_or(0)).clamp(start, end)
-                }
-            };
+        for (partition, log) in client.cluster.fetch_ranges(partitions, target, client.timeout).await? {
+            if time.is_some() && log.offset_at_time.is_none() {
+                let warning = format!("Partition {} from topic {} is empty.", partition.index, partition.topic);
+                console.print(&format!("\nWarn: {warning} Falling back to latest known offset.\n"));
+            }
+            let offset = target.new_offset(log, base.get(&partition).map(|offset| offset.0));
+            let offset = offset.ok_or_else(|| failure(format!("{partition} has no committed offset to shift")))?;
             plan.insert(partition, Offset(offset));
         }
         Ok(plan)

@@ -21,6 +21,7 @@ mod properties;
 mod server_start;
 mod topic_description;
 mod topics;
+mod user_configs;
 
 use std::path::Path;
 

@@ -1,9 +1,9 @@
-//! The `KEY=VALUE` properties of the console producer and consumer. A property that a tool does not use is an error.
+//! The `KEY=VALUE` properties on the command lines of the tools. A property that a tool does not use is an error.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::command::usage_error;
+use super::command::{parse_key_value, usage_error};
 use super::connection::read_properties;
 use crate::base::World;
 use crate::cli::admin::CliError;
@@ -53,4 +53,22 @@ impl Properties {
         let (connection, rest) = self.0.into_iter().partition(|(key, _)| is_for_connection(key));
         Self(rest).finish().map(|()| connection)
     }
+}
+
+/// Parses `a=1,b=[2,3]`. A comma in brackets is part of the value.
+pub(super) fn parse_settings(text: &str) -> Result<BTreeMap<String, String>, CliError> {
+    let mut is_in_brackets = false;
+    let is_separator = |character: char| {
+        is_in_brackets = character == '[' || is_in_brackets && character != ']';
+        character == ',' && !is_in_brackets
+    };
+    let parse = |pair: &str| {
+        let hint = "put a list in brackets, as in cleanup.policy=[compact,delete]";
+        let invalid = |_| usage_error(format!("--add-config takes KEY=VALUE pairs\nhint: {hint}"));
+        let (key, value) = parse_key_value(pair).map_err(invalid)?;
+        let value = value.trim();
+        let list = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        Ok((key, list.unwrap_or(value).trim().to_owned()))
+    };
+    text.split(is_separator).filter(|pair| !pair.is_empty()).map(parse).collect()
 }

@@ -56,7 +56,7 @@ pub(super) fn run(arguments: &[String], world: &World, console: &mut Console) ->
 }
 
 pub(super) fn run_zookeeper(arguments: &[String], _: &World, console: &mut Console) -> Exit {
-    // The command returns at once, which is all that `-daemon` asks for.
+    // The command always returns at once, so `-daemon` makes no difference.
     let arguments: Vec<String> = arguments.iter().filter(|argument| *argument != "-daemon").cloned().collect();
     if let Err(exit) = parse::<ZooKeeperFlags>(&arguments, console) {
         return exit;

@@ -46,9 +46,9 @@ pub(super) async fn run_interactive(
     loop {
         tokio::select! {
             biased;
-            Some(line) = lines.recv() => {
+            Some(Ok(batch)) = lines.recv() => {
                 view.on_typed();
-                match line.trim() {
+                match String::from_utf8_lossy(&batch.concat()).trim() {
                     "q" => return Ok(()),
                     line => message = session.execute(line).await?,
                 }
@@ -66,9 +66,9 @@ pub(super) async fn run_interactive(
 }
 
 /// Returns a channel of the lines that the user types. The channel is closed if there is no terminal.
-fn open_input(is_terminal: bool) -> Result<mpsc::Receiver<String>, LabError> {
+fn open_input(is_terminal: bool) -> Result<mpsc::Receiver<std::io::Result<Vec<Vec<u8>>>>, LabError> {
     if is_terminal {
-        return host::stdin_lines().map_err(|cause| LabError::Io { action: "read from the terminal", cause });
+        return host::stdin_line_batches(1).map_err(|cause| LabError::Io { action: "read from the terminal", cause });
     }
     Ok(mpsc::channel(1).1)
 }

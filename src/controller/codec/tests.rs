@@ -85,6 +85,7 @@ fn commands() -> Vec<Command> {
         Command::ReportDiskSize { node, epoch, bytes: 1 << 40 },
         Command::ReportFull(ReportFull { node, epoch, log_dirs: vec!["/a".to_owned(), "/b".to_owned()] }),
         Command::Remove { node },
+        Command::DryRun(Box::new(Command::Remove { node })),
         Command::TakeOffline(TakeOffline { node, epoch, replicas: offline }),
         Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()], validate_only: true }),
         Command::DeleteTopics(DeleteTopics { topics: deleted, validate_only: true }),
@@ -142,6 +143,7 @@ fn replies() -> Vec<Result<Reply, Rejection>> {
         partition_epoch: PartitionEpoch(9),
         recovery: LeaderRecovery::Recovering,
         unclean_epoch: Some(LeaderEpoch(4)),
+        restored_epoch: None,
         flushed: ReplicaSet(0b100),
         adding: ReplicaSet(0b001),
         removing: ReplicaSet(0b010),
@@ -219,4 +221,23 @@ fn decoding_errors_name_the_invalid_field() {
     assert_eq!(decode_command(Some(Request::AllocateNodeId(short))), Err(MalformedRecord::InvalidId("directory_id")));
     let unknown = proto::Rejection { code: 30_000, message: String::new() };
     assert_eq!(decode_reply(Some(Kind::Rejection(unknown))), Err(MalformedRecord::UnknownValue("refused.code")));
+}
+
+#[test]
+fn an_older_controller_finds_no_command_in_a_dry_run() {
+    use prost::Message;
+
+    /// The part of `SubmitRequest` with which a release without dry runs reads a `Remove` command.
+    #[derive(Message)]
+    struct OlderRequest {
+        #[prost(message, optional, tag = "15")]
+        remove: Option<proto::Remove>,
+    }
+    let is_understood = |command: &Command| {
+        let bytes = proto::SubmitRequest { command: encode_command(command), ..Default::default() }.encode_to_vec();
+        OlderRequest::decode(bytes.as_slice()).unwrap().remove.is_some()
+    };
+    let remove = Command::Remove { node: NodeId(3) };
+    assert!(is_understood(&remove));
+    assert!(!is_understood(&Command::DryRun(Box::new(remove))));
 }

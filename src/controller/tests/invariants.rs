@@ -40,7 +40,8 @@ impl InvariantChecker {
                 let min_isr = partition.effective_min_isr(min_insync_replicas);
                 check_state(after, partition, min_isr);
                 let Some(old) = before.topics().get(topic.id).and_then(|topic| topic.partition(index)) else {
-                    self.complete.insert(key, partition.state.isr);
+                    // A restored partition starts with an ELR, and a new one with an ISR.
+                    self.complete.insert(key, partition.state.isr.with(partition.state.elr));
                     self.on_disk.insert(key, partition.state.isr); // a new partition has nothing to flush
                     self.clear_flushed(after, key, partition, partition);
                     continue;
@@ -213,7 +214,8 @@ fn check_state(image: &Image, partition: &Partition, min_isr: usize) {
             assert!(state.offline.and(state.isr.with(state.elr)).is_empty(), "offline in ISR or ELR: {partition:?}");
             let mut candidates =
                 partition.members(state.isr.with(state.elr)).filter(|node| image.nodes().is_active(*node));
-            assert_eq!(candidates.next(), None, "no leader despite an active candidate: {partition:?}");
+            let is_waiting = partition.awaits_restore() || candidates.next().is_none();
+            assert!(is_waiting, "no leader despite an active candidate: {partition:?}");
         }
     }
     let alone = partition.isr().count() == 1;

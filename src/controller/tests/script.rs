@@ -232,6 +232,13 @@ impl ScriptRunner {
                 topics: self.names(args),
                 validate_only: args.has("validate-only"),
             }),
+            "restore" => {
+                let deleted = self.world.image.restorable().oldest_first();
+                let newest = deleted.into_iter().rfind(|it| &*it.topic.name == args.plain[0]);
+                let topic = newest.map_or_else(|| self.topic(args.plain[0]), |it| it.topic.id);
+                Command::RestoreTopic { topic, validate_only: args.has("validate-only") }
+            }
+            "expire" => Command::PurgeExpiredTopics,
             "grow" => self.grow(args),
             "isr" => self.alter(args),
             "elect" => self.elect(args),
@@ -488,6 +495,10 @@ impl Printer<'_> {
             MetadataRecord::NodeRemoved { node } => format!("NodeRemoved {node}"),
             MetadataRecord::TopicCreated { name, .. } => format!("TopicCreated {name}"),
             MetadataRecord::TopicDeleted { topic } => format!("TopicDeleted {}", self.name(*topic)),
+            MetadataRecord::TopicSoftDeleted { topic, .. } => format!("TopicSoftDeleted {}", self.name(*topic)),
+            MetadataRecord::DeletedPartitionsChanged { .. } => "DeletedPartitionsChanged".to_owned(),
+            MetadataRecord::TopicRestored { topic, .. } => format!("TopicRestored {}", self.name(*topic)),
+            MetadataRecord::TopicPurged { .. } => "TopicPurged".to_owned(),
             MetadataRecord::PartitionsCreated { topic, first, partitions } => {
                 let name = self.name(*topic);
                 let indexed = (first.0..).zip(partitions);

@@ -46,7 +46,7 @@ impl World {
             now: WallMillis(1_000_000),
             step_ms: 60_000,
             recovery: RecoveryId::default(),
-            defaults: Defaults { partitions: 1, replication_factor: 1, is_factor_capped: false },
+            defaults: Defaults { partitions: 1, replication_factor: 1, is_factor_capped: false, delete_grace_ms: 0 },
             commands: 0,
         }
     }
@@ -155,6 +155,7 @@ fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
         | "retention.bytes"
         | "cleanup.policy"
         | "durability"
+        | "dohle.topic.delete.grace.ms"
         | "unclean.leader.election.enable"
         | "log.cleaner.threads" => Ok(()),
         _ => Err(format!("there is no configuration {key}")),

@@ -416,6 +416,21 @@ fn recovery_truncates_a_batch_whose_base_offset_would_overflow() {
 }
 
 #[test]
+fn first_append_creates_empty_indexes_that_recovery_rebuilds() {
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
+    let sizes = || ["index", "timeindex"].map(|kind| contents(&disk, &format!("{:020}.{kind}", 0)).map(|it| it.len()));
+    assert_eq!(sizes(), [None, None], "a log without records should have no index files");
+    for _ in 0..4 {
+        append(&mut log, batch(3000));
+    }
+    assert_eq!(sizes(), [Some(0), Some(0)]);
+    let (recovered, ..) = open(&disk, LastShutdown::ProcessCrash, 0).expect("the log is intact");
+    assert_eq!(recovered.log_end(), Offset(4));
+    assert!(recovered.segments().eq(log.segments()), "recovery should find the same size and timestamp");
+    assert_eq!(sizes(), [Some(8), Some(12)]);
+}
+
+#[test]
 fn recovery_rebuilds_invalid_indexes() {
     let (disk, mut log) = create_on_new_disk(LogOptions::default());
     for _ in 0..4 {

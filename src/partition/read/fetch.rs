@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::watch::Watches;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::mutants::Mutant;
 use crate::log::{
     AbortedSearch, Log, LogEpochEnd, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest,
@@ -224,6 +224,12 @@ impl Partition {
         let leader = state.role.as_leader(state.leader_hint)?;
         check_epoch(current, leader.leader_epoch())?;
         Ok(state.log.epoch_end(epoch))
+    }
+
+    /// Returns the log end, the start of the leader epoch and the followers' log ends, or `None` on a follower.
+    pub(crate) fn replication_progress(&self) -> Option<(Offset, Offset, Vec<(NodeId, Offset)>)> {
+        let state = self.lock();
+        Some(state.role.as_leader(state.leader_hint).ok()?.progress())
     }
 
     /// Returns the log size in bytes, for DescribeLogDirs.

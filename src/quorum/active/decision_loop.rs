@@ -103,7 +103,16 @@ impl PendingCommand {
 
 /// Returns the `RecordOrigin` for a command that the controller itself issues.
 pub(crate) fn internal_origin(api: &str) -> RecordOrigin {
-    RecordOrigin { api: api.to_owned(), ..RecordOrigin::default() }
+    let reason = match api {
+        "CreateCluster" => "the cluster was bootstrapped",
+        "Activate" => "the node was elected leader of the controller quorum",
+        "ReserveNodeId" => "a controller asked to join the quorum",
+        "RebalanceLeaders" => "the preferred replica was in sync again",
+        "AutoRebalance" => "the set of brokers changed, and dohle.auto.rebalance.enable is true",
+        "GrowInternalTopic" => "the topic had fewer replicas than configured",
+        _ => "",
+    };
+    RecordOrigin { api: api.to_owned(), reason: reason.to_owned(), ..RecordOrigin::default() }
 }
 
 /// The task that turns commands into metadata records and commits them. On a standby, it rejects all commands.
@@ -189,7 +198,7 @@ impl DecisionLoop {
             // An initial voter that has not reported its feature level in time is assumed to run the oldest release.
             drop(timeout(MAX_VOTER_SILENCE, self.quorum.wait_for_all_levels()).await);
             let create = Command::CreateCluster(self.controller_config.create_cluster.clone());
-            initial.push_front(PendingCommand::internal(create, "Found"));
+            initial.push_front(PendingCommand::internal(create, "CreateCluster"));
         }
         let first_entry = self.build_entry(&mut initial);
         let epoch = self.commit(leader_term, 0, first_entry).await?;

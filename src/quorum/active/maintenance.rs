@@ -10,11 +10,12 @@ use super::internal_topics::InternalTopicExpander;
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::NodeId;
-use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL, REBALANCE_PAUSE};
+use crate::base::limits::{PURGE_CHECK_INTERVAL, REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL, REBALANCE_PAUSE};
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::controller::{AlterReassignments, Command, ElectLeaders, ElectionKind, Reassignment, find_imbalanced, plan};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
+use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
 
@@ -25,12 +26,32 @@ pub(crate) fn spawn_maintenance(world: &World, controller: &Controller, settings
     let mut tasks = vec![
         spawn("controller.internal_topics", Box::pin(internal_topics.run())),
         spawn("controller.auto_rebalance", Box::pin(run_partition_balancer(controller.clone(), settings.clone()))),
+        spawn("controller.topic_expiry", Box::pin(purge_expired_topics(world.clone(), controller.clone()))),
     ];
     if let Some(interval) = leader_balance_interval(settings) {
         let rebalancer = LeaderBalancer { world: world.clone(), controller: controller.clone() };
         tasks.push(spawn("controller.rebalancer", Box::pin(rebalancer.run(interval))));
     }
     tasks
+}
+
+/// Purges the deleted topics whose grace period is over, while this controller is active. Never returns.
+async fn purge_expired_topics(world: World, controller: Controller) {
+    loop {
+        sleep(PURGE_CHECK_INTERVAL).await;
+        let now = world.clock.now();
+        let expired = controller.image().restorable().iter().filter(|it| it.deletion.expires_at <= now).count();
+        if expired == 0 || !controller.leader_term().is_leader {
+            continue;
+        }
+        let origin = RecordOrigin { reason: "the grace period ended".to_owned(), ..internal_origin("PurgeTopics") };
+        match controller.submit(Command::PurgeExpiredTopics, origin).await {
+            Ok(_) => {
+                info!(event = "topics.expired", topics = expired, "purged deleted topics after their grace period")
+            }
+            Err(error) => warn!(event = "topics.expiry_failed", %error, "failed to purge deleted topics, retrying"),
+        }
+    }
 }
 
 const LEADER_BALANCE_INTERVAL: KeyName<i64> = key!("leader.imbalance.check.interval.seconds");

@@ -242,7 +242,15 @@ impl SessionMonitor {
         }
         let (responder, decided) = oneshot::channel();
         let command = Command::Fence(Fence { node, epoch });
-        let pending = PendingCommand { command, origin: internal_origin("Fence"), responder: Some(responder) };
+        let mut origin = internal_origin("Fence");
+        origin.reason = match reason {
+            FenceReason::Goodbye => "controlled shutdown".to_owned(),
+            FenceReason::ConnectionRefused => "connection refused".to_owned(),
+            FenceReason::StreamBroken => "connections to the controller and to another node broke".to_owned(),
+            FenceReason::SilenceCorroborated => "probes by the controller and two other nodes failed".to_owned(),
+            FenceReason::SessionTimeout => format!("session timed out after {:.1} s", silent.as_secs_f64()),
+        };
+        let pending = PendingCommand { command, origin, responder: Some(responder) };
         if self.commands.try_send(pending).is_err() {
             state.fencing.remove(&node);
             return None; // the queue is full; the next tick reports the node again

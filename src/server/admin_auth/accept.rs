@@ -11,43 +11,42 @@ use std::future::pending;
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
 use axum::Router;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use tokio::io::AsyncReadExt;
-use tokio::sync::oneshot;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::sleep;
 use tower::ServiceExt;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::credentials::{ConnectionInfo, Transport};
 use super::gate::AdminGate;
-use crate::base::executor::{LocalTaskFactory, Reactor};
 use crate::base::limits::{
-    ACCEPT_RETRY, ADMIN_CONNECTION_WINDOW_BYTES, ADMIN_LOGIN_TIMEOUT, MAX_ADMIN_HEADER_BYTES, MAX_ADMIN_STREAMS,
-    MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS,
+    ACCEPT_RETRY, ADMIN_CONNECTION_WINDOW_BYTES, ADMIN_LOGIN_TIMEOUT, ADMIN_STALL_TIMEOUT, MAX_ADMIN_HEADER_BYTES,
+    MAX_ADMIN_STREAMS, MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS,
 };
 use crate::base::network::{Connection, Listener, client_network};
 use crate::net::{tls, token_tls};
+use crate::server::lazy_reactor::LazyReactor;
 
 struct Server {
     gate: Arc<AdminGate>,
     routes: Router,
-    /// The thread that performs TLS handshakes. The first TLS connection starts it.
-    handshakes: OnceLock<Arc<dyn Reactor>>,
+    /// The thread that performs TLS handshakes.
+    handshakes: LazyReactor,
 }
 
 /// Serves `routes` until the future is dropped, which closes all connections.
 pub(in crate::server) async fn serve(mut listener: Box<dyn Listener>, gate: Arc<AdminGate>, routes: Router) {
-    let server = Server { gate, routes, handshakes: OnceLock::new() };
+    let server = Server { handshakes: LazyReactor::new(&gate.world, "admin-tls"), gate, routes };
     let (mut connections, mut on_probation) = (FuturesUnordered::new(), VecDeque::new());
     loop {
         let mut accept = Box::pin(accept(&mut *listener));
@@ -73,6 +72,42 @@ async fn accept(listener: &mut dyn Listener) -> (Connection, Arc<ConnectionInfo>
                 sleep(ACCEPT_RETRY).await;
             }
         }
+    }
+}
+
+/// Serves HTTP/1 or HTTP/2 until the caller closes the connection, stops reading a response, or no longer responds.
+pub(super) async fn serve_requests(
+    connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    routes: Router,
+    info: Arc<ConnectionInfo>,
+) -> io::Result<()> {
+    let (address, unwritten) = (info.address, info.unwritten.clone());
+    let service = service_fn(move |mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&info));
+        routes.clone().oneshot(request)
+    });
+    // Without the timeouts, the connection of a caller that has vanished would count against its user for ever.
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .max_buf_size(MAX_ADMIN_HEADER_BYTES as usize)
+        .timer(TokioTimer::new())
+        .header_read_timeout(ADMIN_STALL_TIMEOUT);
+    builder
+        .http2()
+        .max_header_list_size(MAX_ADMIN_HEADER_BYTES)
+        .max_concurrent_streams(MAX_ADMIN_STREAMS)
+        .initial_connection_window_size(ADMIN_CONNECTION_WINDOW_BYTES)
+        .timer(TokioTimer::new())
+        .keep_alive_interval(ADMIN_STALL_TIMEOUT)
+        .keep_alive_timeout(ADMIN_STALL_TIMEOUT);
+    tokio::select! {
+        biased;
+        () = unwritten.wait_for_stall() => {
+            info!(event = "admin.connection_stalled", %address, "closed an admin connection that was not being read");
+            Ok(())
+        }
+        result = builder.serve_connection(TokioIo::new(connection), service) => result.map_err(io::Error::other),
     }
 }
 
@@ -125,19 +160,7 @@ impl Server {
     async fn serve_http(&self, connection: Connection, info: &Arc<ConnectionInfo>) -> io::Result<()> {
         let (connection, transport) = self.handshake(connection, info).await?;
         info.transport.get_or_init(|| transport);
-        let (routes, info) = (self.routes.clone(), Arc::clone(info));
-        let service = service_fn(move |mut request: http::Request<Incoming>| {
-            request.extensions_mut().insert(Arc::clone(&info));
-            routes.clone().oneshot(request)
-        });
-        let mut builder = Builder::new(TokioExecutor::new());
-        builder.http1().max_buf_size(MAX_ADMIN_HEADER_BYTES as usize);
-        builder
-            .http2()
-            .max_header_list_size(MAX_ADMIN_HEADER_BYTES)
-            .max_concurrent_streams(MAX_ADMIN_STREAMS)
-            .initial_connection_window_size(ADMIN_CONNECTION_WINDOW_BYTES);
-        builder.serve_connection(TokioIo::new(connection), service).await.map_err(io::Error::other)
+        serve_requests(connection, self.routes.clone(), Arc::clone(info)).await
     }
 
     async fn handshake(&self, connection: Connection, info: &ConnectionInfo) -> io::Result<(Connection, Transport)> {
@@ -169,23 +192,13 @@ impl Server {
         connection: Connection,
         config: Arc<ServerConfig>,
     ) -> io::Result<(Connection, Option<CertificateDer<'static>>)> {
-        let (detached, (mut sender, receiver)) = (connection.detach()?, oneshot::channel());
+        let detached = connection.detach()?;
         let handshake = async move {
             let (connection, certificate) = tls::accept(detached.attach()?, config).await?;
             io::Result::Ok((connection.detach()?, certificate))
         };
-        let task: LocalTaskFactory = Box::new(move || {
-            Box::pin(async move {
-                let result = tokio::select! {
-                    biased;
-                    () = sender.closed() => return,
-                    result = Box::pin(handshake) => result,
-                };
-                drop(sender.send(result)); // the connection may have been evicted
-            })
-        });
-        self.handshakes.get_or_init(|| self.gate.world.executor.reactor("admin-tls")).run(task).await;
-        let (detached, certificate) = receiver.await.map_err(io::Error::other)??;
+        let result = self.handshakes.call(move || async move { Ok(handshake.await) }).await;
+        let (detached, certificate) = result.map_err(io::Error::other)??;
         Ok((detached.attach()?, certificate))
     }
 }

@@ -13,6 +13,8 @@ use http::header::{AUTHORIZATION, ORIGIN};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+use super::limiter::Permit;
+use super::unread::UnwrittenFrames;
 use crate::base::entropy::Entropy;
 use crate::base::limits::{ADMIN_PASSWORD_CACHE_TIME, MAX_CACHED_ADMIN_PASSWORDS, MAX_WAITING_ADMIN_LOGINS};
 use crate::metadata::users::{ScramCredential, Users};
@@ -24,6 +26,9 @@ pub(super) struct ConnectionInfo {
     /// Whether the connection uses plaintext or TLS. Set when the handshake has finished.
     pub transport: OnceLock<Transport>,
     has_authenticated: AtomicBool,
+    /// The connection's place in the limit on connections. It belongs to the first user who authenticated.
+    pub permit: OnceLock<Permit>,
+    pub unwritten: UnwrittenFrames,
     /// Notified to close this connection when the admin port has too many unauthenticated ones.
     pub evicted: Notify,
     /// Limits how many requests may wait for a credential check while the connection is still unauthenticated.
@@ -44,6 +49,8 @@ impl ConnectionInfo {
             address: SocketAddr::new(address.ip().to_canonical(), address.port()),
             transport: OnceLock::new(),
             has_authenticated: AtomicBool::new(false),
+            permit: OnceLock::new(),
+            unwritten: UnwrittenFrames::default(),
             evicted: Notify::new(),
             waiting_logins: Semaphore::new(MAX_WAITING_ADMIN_LOGINS),
             login_turn: tokio::sync::Mutex::new(()),

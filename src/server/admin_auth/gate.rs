@@ -20,9 +20,14 @@ use tracing::warn;
 
 use super::caller::Caller;
 use super::credentials::{Claim, Credentials, PasswordCache};
+use super::limiter::Limiter;
 use super::permissions::Access;
+use super::unread::ResponseBudget;
 use crate::base::World;
-use crate::base::limits::{ADMIN_FAILURE_LOG_INTERVAL, MAX_ADMIN_BODIES_PER_USER, MAX_CONCURRENT_ADMIN_TOKEN_CHECKS};
+use crate::base::limits::{
+    ADMIN_FAILURE_LOG_INTERVAL, MAX_ADMIN_BODIES_PER_USER, MAX_ADMIN_CONNECTIONS, MAX_ADMIN_CONNECTIONS_PER_USER,
+    MAX_CONCURRENT_ADMIN_TOKEN_CHECKS,
+};
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
@@ -47,6 +52,10 @@ pub struct AdminGate {
     running_token_checks: Semaphore,
     /// For each principal who is sending a request, the permits to send one.
     body_slots: Mutex<BTreeMap<Principal, Weak<Semaphore>>>,
+    connections: Limiter,
+    pub(super) responses: ResponseBudget,
+    /// A separate budget for `/metrics` and for the holder of `admin.token`, which must work when the other is used up.
+    pub(super) reserved_responses: ResponseBudget,
     failure_delay: Duration,
     next_failure_log: Mutex<Instant>,
     failed_logins: AtomicU64,
@@ -83,6 +92,9 @@ impl AdminGate {
             passwords: PasswordCache::new(&*world.entropy),
             running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
             body_slots: Mutex::default(),
+            connections: Limiter::new("admin connections", MAX_ADMIN_CONNECTIONS, MAX_ADMIN_CONNECTIONS_PER_USER),
+            responses: ResponseBudget::new(),
+            reserved_responses: ResponseBudget::new(),
             failure_delay: Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0)),
             next_failure_log: Mutex::new(Instant::now()),
             failed_logins: AtomicU64::new(0),
@@ -179,7 +191,12 @@ impl AdminGate {
             return Ok(caller(Principal::anonymous(), None));
         }
         let mut caller = caller(self.authenticate(claim).await?, Some(self.security.authorizer.clone()));
-        connection.set_authenticated();
+        // A connection above the limit counts as unauthenticated, so it is soon closed.
+        if !connection.has_authenticated() {
+            let permit = self.connections.try_acquire(&caller.principal)?;
+            connection.permit.get_or_init(|| permit);
+            connection.set_authenticated();
+        }
         let image = self.image()?;
         caller.acl_version = caller.depends_on_acls().then(|| image.acl_version());
         match access {

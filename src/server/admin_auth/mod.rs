@@ -8,13 +8,20 @@
 //!
 //! A request can stay open for a long time, either as a stream or because its sender holds back the body. It is
 //! therefore checked again whenever the metadata or the lock changes (`recheck`).
+//!
+//! `limiter` gives each user a share of a resource, and `unread` limits the responses that callers have not read.
 
 mod accept;
 mod caller;
 mod credentials;
 mod gate;
+mod limiter;
 mod permissions;
 mod recheck;
+mod unread;
+
+#[cfg(test)]
+mod stall_tests;
 
 use std::sync::Arc;
 
@@ -32,6 +39,7 @@ pub(super) use accept::serve;
 pub(crate) use caller::Caller;
 pub use gate::AdminGate;
 pub(super) use gate::has_loaded_metadata;
+pub(crate) use limiter::{Limiter, Permit};
 
 use credentials::{Claim, ConnectionInfo};
 use permissions::Access;
@@ -54,12 +62,16 @@ pub(super) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
         // gRPC clients report this status as UNIMPLEMENTED.
         return StatusCode::NOT_FOUND.into_response();
     };
+    let unwritten = connection.unwritten.clone();
     let mut recheck = Recheck::new(Arc::clone(&gate), Claim::new(connection, request.headers()), access);
     let caller = match recheck.admit().await {
         Ok(caller) => caller,
         Err(status) if is_grpc => return status.into_http::<Body>(),
         Err(status) => return to_http(&status),
     };
+    let is_reserved = caller.is_local_operator || request.uri().path() == "/metrics";
+    let (budget, principal) =
+        (if is_reserved { &gate.reserved_responses } else { &gate.responses }, caller.principal.clone());
     let mut request = request.map(|body| recheck.clone().guard_request(body));
     // Only Dohle's own methods change metadata, and each of their requests is a single message.
     let response = if caller.authorizer.is_some() && request.uri().path().starts_with("/dohle.") {
@@ -68,7 +80,7 @@ pub(super) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
         request.extensions_mut().insert(caller);
         next.run(request).await
     };
-    response.map(|body| recheck.guard_response(body))
+    response.map(|body| budget.meter(recheck.guard_response(body), principal, unwritten))
 }
 
 /// Runs a gRPC handler. If the controller rejects its change because the ACLs are no longer those that allowed it,

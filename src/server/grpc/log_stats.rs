@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use crate::base::ids::{TopicId, Uuid};
+use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::base::limits::{LOG_STATS_PARTITIONS_PER_YIELD, MAX_PEER_MESSAGE_BYTES};
 use crate::partition::{Isolation, Partition, TrafficKind};
 use crate::quorum::SetOnce;
 use crate::rpc::peer::leader_logs_server::{LeaderLogs, LeaderLogsServer};
-use crate::rpc::peer::{LeaderLog, LeaderLogsReply, LeaderLogsRequest};
+use crate::rpc::peer::{FollowersReply, FollowersRequest, LeaderLog, LeaderLogsReply, LeaderLogsRequest};
 use crate::server::kafka::PeerRequestHandler;
 
 struct LeaderLogsService(SetOnce<PeerRequestHandler>);
@@ -27,11 +27,21 @@ pub(crate) fn service(handler: SetOnce<PeerRequestHandler>) -> LeaderLogsServer<
 
 #[tonic::async_trait]
 impl LeaderLogs for LeaderLogsService {
+    async fn followers(&self, request: Request<FollowersRequest>) -> Result<Response<FollowersReply>, Status> {
+        let request = request.into_inner();
+        let broker = self.0.get()?.broker_for(&request.cluster_id)?.clone();
+        let id = <[u8; 16]>::try_from(request.topic_id.as_ref()).ok().map(|id| TopicId(Uuid(id)));
+        let partition = id.and_then(|id| broker.partition(id, PartitionIndex(request.partition)).ok());
+        let progress = partition.and_then(|partition| partition.replication_progress());
+        let (end, start, ends) =
+            progress.ok_or_else(|| Status::unavailable("this node does not lead the partition"))?;
+        let end_offsets = ends.into_iter().map(|(node, end)| (node.0, end.0)).collect();
+        Ok(Response::new(FollowersReply { end_offset: end.0, epoch_start_offset: start.0, end_offsets }))
+    }
+
     async fn describe(&self, request: Request<LeaderLogsRequest>) -> Result<Response<LeaderLogsReply>, Status> {
-        let (broker, request) = (self.0.get()?.broker().clone(), request.into_inner());
-        if request.cluster_id.as_ref() != broker.cluster().0.0.as_slice() {
-            return Err(Status::failed_precondition("the request's cluster id does not match this node's"));
-        }
+        let request = request.into_inner();
+        let broker = self.0.get()?.broker_for(&request.cluster_id)?.clone();
         let ids = request.topic_ids.iter().filter_map(|id| Some(TopicId(Uuid(id.as_ref().try_into().ok()?))));
         let (ids, image) = (ids.collect::<BTreeSet<_>>(), broker.image());
         let mut led = Vec::new();

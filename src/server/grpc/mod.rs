@@ -6,8 +6,10 @@ use tonic::transport::server::Router;
 use crate::quorum::{Bootstrap, Controller, Quorum, SetOnce};
 
 pub mod admin;
+pub(crate) mod client_traffic;
 pub mod controller;
 pub mod health;
+mod history_store;
 pub(crate) mod log_stats;
 pub mod peer;
 
@@ -20,5 +22,6 @@ pub(crate) fn control_services(
 ) -> Router {
     let observer = bootstrap.clone();
     let raft = peer::raft_service(quorum, move |cluster, address| observer.record_call(cluster, address));
-    Server::builder().add_service(raft).add_service(controller::service(bootstrap, controller))
+    let history = history_store::service(controller.clone());
+    Server::builder().add_service(history).add_service(raft).add_service(controller::service(bootstrap, controller))
 }

@@ -50,11 +50,11 @@ use crate::partition::{Partition, TrafficCounts, TrafficKind};
 use crate::server::admin_auth::AdminGate;
 use crate::server::grpc::admin::AdminServices;
 use crate::server::kafka::PortMetrics;
-use crate::server::kafka::metrics::LoginEvent;
+use crate::server::kafka::metrics::{ApiTimes, LoginEvent, Phase};
 use crate::telemetry::Exposition;
-use crate::wire::Text;
 use crate::wire::messages::list_groups::ListedGroup;
 use crate::wire::messages::list_offsets::ListOffsetsResponse;
+use crate::wire::{ApiKey, Text};
 use groups::{CommittedOffset, EndOffsetCache, LeaderQuery};
 use rates::{RateWindow, Reading};
 
@@ -219,6 +219,38 @@ fn read_numbers(disk: &dyn Disk, path: &str) -> Option<Vec<u64>> {
 const QUANTILES: [(&str, u64); 6] =
     [("0.50", 500), ("0.75", 750), ("0.95", 950), ("0.98", 980), ("0.99", 990), ("0.999", 999)];
 
+fn write_phases(by_api: &BTreeMap<ApiKey, ApiTimes>, out: &mut Exposition) {
+    for (phase, name, help) in phase_metrics() {
+        let mut quantiles = out.gauge(name, help);
+        for (api, times) in by_api {
+            for (quantile, thousandths) in QUANTILES {
+                let Some(latency) = times.quantile(phase, thousandths) else { continue };
+                quantiles.sample(&[("request", api), ("quantile", &quantile)], milliseconds(latency));
+            }
+        }
+    }
+}
+
+fn phase_metrics() -> [(Phase, &'static str, &'static str); 3] {
+    [
+        (
+            Phase::Total,
+            "kafka_network_requestmetrics_totaltimems",
+            "Request latency over the last one to two minutes, in milliseconds.",
+        ),
+        (
+            Phase::Local,
+            "kafka_network_requestmetrics_localtimems",
+            "The part of the request latency until the response is ready or starts to wait.",
+        ),
+        (
+            Phase::Remote,
+            "kafka_network_requestmetrics_remotetimems",
+            "The part of the request latency spent waiting for replicas, records, other nodes or earlier responses.",
+        ),
+    ]
+}
+
 pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
     let by_api = port.times.by_api();
     let mut count = out.counter("kafka_network_requestmetrics_requests_total", "Completed requests.");
@@ -228,16 +260,7 @@ pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
         "Completed requests, as Grafana's dashboards name them. Despite its name, this is a total.",
     );
     by_api.iter().for_each(|(api, times)| count.sample(&[("request", api)], times.count));
-    let mut quantiles = out.gauge(
-        "kafka_network_requestmetrics_totaltimems",
-        "Request latency over the last one to two minutes, in milliseconds.",
-    );
-    for (api, times) in &by_api {
-        for (quantile, thousandths) in QUANTILES {
-            let Some(latency) = times.quantile(thousandths) else { continue };
-            quantiles.sample(&[("request", api), ("quantile", &quantile)], milliseconds(latency));
-        }
-    }
+    write_phases(&by_api, out);
     let mut total = out.counter("dohle_request_seconds_total", "Total time spent on requests, in seconds.");
     by_api.iter().for_each(|(api, times)| total.sample(&[("request", api)], times.total.as_secs_f64()));
     let mut errors = out.counter("kafka_network_requestmetrics_errors_total", "Errors returned in responses.");

@@ -17,13 +17,14 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::api;
 use super::api::produce::ProduceGroup;
+use super::client_traffic::TrafficMeter;
 use super::metrics::ReactorTimes;
 use super::plaintext::PlaintextConnection;
 use super::request::context::{Client, RequestContext};
 use super::sasl::session::SaslSession;
 use super::transport::connection::RequestHandler;
 use super::transport::disconnect::DisconnectReason;
-use super::transport::response_queue::{ApiResponse, ResponseQueue};
+use super::transport::response_queue::{ApiResponse, CompletedRequest, ResponseQueue};
 use crate::wire::header::HeaderError;
 use crate::wire::messages::produce::ProduceRequest;
 use crate::wire::{ApiKey, Message, Request, RequestHeader};
@@ -116,6 +117,7 @@ pub(crate) struct Dispatcher {
     preparing: Option<LocalBoxFuture<'static, ProduceGroup>>,
     next: Option<DecodedRequest>,
     times: ReactorTimes,
+    traffic: TrafficMeter,
     stalled: StallDetector,
     /// Signals that the Kafka port has started to close.
     closing: watch::Receiver<()>,
@@ -129,6 +131,7 @@ type DecodedRequest = Result<(RequestHeader, Bytes), DisconnectReason>;
 impl Dispatcher {
     pub fn new(client: Rc<Client>, times: ReactorTimes, closing: watch::Receiver<()>) -> Self {
         Self {
+            traffic: client.listener_context.metrics.clients.meter(client.address.ip()),
             client,
             produces: Vec::new(),
             preparing: None,
@@ -178,6 +181,7 @@ impl RequestHandler for Dispatcher {
         if let Some(session) = &self.client.sasl {
             session.check(&self.client.listener_context, responses)?;
         }
+        self.traffic.on_request(self.client.principal(), &frame);
         if let Some(plaintext) = &mut self.plaintext {
             plaintext.on_request(&frame);
         }
@@ -246,8 +250,9 @@ impl RequestHandler for Dispatcher {
         if is_stalled { Err(DisconnectReason::StalledProducer) } else { Ok(()) }
     }
 
-    fn on_responses(&self, requests: impl Iterator<Item = (i16, Instant)>) {
-        self.times.record_completed(requests);
+    fn on_responses(&mut self, requests: impl Iterator<Item = CompletedRequest>, bytes: usize, now: Instant) {
+        self.traffic.on_response(bytes);
+        self.times.record_completed(requests, now);
     }
 }
 

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::client_traffic::ClientTable;
 use super::handshake_counts::HandshakeCounts;
 use super::plaintext::{PlaintextClient, PlaintextClients};
 use super::quotas::ClientQuotas;
 use super::transport::connection_quotas::ConnectionQuotas;
 use super::transport::handshake_slots::HandshakeSlots;
+use super::transport::response_queue::CompletedRequest;
 use crate::base::limits::MAX_LOGIN_FAILURE_LOGS_PER_SECOND;
 use crate::net::tls::ServerTls;
 use crate::telemetry::Latencies;
@@ -32,6 +34,7 @@ pub struct PortMetrics {
     /// The names and TLS configurations of the listeners.
     pub(crate) tls: Arc<[(String, ServerTls)]>,
     pub(crate) plaintext: PlaintextClients,
+    pub(crate) clients: ClientTable,
 }
 
 impl PortMetrics {
@@ -131,8 +134,19 @@ pub(crate) struct ApiTimes {
     pub total: Duration,
     /// The start of the current window.
     window_start: Option<Instant>,
-    current: Latencies,
-    previous: Latencies,
+    /// The latencies of each `Phase`.
+    current: [Latencies; 3],
+    previous: [Latencies; 3],
+}
+
+/// A part of the time between reading a request and passing its response to the write buffer.
+#[derive(Clone, Copy)]
+pub(crate) enum Phase {
+    Total,
+    /// The time until the response is ready or has to wait.
+    Local,
+    /// The rest, in which the response waits for replicas, records, another node or earlier responses.
+    Remote,
 }
 
 impl RequestTimes {
@@ -162,40 +176,43 @@ impl RequestTimes {
 }
 
 impl ReactorTimes {
-    /// Records the latency of requests that have just completed, given their API keys and arrival times.
-    pub(crate) fn record_completed(&self, requests: impl Iterator<Item = (i16, Instant)>) {
+    /// Records the latency of requests that have completed at `now`.
+    pub(crate) fn record_completed(&self, requests: impl Iterator<Item = CompletedRequest>, now: Instant) {
         let mut requests = requests.peekable();
         if requests.peek().is_none() {
             return;
         }
-        let now = Instant::now();
         let mut apis = self.all.0[self.reactor].lock().unwrap_or_else(PoisonError::into_inner);
-        for (api, start) in requests {
-            apis.entry(api).or_default().record(now.saturating_duration_since(start), now);
+        for request in requests {
+            apis.entry(request.api).or_default().record(&request, now);
         }
     }
 }
 
 impl ApiTimes {
     /// Returns a latency quantile of recent requests. `thousandths` is 990 for the 99th percentile.
-    pub fn quantile(&self, thousandths: u64) -> Option<Duration> {
-        let mut latest = self.current.clone();
-        latest.merge(&self.previous);
+    pub fn quantile(&self, phase: Phase, thousandths: u64) -> Option<Duration> {
+        let mut latest = self.current[phase as usize].clone();
+        latest.merge(&self.previous[phase as usize]);
         latest.quantile(thousandths)
     }
 
-    fn record(&mut self, latency: Duration, now: Instant) {
+    fn record(&mut self, request: &CompletedRequest, now: Instant) {
+        let total = now.saturating_duration_since(request.arrived_at);
+        let remote = request.waiting_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         self.rotate_window(now);
         self.count += 1;
-        self.total += latency;
-        self.current.record(latency);
+        self.total += total;
+        self.current[Phase::Total as usize].record(total);
+        self.current[Phase::Local as usize].record(total.saturating_sub(remote));
+        self.current[Phase::Remote as usize].record(remote);
     }
 
     fn rotate_window(&mut self, now: Instant) {
         let age = now.saturating_duration_since(*self.window_start.get_or_insert(now));
         if age >= WINDOW {
             let current = std::mem::take(&mut self.current);
-            self.previous = if age < 2 * WINDOW { current } else { Latencies::default() };
+            self.previous = if age < 2 * WINDOW { current } else { Default::default() };
             self.window_start = Some(now);
         }
     }
@@ -203,8 +220,8 @@ impl ApiTimes {
     fn add(&mut self, other: &Self) {
         self.count += other.count;
         self.total += other.total;
-        self.current.merge(&other.current);
-        self.previous.merge(&other.previous);
+        self.current.iter_mut().zip(&other.current).for_each(|(own, other)| own.merge(other));
+        self.previous.iter_mut().zip(&other.previous).for_each(|(own, other)| own.merge(other));
     }
 }
 
@@ -216,12 +233,13 @@ mod tests {
     async fn quantiles_expire_after_two_windows_but_counts_do_not() {
         let times = RequestTimes::new(2);
         let record = |reactor: usize, latency: u64| {
-            let start = Instant::now() - Duration::from_millis(latency);
-            times.for_reactor(reactor).record_completed([(ApiKey::Metadata.number(), start)].into_iter());
+            let arrived_at = Instant::now() - Duration::from_millis(latency);
+            let request = CompletedRequest { api: ApiKey::Metadata.number(), arrived_at, waiting_since: None };
+            times.for_reactor(reactor).record_completed([request].into_iter(), Instant::now());
         };
         let snapshot = || {
             let metadata = times.by_api().remove(&ApiKey::Metadata).unwrap();
-            (metadata.count, metadata.quantile(999).map(|latency| latency.as_millis()))
+            (metadata.count, metadata.quantile(Phase::Total, 999).map(|latency| latency.as_millis()))
         };
         tokio::time::advance(Duration::from_secs(10)).await;
         record(0, 500);

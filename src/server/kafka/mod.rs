@@ -15,6 +15,7 @@
 //! validated it.
 
 mod auth;
+mod client_traffic;
 mod configs;
 mod coordinator;
 mod handshake;

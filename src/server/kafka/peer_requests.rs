@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tonic::Status;
 
+use super::client_traffic::ClientTable;
 use crate::base::executor::BoxFuture;
 use crate::base::network::Connection;
 use crate::broker::Broker;
@@ -20,24 +21,37 @@ type AcceptRelayed = Arc<dyn Fn(Connection) -> BoxFuture<'static, io::Result<()>
 pub struct PeerRequestHandler {
     broker: Broker,
     relay: Option<AcceptRelayed>,
+    clients: ClientTable,
 }
 
 impl PeerRequestHandler {
     pub fn new(broker: Broker) -> Self {
-        Self { broker, relay: None }
+        Self { broker, relay: None, clients: ClientTable::default() }
     }
 
     pub(crate) fn broker(&self) -> &Broker {
         &self.broker
     }
 
-    pub(super) fn with_relay(self, relay: AcceptRelayed) -> Self {
-        Self { relay: Some(relay), ..self }
+    pub(crate) fn clients(&self) -> &ClientTable {
+        &self.clients
+    }
+
+    pub(super) fn with_kafka_port(self, relay: AcceptRelayed, clients: ClientTable) -> Self {
+        Self { relay: Some(relay), clients, ..self }
     }
 
     /// Accepts a relayed connection. Closes it if the broker has no Kafka port.
     pub(crate) async fn accept_relayed(self, connection: Connection) -> io::Result<()> {
         self.relay.ok_or(io::ErrorKind::NotConnected)?(connection).await
+    }
+
+    /// Returns the broker, unless a request's cluster id shows that it comes from another cluster.
+    pub(crate) fn broker_for(&self, cluster_id: &[u8]) -> Result<&Broker, Status> {
+        if cluster_id != self.broker.cluster().0.0.as_slice() {
+            return Err(Status::failed_precondition("the request's cluster id does not match this node's"));
+        }
+        Ok(&self.broker)
     }
 
     /// Handles one request and returns the encoded response.
@@ -46,12 +60,10 @@ impl PeerRequestHandler {
     /// Rejects requests from another cluster, and client requests forwarded by a broker on an older release. That
     /// broker then returns NOT_COORDINATOR to its client.
     pub async fn handle(&self, request: KafkaRequest) -> Result<Bytes, Status> {
-        if request.cluster_id.as_ref() != self.broker.cluster().0.0.as_slice() {
-            return Err(Status::failed_precondition("the request's cluster id does not match this node's"));
-        }
+        let broker = self.broker_for(&request.cluster_id)?;
         if request.forwarded_for.is_some() {
             return Err(Status::unimplemented("forwarded client requests are not supported"));
         }
-        self.broker.handle_peer_request(request.frame).await
+        broker.handle_peer_request(request.frame).await
     }
 }

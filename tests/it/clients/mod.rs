@@ -28,6 +28,7 @@ mod records;
 mod recovery;
 mod security;
 pub mod tools;
+mod topic_restore;
 mod tour;
 mod transactions;
 mod upgrades;

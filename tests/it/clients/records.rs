@@ -141,7 +141,7 @@ fn console_tools_accept_old_and_new_flags_and_print_kafkas_formats() {
     let sh = |script: &str| sh(&cluster, script);
     sh("echo a | $P --topic new --producer-property acks=all
         echo b | $P --topic new --command-property acks=1
-        echo k,c,d | $P --topic new --request-required-acks 0 --property parse.key=true --property key.separator=,
+        echo k,c,d | $P --topic new --request-required-acks 1 --property parse.key=true --property key.separator=,
         printf 'h:1,i:-\\t-\\r\\n' | $P --topic new --reader-property parse.headers=true --property null.marker=-")
     .ok();
     let flags = "--property print.key=true --formatter-property print.headers=true --property print.offset=true";
@@ -165,7 +165,7 @@ fn console_tools_accept_old_and_new_flags_and_print_kafkas_formats() {
 
     sh("echo a | $P --topic new --property parse.key=true").assert_fails(1, "No key separator found on line number 1");
     sh("$P --topic new --producer-property linger=1").assert_fails(2, "unsupported property");
-    sh("$P --topic new --producer-property acks=2").assert_fails(2, "unsupported value");
+    sh("$P --topic new --producer-property acks=0").assert_fails(2, "unsupported value");
     sh("$C --topic new --property print.everything=true").assert_fails(2, "unsupported property");
     sh("$C --topic new --formatter Other").assert_fails(2, "unsupported formatter");
     sh("$C --topic new --enable-systest-events").assert_fails(2, "unexpected argument");

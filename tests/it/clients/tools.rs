@@ -345,7 +345,7 @@ fn kafka_tools() -> Command {
 }
 
 /// Downloads the dependencies of a client script and returns the script's path.
-pub(super) fn install_client(script: &str) -> String {
+pub fn install_client(script: &str) -> String {
     let script = client_path(script);
     harness::setup("install a client", || run(with_timeout(&script).arg("fetch"), ""));
     script

@@ -100,7 +100,7 @@ impl Node {
     fn delete(&mut self, topic: TopicId) {
         let before = self.image.clone();
         self.apply(&[MetadataRecord::TopicDeleted { topic }]);
-        self.partitions.remove_deleted(&Delta::between(&before, &self.image));
+        self.partitions.remove_deleted(&self.image, &Delta::between(&before, &self.image));
     }
 
     fn apply(&mut self, records: &[MetadataRecord]) {

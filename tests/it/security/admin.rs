@@ -1,5 +1,9 @@
 //! Tests of a locked admin port, and of the credentials that commands and `dohle bench` use.
 
+mod dry_runs;
+mod history;
+mod limits;
+
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
@@ -122,7 +126,7 @@ impl TestNode {
     async fn start_deletion(&self, name: &str, authorization: &str) -> impl Future<Output = Code> + use<> {
         let (mut client, (release, released)) = (tonic::client::Grpc::new(self.channel().await), oneshot::channel());
         let (started, has_started) = oneshot::channel();
-        let message = DeleteTopicRequest { name: name.to_owned() };
+        let message = DeleteTopicRequest { name: name.to_owned(), validate_only: false };
         let body = stream::once(async move {
             started.send(()).unwrap();
             released.await.map(|()| message).unwrap()
@@ -184,7 +188,9 @@ async fn only_health_probes_are_open() {
     for path in ["/", "/metrics/", "/readyz/../metrics", "/dohle.admin.v1.Topics/Other"] {
         assert_eq!(http_text(&node.admin, path).unwrap().0, 404, "{path}");
     }
-    let delete = TopicsClient::new(node.channel().await).delete(DeleteTopicRequest { name: "payroll".into() }).await;
+    let delete = TopicsClient::new(node.channel().await)
+        .delete(DeleteTopicRequest { name: "payroll".into(), validate_only: false })
+        .await;
     assert_eq!(delete.unwrap_err().code(), Code::Unauthenticated);
     assert_fails(node.run(&[], "topic list"), "requires credentials\nhint: pass --command-config FILE");
     assert!(node.as_operator("topic list").contains("payroll"));
@@ -253,6 +259,9 @@ fn a_user_sees_and_changes_only_what_the_acls_allow() {
     assert_fails(alice("topic delete orders"), "lacks the Delete permission on topic orders");
     alice("topic create alice-1").unwrap();
     alice("topic delete alice-1").unwrap();
+    alice("topic restore alice-1 --dry-run").unwrap();
+    assert_fails(alice("topic restore orders"), "lacks the Create permission on topic orders");
+    assert_fails(alice("topic purge orders"), "lacks the Delete permission on topic orders");
     node.as_operator("acl grant alice --operation create --topic pay_roll");
     node.as_operator("topic create pay.roll");
     let collision = alice("topic create pay_roll").unwrap_err();
@@ -260,9 +269,15 @@ fn a_user_sees_and_changes_only_what_the_acls_allow() {
     node.as_operator("acl grant alice --operation describe --topic pay.roll");
     assert!(alice("topic create pay_roll").unwrap_err().contains("collides with existing topic: pay.roll"));
 
+    for command in ["events --expand", "metadata log --all -o json", "metadata at now"] {
+        let text = alice(command).unwrap();
+        assert!(text.contains("orders") && !text.contains("payroll") && !text.contains("local-operator"), "{text}");
+    }
+    assert_fails(alice("metadata log --topic payroll"), "lacks the Describe permission");
+
     let nodes: Value = serde_json::from_str(&alice("node list -o json").unwrap()).unwrap();
     assert_eq!([&nodes[0]["node_id"], &nodes[0]["peer_address"]], [&json!(1), &json!("")]);
-    for command in ["cluster status", "events", "user list", "user create eve", "acl list", "node drain 1"] {
+    for command in ["cluster status", "user list", "user create eve", "acl list", "node drain 1"] {
         assert_fails(alice(command), "permission on the cluster");
     }
     assert_fails(alice("acl grant alice --operation all --cluster"), "lacks the Alter permission on the cluster");
@@ -279,6 +294,25 @@ fn explaining_a_group_needs_describe_on_that_group() {
     node.as_operator("acl grant alice --operation describe --group billing");
     assert_fails(node.as_user("alice", "explain group payroll"), "lacks the Describe permission on group payroll");
     assert_fails(node.as_user("alice", "explain group billing"), "group billing does not exist");
+}
+
+#[test]
+fn explanations_hide_other_topics_users_and_settings() {
+    let node = TestNode::start(&[SECURE]);
+    node.create_user("alice");
+    node.as_operator("topic create orders");
+    node.as_operator("topic create payroll");
+    node.as_operator("topic alter orders --config retention.ms=60000");
+    node.as_operator("acl grant alice --operation describe --topic orders");
+    for args in ["cluster", "node 1", "topic payroll", "topic missing", "partition payroll-0", "partition missing-0"] {
+        assert_fails(node.as_user("alice", &format!("explain {args}")), "lacks the Describe permission");
+    }
+    let text = node.as_user("alice", "explain topic orders").unwrap();
+    assert!(text.contains(" by another user") && !text.contains("retention.ms") && !text.contains("127."), "{text}");
+    for args in ["explain topic orders -o json", "explain partition orders-0 -o json"] {
+        let text = node.as_user("alice", args).unwrap();
+        assert!(!["User:", "127.", "retention.ms", "payroll"].iter().any(|it| text.contains(it)), "{text}");
+    }
 }
 
 #[test]
@@ -334,6 +368,7 @@ async fn revoking_access_ends_open_requests() {
     let node = TestNode::start(&[SECURE]);
     let (alice, bob) = (node.create_user("alice"), node.create_user("bob"));
     node.as_operator("acl grant * --operation describe --cluster");
+    node.as_operator("acl grant * --operation describe --topic *");
     node.as_operator("acl grant bob --operation delete --topic *");
     let (first, second) = (node.watch(&alice).await, node.watch(&bob).await);
     let deletion = node.start_deletion("earlier", &bob).await;
@@ -381,7 +416,8 @@ async fn locking_a_running_node_applies_to_open_requests_and_ignores_the_audit()
     for deletion in deletions {
         assert_eq!(deletion.await, Code::Unauthenticated);
     }
-    let delete = |authorization| request(DeleteTopicRequest { name: "earlier".into() }, authorization);
+    let delete =
+        |authorization| request(DeleteTopicRequest { name: "earlier".into(), validate_only: false }, authorization);
     assert_eq!(client.delete(delete("")).await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(client.delete(delete(&alice)).await.unwrap_err().code(), Code::PermissionDenied);
     assert!(node.as_operator("topic list").contains("earlier"));
@@ -442,8 +478,17 @@ fn group_and_transaction_commands_enforce_acls_during_an_audit() {
     alice("group delete billing --dry-run").unwrap();
     alice("group delete billing --yes").unwrap();
     assert_eq!(node.as_operator("group list -o json"), "[]\n");
-    let logged = node.server.wait_for_event("admin.group_deleted").to_string();
-    assert!(logged.contains("User:alice"), "{logged}");
+    node.as_operator("topic trim orders --before-offset 1 --yes");
+    for (event, principal, change) in [
+        ("admin.group_offsets_reset", "User:", "orders-0: none to 0"),
+        ("admin.group_offsets_reset", "User:alice", "orders-0: 0 to 1"),
+        ("admin.transaction_aborted", "User:alice", "producer_id"),
+        ("admin.group_deleted", "User:alice", "orders-0: 1"),
+        ("topic.trim_started", "User:local-operator", "0: 0 to 1"),
+    ] {
+        let logged = node.server.wait_for_event(event).to_string();
+        assert!([principal, change, "127."].iter().all(|text| logged.contains(text)), "{logged}");
+    }
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn step_and_kill(cluster: &mut Cluster, stage: &str, flags: &str) {
         status["controller"]["node_id"].as_u64().ok_or(outcome)
     };
     let victim = usize::try_from(eventually("a controller is active", controller)).unwrap();
-    let (witness, state_file) = (victim % NODES + 1, cluster.data_directory(victim).join("security.toml"));
+    let (other, state_file) = (victim % NODES + 1, cluster.data_directory(victim).join("security.toml"));
     let previous_state = fs::read(&state_file);
     // Without time to wait, the command takes one step at most.
     eventually(&format!("the cluster is at stage {stage}"), || {
@@ -93,20 +93,20 @@ fn step_and_kill(cluster: &mut Cluster, stage: &str, flags: &str) {
         Ok(state) => fs::write(&state_file, state).unwrap(),
         Err(_) => drop(fs::remove_file(&state_file)),
     }
-    let seen = poll_until("the stage is committed", || status(cluster, witness), |it| it["stage"] == stage);
+    let seen = poll_until("the stage is committed", || status(cluster, other), |it| it["stage"] == stage);
     assert_eq!(seen["is_locked"], false, "{seen}");
-    let refused = shell(cluster, witness, "dohle cluster secure --enforce-acls --force --timeout 0");
+    let refused = shell(cluster, other, "dohle cluster secure --enforce-acls --force --timeout 0");
     refused.assert_fails(1, &format!("timed out at stage {stage}"));
     refused.assert_fails(1, &format!("waiting for node {victim}"));
-    let summary = shell(cluster, witness, "dohle cluster status").out;
+    let summary = shell(cluster, other, "dohle cluster status").out;
     assert!(summary.contains("unconfirmed by nodes") && !summary.contains("locked"), "{summary}");
     // `restart` would wait for a plaintext connection, which the later stages reject.
     cluster.launch(victim);
     assert_first_requests_are_rejected(cluster, victim, stage);
-    let confirmed = wait_until_confirmed(cluster, witness);
+    let confirmed = wait_until_confirmed(cluster, other);
     assert!(confirmed["stage"] == stage && confirmed["is_locked"] == (stage == "locked"), "{confirmed}");
     if stage != "locked" {
-        shell(cluster, witness, "dohle cluster status --wait").ok();
+        shell(cluster, other, "dohle cluster status --wait").ok();
     }
 }
 

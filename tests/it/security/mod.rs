@@ -8,6 +8,7 @@ pub mod commands;
 mod conversion;
 mod peers;
 mod quotas;
+mod relay;
 mod rollback;
 mod rotation;
 mod sasl;

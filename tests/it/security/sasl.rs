@@ -314,7 +314,7 @@ fn a_login_overtakes_a_flood_of_passwords_from_another_address() {
             stream
         };
         // On a slow machine, an attempt can time out, or the node can work through the flood before the login is sent.
-        eventually("a login is answered before half of the flood", || {
+        eventually("a login completes before half of the flood", || {
             let (flood, user): (Vec<_>, _) = ((0..FLOOD).map(|_| connect(9)).collect(), connect(1));
             flood.iter().for_each(|mut stream| stream.write_all(login).unwrap());
             flood[0].peek(&mut [0]).unwrap(); // gives the node time to queue the rest of the flood
@@ -323,8 +323,8 @@ fn a_login_overtakes_a_flood_of_passwords_from_another_address() {
                 return Err(format!("{address} closed the connection"));
             }
             flood.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
-            let answered = flood.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
-            if answered < FLOOD / 2 { Ok(()) } else { Err(format!("{address} answered {answered} others first")) }
+            let served = flood.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
+            if served < FLOOD / 2 { Ok(()) } else { Err(format!("{address} served {served} others first")) }
         });
     }
 }
@@ -535,7 +535,7 @@ fn a_quota_of_a_user_throttles_only_that_user() {
     poll_until("the quota applies", metrics, |text| text.contains("\ndohle_quotas 1\n"));
     WireClient::connect(&node.open).produce(topic_id, 0, b"sent without a login");
 
-    // All connections have the same client id and address, so only the login tells them apart.
+    // All connections have the same client id and address, so only the login distinguishes them.
     let request = produce_request(topic_id, 0, batch(&[0; 1_000]));
     let is_throttled = |user| node.log_in(user).call_latest(&request).throttle_time_ms > 0;
     assert_eq!(["bob", "alice", "bob"].map(is_throttled), [false, true, false]);

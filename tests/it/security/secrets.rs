@@ -180,6 +180,11 @@ fn no_secret_appears_in_the_log_the_events_the_metrics_or_the_configuration() {
 
     secrets.assert_absent("the configuration", &configs, "ssl.key.password");
     for format in ["table", "json"] {
+        secrets.assert_absent(
+            "the history",
+            &node.as_operator(&format!("metadata log --all --expand -o {format}")),
+            "carol",
+        );
         secrets.assert_absent("the events", &node.as_operator(&format!("events -o {format}")), "carol");
     }
     let metrics = node.get("/metrics", &format!("Bearer {}", node.read("data/admin.token"))).1;

@@ -228,6 +228,8 @@ fn config(name: &str, plan: &Plan, security_flags: Vec<RawSetting>) -> NodeConfi
         "offsets.topic.num.partitions=1",
         "transaction.state.log.num.partitions=2",
         "log.roll.ms=3000",
+        // The final check expects that no files of deleted topics are left.
+        "dohle.topic.delete.grace.ms=0",
         "group.initial.rebalance.delay.ms=200",
         "group.min.session.timeout.ms=1000",
         "group.consumer.min.session.timeout.ms=1000",

@@ -54,7 +54,7 @@ pub(crate) struct CheckpointEntry {
     pub cleaned_to: Offset,
     /// A shortened topic id. It reveals whether this entry belongs to a deleted topic that had the same name.
     pub topic_fingerprint: Option<Offset>,
-    /// Whether the replica was restored from the directory of unassigned replicas, and so may need crash recovery.
+    /// Whether the replica was set aside or its topic was deleted. The log was not closed, so it needs crash recovery.
     pub is_restored: bool,
 }
 
@@ -130,7 +130,7 @@ impl Dir {
                 if self.files.stray_origin(&stray.path)?.is_some_and(|origin| origin.bootstrap == bootstrap)
                     && !names_in_use.contains(&(stray.topic.clone(), stray.partition))
                 {
-                    self.restore_stray(&stray, &stray.topic)?;
+                    self.restore_stray(&stray, topic, &stray.topic, self.files.stray_offsets(&stray.path)?)?;
                 }
             }
         }
@@ -149,25 +149,31 @@ impl Dir {
         let CheckpointEntry { log_start, recovery_point, high_watermark, .. } =
             self.entry(name, index).unwrap_or_default();
         let origin = bootstrap.map(|bootstrap| StrayOrigin { bootstrap, high_watermark });
-        let path = self.files.set_aside(topic, name, index, StrayOffsets { log_start, recovery_point }, origin)?;
+        let offsets = StrayOffsets { log_start, recovery_point, high_watermark };
+        let path = self.files.set_aside(topic, name, index, offsets, origin)?;
         self.forget(name, index);
         let path = path.display();
-        info!(event = "partition.set_aside", %path, "kept a replica as a stray because it may be the only copy");
+        info!(event = "partition.set_aside", %path, "set a replica aside, because its records may be needed again");
         Ok(())
     }
 
     /// Moves a set-aside (stray) replica back into the log directory. Checkpoints the replica's offsets first. Without
     /// its log start offset, recovery would mistake deliberately deleted segments for lost data.
-    pub fn restore_stray(&self, stray: &PartitionDirEntry, name: &str) -> Result<(), LogError> {
-        let StrayOffsets { log_start, recovery_point } = self.files.stray_offsets(&stray.path)?;
-        let high_watermark =
-            self.files.stray_origin(&stray.path)?.map_or(log_start, |it| it.high_watermark.max(log_start));
+    pub fn restore_stray(
+        &self,
+        stray: &PartitionDirEntry,
+        topic: TopicId,
+        name: &str,
+        StrayOffsets { log_start, recovery_point, high_watermark }: StrayOffsets,
+    ) -> Result<(), LogError> {
         let entry =
             CheckpointEntry { high_watermark, log_start, recovery_point, is_restored: true, ..Default::default() };
         self.update_entry(name, stray.partition, |_| Some(entry));
+        self.track_topic(topic, name, stray.partition);
         self.write_if_dirty()?;
         self.files.restore_stray(stray, name)?;
-        info!(event = "partition.adopted", topic = name, partition = %stray.partition, "restored a stray replica");
+        let partition = stray.partition;
+        info!(event = "partition.adopted", topic = name, %partition, "moved a replica back into its log directory");
         Ok(())
     }
 

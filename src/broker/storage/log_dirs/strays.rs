@@ -3,6 +3,8 @@
 //! A replica is deleted only on evidence in the metadata: a tombstone for its topic id, or an assignment of its
 //! partition that excludes this broker. Any other replica may be the only copy of its records, for example because the
 //! controllers lost their data. It is set aside and reported until an operator adopts or purges it.
+//!
+//! The replicas of a deleted topic that can still be restored are set aside too, but not reported (`deleted.rs`).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,8 +13,8 @@ use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::LogDirs;
 use super::dir::Dir;
+use super::{KeptSizes, LogDirs};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::log::{Log, LogError};
@@ -50,7 +52,11 @@ impl LogDirs {
                     let missed_election = end.offset > Offset(0) && unclean_epoch > Some(end.epoch);
                     end.epoch > leader_epoch || recovery.separates(end.epoch, leader_epoch) || missed_election
                 };
-                let result = match image.topics().get(topic).and_then(|topic| topic.partition(index)) {
+                let deleted = image.restorable().get(topic).map(|it| &*it.topic);
+                let result = match image.topics().get(topic).or(deleted).and_then(|topic| topic.partition(index)) {
+                    Some(assigned) if assigned.position(me).is_some() && deleted.is_some() => {
+                        self.set_aside(dir, topic, name, index)
+                    }
                     Some(assigned) if assigned.position(me).is_some() => continue,
                     Some(assigned) if may_be_only_copy(assigned) && !Mutant::RolledBackMoveDeleted.is_enabled() => {
                         self.set_aside(dir, topic, name, index)
@@ -85,34 +91,57 @@ impl LogDirs {
         name: &str,
         index: PartitionIndex,
     ) -> Result<(), PartitionError> {
+        Ok(self.try_set_aside(dir, topic, name, index)?)
+    }
+
+    /// Sets a replica aside. If that fails, remembers the replica, so that a purge of its topic can still delete it.
+    pub(super) fn try_set_aside(
+        &self,
+        dir: &Dir,
+        topic: TopicId,
+        name: &str,
+        index: PartitionIndex,
+    ) -> Result<(), LogError> {
         self.may_have_strays.store(true, Ordering::Relaxed);
+        let result = dir.set_aside(topic, name, index, None);
+        match result {
+            Ok(()) => self.kept().unmoved.remove(&(topic, index)),
+            Err(_) => self.kept().unmoved.insert((topic, index), name.into()),
+        };
         self.are_strays_changed.store(true, Ordering::Relaxed);
-        Ok(dir.set_aside(topic, name, index, None)?)
+        result
     }
 
     /// Moves a log back from the directory for stray replicas when its partition is assigned to this broker again.
     ///
-    /// A replica whose log has reached `leader_epoch` is newer than the metadata. It stays where it is, because
-    /// replication could truncate it.
+    /// A replica whose log has reached the partition's leader epoch is newer than the metadata. It stays where it is,
+    /// because replication could truncate it. Of several replicas in different log directories, the newest moves back.
     pub(crate) fn restore_stray(
         &self,
         (topic, name, index): (TopicId, &str, PartitionIndex),
-        leader_epoch: LeaderEpoch,
+        &PartitionState { leader_epoch, restored_epoch, .. }: &PartitionState,
     ) -> Result<(), PartitionError> {
         // Skip the lookup for a new topic. A partition adopted from strays with records starts above leader epoch 0.
         if leader_epoch == LeaderEpoch(0) || !self.may_have_strays.load(Ordering::Relaxed) {
             return Ok(());
         }
+        let mut found = Vec::new();
         for dir in self.usable() {
             let Some(stray) = dir.files.strays(topic)?.into_iter().find(|it| it.partition == index) else { continue };
-            if dir.files.inspect(&stray.path)?.0.epoch >= leader_epoch {
-                continue;
-            }
-            if self.dir_for_existing(topic, name, index)?.is_none() {
-                self.remove_leftovers(None, name, index)?;
-                dir.restore_stray(&stray, name)?;
-                self.are_strays_changed.store(true, Ordering::Relaxed);
-            }
+            found.push((dir.files.inspect(&stray.path)?.0, dir, stray));
+        }
+        let newest = found.into_iter().filter(|(end, ..)| end.epoch < leader_epoch).max_by_key(|(end, ..)| *end);
+        if let Some((end, dir, stray)) = newest
+            && self.dir_for_existing(topic, name, index)?.is_none()
+        {
+            // A log from before a topic deletion was set aside with its checkpoint entry, so no offset is guessed.
+            let offsets = match restored_epoch > Some(end.epoch) {
+                true => dir.files.saved_offsets(&stray.path)?,
+                false => dir.files.stray_offsets(&stray.path)?,
+            };
+            self.remove_leftovers(None, name, index)?;
+            dir.restore_stray(&stray, topic, name, offsets)?;
+            self.are_strays_changed.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -136,19 +165,29 @@ impl LogDirs {
     /// Returns whether the unassigned replicas on disk need a rescan. A change is reported only once, so act on `true`.
     pub(crate) fn take_stray_review(&self, image: &Image) -> bool {
         let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
-        self.are_strays_changed.swap(false, Ordering::Relaxed) || self.strays.borrow().as_ref().is_some_and(is_purged)
+        let has_ended = self.kept().sizes.keys().any(|(_, topic)| image.restorable().get(*topic).is_none());
+        self.are_strays_changed.swap(false, Ordering::Relaxed)
+            || has_ended
+            || self.strays.borrow().as_ref().is_some_and(is_purged)
     }
 
     /// Publishes the list of unassigned (stray) replicas on disk, and deletes any whose topic was deleted. May be slow.
     pub fn review_strays(&self, image: &Image) {
         let (mut strays, mut deleted) = (Strays::new(), Vec::new());
+        let mut sizes = KeptSizes::new();
+        self.kept().recent.retain(|_, index| *index > image.applied());
         for dir in self.usable() {
+            self.measure_kept(dir, image, &mut sizes);
             for id in log_failure(dir.files.stray_topics()).unwrap_or_default() {
                 if image.topics().was_deleted(id) {
                     deleted.push((dir, id));
                     continue;
                 }
-                for replica in log_failure(dir.files.strays(id)).unwrap_or_default() {
+                let replicas = log_failure(dir.files.strays(id)).unwrap_or_default();
+                if image.restorable().get(id).is_some() || self.kept().recent.contains_key(&id) {
+                    continue;
+                }
+                for replica in replicas {
                     // An unreadable replica counts as empty, so that it is reported but not preferred as leader.
                     let (end, bytes) = log_failure(dir.files.inspect(&replica.path)).unwrap_or((LogEnd::EMPTY, 0));
                     let topic = strays.entry(id).or_default();
@@ -172,6 +211,7 @@ impl LogDirs {
                 info!(event = "partition.strays_deleted", topic_id = %id, "deleted the replicas of a deleted topic");
             }
         }
+        self.kept().sizes = sizes;
     }
 
     /// Subscribes to the list of replicas that are on disk but not assigned to this broker. `None` until first scanned.

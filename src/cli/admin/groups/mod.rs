@@ -85,6 +85,8 @@ pub(super) async fn run(
             Ok(render(&group, output, lag::format_group))
         }
         GroupCommand::Reset(args) => {
+            let question = format!("Replace the committed offsets of group {}?", printable(&args.group));
+            console.confirm(&question, args.yes || !args.execute)?;
             let result = admin.call(client.reset(args.into_request(world.clock.now()))).await?;
             Ok(render(&result, output, reset::format_reset))
         }

@@ -1,6 +1,7 @@
 //! `dohle group reset`: previews or changes the committed offsets of a group that has no members.
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 
 use super::lag::number;
 use crate::base::clock::WallMillis;
@@ -22,6 +23,7 @@ Examples:
   dohle group reset billing --all-topics --by-duration 1d12h                # Preview a reset to 36 hours ago")]
 pub(in crate::cli) struct ResetArgs {
     /// Id of the consumer group
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(super) group: String,
     #[command(flatten)]
     pub(super) scope: ResetScope,
@@ -30,6 +32,12 @@ pub(in crate::cli) struct ResetArgs {
     /// Commit the new offsets instead of previewing them
     #[arg(long)]
     pub(super) execute: bool,
+    /// Preview the new offsets, which is the default
+    #[arg(long, conflicts_with = "execute")]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub(super) yes: bool,
 }
 
 #[derive(Args, Clone, PartialEq, Debug)]
@@ -77,7 +85,7 @@ pub(in crate::cli) struct ResetTarget {
 
 impl ResetArgs {
     pub(super) fn into_request(self, now: WallMillis) -> ResetGroupRequest {
-        let Self { group, scope, to, execute } = self;
+        let Self { group, scope, to, execute, dry_run, .. } = self;
         let time = to.to_datetime.or(to.by_duration.map(|ago| now.0.saturating_sub(ago)));
         let targets = [
             to.to_earliest.then_some(Target::ToEarliest(true)),
@@ -87,7 +95,13 @@ impl ResetArgs {
             time.map(Target::ToTimestampMs),
         ];
         let target = targets.into_iter().flatten().next();
-        ResetGroupRequest { group, topics: scope.topic, all_topics: scope.all_topics, validate_only: !execute, target }
+        ResetGroupRequest {
+            group,
+            topics: scope.topic,
+            all_topics: scope.all_topics,
+            validate_only: dry_run || !execute,
+            target,
+        }
     }
 }
 

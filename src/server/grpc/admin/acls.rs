@@ -30,17 +30,19 @@ impl Acls for AdminServices {
     async fn create(&self, request: Request<AclList>) -> Result<Response<AclList>, Status> {
         let acls = request.get_ref().acls.iter().map(parse_acl).collect::<Result<_, _>>()?;
         let command = Command::CreateAcls(CreateAcls { acls });
-        check_outcomes(self.submit(&command, &origin(&request, "Acls/Create")).await?)?;
+        let (origin, validate_only) = (origin(&request, "Acls/Create"), request.get_ref().validate_only);
+        check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
         Ok(Response::new(request.into_inner()))
     }
 
     async fn delete(&self, request: Request<AclList>) -> Result<Response<AclList>, Status> {
         let filters = request.get_ref().acls.iter().map(|acl| Ok(AclFilter::from(&parse_acl(acl)?)));
         let command = Command::DeleteAcls(DeleteAcls { filters: filters.collect::<Result<_, Status>>()? });
-        let reply = self.submit(&command, &origin(&request, "Acls/Delete")).await?;
+        let (origin, validate_only) = (origin(&request, "Acls/Delete"), request.get_ref().validate_only);
+        let reply = self.submit_or_validate(command, &origin, validate_only).await?;
         let Reply::DeletedAcls(outcomes) = reply else { return Err(unexpected_reply()) };
         let deleted: Vec<_> = outcomes.into_iter().collect::<Result<_, _>>().map_err(|it| to_status(&it))?;
-        Ok(Response::new(AclList { acls: deleted.iter().flatten().map(convert::acl).collect() }))
+        Ok(Response::new(AclList { acls: deleted.iter().flatten().map(convert::acl).collect(), validate_only }))
     }
 
     async fn check(&self, request: Request<Access>) -> Result<Response<AccessDecision>, Status> {

@@ -1,5 +1,6 @@
 //! The `Cluster` and `Nodes` services, which report status, finalize upgrades, and drain and remove nodes.
 
+use futures_util::future::try_join;
 use tonic::{Request, Response, Status};
 
 use super::topics::origin;
@@ -14,9 +15,10 @@ use crate::metadata::nodes::Node as MetadataNode;
 use crate::rpc::admin::cluster_server::Cluster;
 use crate::rpc::admin::nodes_server::Nodes;
 use crate::rpc::admin::{
-    CanStopReply, CanStopRequest, ClusterStatus, ClusterStatusRequest, DescribeNodeRequest, DescribeSecurityRequest,
-    DescribeUpgradeRequest, DrainNodeRequest, FinalizeUpgradeRequest, ListNodesReply, ListNodesRequest, Node,
-    NodeState, RemoveNodeRequest, RemovedNode, SecureRequest, SecurityStatus, UpgradeStatus,
+    CanStopReply, CanStopRequest, Capabilities, ClusterStatus, ClusterStatusRequest, DescribeCapabilitiesRequest,
+    DescribeNodeRequest, DescribeSecurityRequest, DescribeUpgradeRequest, DrainNodeRequest, FinalizeUpgradeRequest,
+    ListNodesReply, ListNodesRequest, Node, NodeState, RemoveNodeRequest, RemovedNode, SecureRequest, SecurityStatus,
+    UpgradeStatus,
 };
 use crate::server::admin_auth::Caller;
 
@@ -26,10 +28,18 @@ impl Cluster for AdminServices {
         let broker = self.state()?.services.broker.as_ref();
         let (responder_id, offline) =
             (broker.map(Broker::node), broker.map(Broker::offline_replicas).unwrap_or_default());
-        let quorum = self.quorum_status().await?;
-        let image = self.image()?;
-        let security = Some(self.security_summary().await?);
-        Ok(Response::new(ClusterStatus { security, ..convert::cluster(&image, quorum, responder_id, offline) }))
+        // Both wait for unresponsive nodes, so they run concurrently.
+        let (quorum, security) = try_join(self.quorum_status(), self.security_summary()).await?;
+        let describe = move |image: &Image| convert::cluster(image, quorum, responder_id, offline);
+        let status = self.read_on_worker(&self.image()?, describe).await?;
+        Ok(Response::new(ClusterStatus { security: Some(security), ..status }))
+    }
+
+    async fn describe_capabilities(
+        &self,
+        _: Request<DescribeCapabilitiesRequest>,
+    ) -> Result<Response<Capabilities>, Status> {
+        Ok(Response::new(Capabilities { has_dry_runs: true }))
     }
 
     async fn describe_security(&self, _: Request<DescribeSecurityRequest>) -> Result<Response<SecurityStatus>, Status> {
@@ -57,15 +67,21 @@ impl Cluster for AdminServices {
                 outdated.node_id
             )));
         }
-        let level = i16::try_from(level).unwrap_or(i16::MAX);
+        let (finalized, level) = (UpgradeStatus { feature_level: level, nodes }, level.try_into().unwrap_or(i16::MAX));
         let updates = vec![FeatureUpdate { feature: DOHLE_VERSION.to_owned(), level, is_downgrade: false }];
         let command = Command::UpdateFeatures(UpdateFeatures { updates, validate_only: false });
-        self.submit(&command, &origin(&request, "Cluster/FinalizeUpgrade")).await?;
-        self.upgrade_status().await.map(Response::new)
+        let validate_only = request.get_ref().validate_only;
+        self.submit_or_validate(command, &origin(&request, "Cluster/FinalizeUpgrade"), validate_only).await?;
+        Ok(Response::new(if validate_only { finalized } else { self.upgrade_status().await? }))
     }
 }
 
 impl AdminServices {
+    async fn describe_node(&self, id: i32) -> Result<Node, Status> {
+        let describe = move |image: &Image| find_node(image, id).map(|node| convert::node(image, node));
+        self.read_on_worker(&self.image()?, describe).await?
+    }
+
     async fn upgrade_status(&self) -> Result<UpgradeStatus, Status> {
         let unknown =
             || Status::unavailable("cannot determine the controllers' feature levels because no controller is active");
@@ -78,7 +94,7 @@ impl AdminServices {
 impl Nodes for AdminServices {
     async fn list(&self, request: Request<ListNodesRequest>) -> Result<Response<ListNodesReply>, Status> {
         let image = self.image()?;
-        let mut nodes = convert::nodes(&image);
+        let mut nodes = self.read_on_worker(&image, convert::nodes).await?;
         if !Caller::of(&request)?.may_on_cluster(&image, Operation::Describe) {
             let is_public = |node: &Node| node.is_broker && node.state() != NodeState::Fenced;
             nodes = nodes.into_iter().filter(is_public).map(convert::public_node).collect();
@@ -87,9 +103,7 @@ impl Nodes for AdminServices {
     }
 
     async fn describe(&self, request: Request<DescribeNodeRequest>) -> Result<Response<Node>, Status> {
-        let image = self.image()?;
-        let node = find_node(&image, request.into_inner().node_id)?;
-        Ok(Response::new(convert::node(&image, node)))
+        self.describe_node(request.into_inner().node_id).await.map(Response::new)
     }
 
     async fn remove(&self, request: Request<RemoveNodeRequest>) -> Result<Response<RemovedNode>, Status> {
@@ -105,23 +119,24 @@ impl Nodes for AdminServices {
         if !validate_only {
             self.submit(&Command::Remove { node: node.id }, &origin).await?;
         }
-        Ok(Response::new(convert::removal_impact(&image, node.id)))
+        self.read_on_worker(&image, move |image| convert::removal_impact(image, NodeId(node_id)))
+            .await
+            .map(Response::new)
     }
 
     async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<Node>, Status> {
         let origin = origin(&request, "Nodes/Drain");
-        let DrainNodeRequest { node_id, draining } = request.into_inner();
+        let DrainNodeRequest { node_id, draining, validate_only } = request.into_inner();
         find_node(&*self.image()?, node_id)?;
-        self.submit(&Command::Drain { node: NodeId(node_id), draining }, &origin).await?;
-        let image = self.image()?;
-        Ok(Response::new(convert::node(&image, find_node(&image, node_id)?)))
+        self.submit_or_validate(Command::Drain { node: NodeId(node_id), draining }, &origin, validate_only).await?;
+        self.describe_node(node_id).await.map(Response::new)
     }
 
     async fn can_stop(&self, request: Request<CanStopRequest>) -> Result<Response<CanStopReply>, Status> {
         let quorum = self.quorum_status().await?;
         let image = self.image()?;
-        let node = find_node(&image, request.into_inner().node_id)?;
-        Ok(Response::new(convert::stop_impact(&image, node.id, &quorum)))
+        let node = find_node(&image, request.into_inner().node_id)?.id;
+        self.read_on_worker(&image, move |image| convert::stop_impact(image, node, &quorum)).await.map(Response::new)
     }
 }
 

@@ -5,15 +5,18 @@
 
 use tonic::{Request, Response, Status};
 
-use super::AdminServices;
+use super::session::RelaySession;
+use super::{AdminServices, min_isr};
 use crate::base::ids::NodeId;
 use crate::base::limits::{COMMAND_TIMEOUT, MAX_ADMIN_CONFIG_KEYS};
 use crate::client::{BrokerConnection, ClientError};
 use crate::config::{Key, table};
+use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::rpc::admin::configs_server::Configs;
 use crate::rpc::admin::{
-    AlterConfigRequest, AlteredConfig, ConfigEntry, ConfigValue, Configuration, DescribeConfigRequest,
+    AlterConfigRequest, AlteredConfig, CappedMinIsr, ConfigEntry, ConfigValue, Configuration, DescribeConfigRequest,
 };
 use crate::server::admin_auth::Caller;
 use crate::wire::messages::describe_configs::{
@@ -111,54 +114,37 @@ impl Configs for AdminServices {
         let resource = Resource::parse(topic.as_deref(), group.as_deref(), *node_id)?;
         self.authorize_config(&request, Operation::DescribeConfigs, resource)?;
         resource.check_keys(&keys.iter().collect::<Vec<_>>())?;
-        let only = if let Resource::Node(node) = resource { Some(node) } else { None };
-        let (broker, connection) = self.dial_broker(&request, only).await?;
-        // For the cluster, Kafka lists only the keys that were set at runtime. A broker knows the other values too.
-        let described = if resource == Resource::Cluster { Resource::Node(broker) } else { resource };
-        let (resource_type, resource_name) = described.to_kafka();
-        let configuration_keys = (!keys.is_empty()).then(|| keys.iter().map(|key| key.as_str().into()).collect());
-        let resources =
-            vec![DescribeConfigsResource { resource_type, resource_name, configuration_keys, ..Default::default() }];
-        let query = DescribeConfigsRequest { resources, include_synonyms: true, ..Default::default() };
-        let result = connection.call(&query, COMMAND_TIMEOUT).await?.results.pop().ok_or(ClientError::NoResponse)?;
-        resource.check_result(result.error_code, result.error_message)?;
-        let mut entries: Vec<_> = result.configs.iter().map(|it| to_entry(it, resource)).collect();
-        entries.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Response::new(Configuration { responder_id: broker.0, entries }))
+        let own = self.state()?.services.node;
+        self.run_session(request, move |session, request| describe(session, request, own)).await.map(Response::new)
     }
 
     async fn alter(&self, request: Request<AlterConfigRequest>) -> Result<Response<AlteredConfig>, Status> {
-        let AlterConfigRequest { topic, group, node_id, set, validate_only, unset } = request.get_ref();
+        let AlterConfigRequest { topic, group, node_id, set, unset, .. } = request.get_ref();
         let resource = Resource::parse(topic.as_deref(), group.as_deref(), *node_id)?;
         self.authorize_config(&request, Operation::AlterConfigs, resource)?;
         if set.is_empty() && unset.is_empty() {
             return Err(Status::invalid_argument("the request has no key to set or unset"));
         }
         resource.check_keys(&set.keys().chain(unset).collect::<Vec<_>>())?;
-        let change = |name: &String, value: Option<&String>| AlterableConfig {
-            name: name.as_str().into(),
-            config_operation: if value.is_some() { SET } else { DELETE },
-            value: value.map(|value| value.as_str().into()),
-            ..Default::default()
-        };
-        let configs = set.iter().map(|(name, value)| change(name, Some(value)));
-        let configs = configs.chain(unset.iter().map(|name| change(name, None))).collect();
-        let (resource_type, resource_name) = resource.to_kafka();
-        let resources = vec![AlterConfigsResource { resource_type, resource_name, configs, ..Default::default() }];
-        let validate_only = *validate_only;
-        let alter = IncrementalAlterConfigsRequest { resources, validate_only, ..Default::default() };
-        let (_, connection) = self.dial_broker(&request, None).await?;
-        let in_doubt = |error: ClientError| {
-            Status::unknown(format!("the change may or may not take effect: {error}\nhint: run `dohle cluster status`"))
-        };
-        let mut response = connection.call(&alter, 2 * COMMAND_TIMEOUT).await.map_err(in_doubt)?;
-        let result = response.responses.pop().ok_or(ClientError::NoResponse)?;
-        resource.check_result(result.error_code, result.error_message)?;
-        Ok(Response::new(AlteredConfig { set: set.keys().cloned().collect(), unset: unset.clone(), validate_only }))
+        let (own, capped_min_isr) = (self.state()?.services.node, self.find_capped_topics(&request).await?);
+        let altered = self.run_session(request, move |session, request| alter(session, request, own)).await?;
+        Ok(Response::new(AlteredConfig { capped_min_isr, ..altered }))
     }
 }
 
 impl AdminServices {
+    /// Returns the topics to which the request gives a `min.insync.replicas` above their replication factor.
+    async fn find_capped_topics(&self, request: &Request<AlterConfigRequest>) -> Result<Option<CappedMinIsr>, Status> {
+        let AlterConfigRequest { topic, group, node_id, set, unset, .. } = request.get_ref();
+        let (caller, topic, value) = (Caller::of(request)?, topic.clone(), set.get(MIN_INSYNC_REPLICAS).cloned());
+        let is_changed = value.is_some() || unset.iter().any(|key| key == MIN_INSYNC_REPLICAS);
+        if !is_changed || group.is_some() || node_id.is_some() {
+            return Ok(None);
+        }
+        let find = move |image: &Image| min_isr::find_capped(image, &caller, topic.as_deref(), value.as_deref());
+        self.read_on_worker(&self.image()?, find).await
+    }
+
     /// Makes the same check as Kafka's handler, with an error that names the missing permission.
     fn authorize_config<T>(&self, request: &Request<T>, operation: Operation, of: Resource<'_>) -> Result<(), Status> {
         let (kind, name) = match of {
@@ -168,33 +154,80 @@ impl AdminServices {
         };
         Caller::of(request)?.require(&*self.image()?, operation, kind, name)
     }
+}
 
-    /// Connects to broker `only` or, without it, to any broker. This node comes first, so that a caller who repeats its
-    /// requests here sees its own changes.
-    async fn dial_broker<T: Sync>(
-        &self,
-        request: &Request<T>,
-        only: Option<NodeId>,
-    ) -> Result<(NodeId, BrokerConnection), Status> {
-        let (image, own, kafka) = (self.image()?, self.state()?.services.node, self.kafka(request)?);
-        if let Some(node) = only.filter(|node| !image.nodes().get(*node).is_some_and(|it| it.is_broker())) {
-            return Err(unknown_node(node));
-        }
-        kafka.refresh(&[]).await?;
-        let mut brokers: Vec<NodeId> = kafka.brokers().into_keys().filter(|it| only.is_none_or(|o| o == *it)).collect();
-        brokers.sort_by_key(|broker| *broker != own);
-        let mut error = Status::unavailable(match only {
-            Some(node) => format!("node {node} is down, and only that node knows its startup configuration"),
-            None => "no broker is up".to_owned(),
-        });
-        for broker in brokers {
-            match kafka.dial(broker).await {
-                Ok(connection) => return Ok((broker, connection)),
-                Err(failure) => error = failure.into(),
-            }
-        }
-        Err(error)
+async fn describe(session: RelaySession, request: DescribeConfigRequest, own: NodeId) -> Result<Configuration, Status> {
+    let DescribeConfigRequest { topic, group, node_id, keys } = &request;
+    let resource = Resource::parse(topic.as_deref(), group.as_deref(), *node_id)?;
+    let only = if let Resource::Node(node) = resource { Some(node) } else { None };
+    let (broker, connection) = dial_broker(&session, own, only).await?;
+    // For the cluster, Kafka lists only the keys that were set at runtime. A broker knows the other values too.
+    let described = if resource == Resource::Cluster { Resource::Node(broker) } else { resource };
+    let (resource_type, resource_name) = described.to_kafka();
+    let configuration_keys = (!keys.is_empty()).then(|| keys.iter().map(|key| key.as_str().into()).collect());
+    let resources =
+        vec![DescribeConfigsResource { resource_type, resource_name, configuration_keys, ..Default::default() }];
+    let query = DescribeConfigsRequest { resources, include_synonyms: true, ..Default::default() };
+    let result = connection.call(&query, COMMAND_TIMEOUT).await?.results.pop().ok_or(ClientError::NoResponse)?;
+    resource.check_result(result.error_code, result.error_message)?;
+    let mut entries: Vec<_> = result.configs.iter().map(|it| to_entry(it, resource)).collect();
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(Configuration { responder_id: broker.0, entries })
+}
+
+async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) -> Result<AlteredConfig, Status> {
+    let AlterConfigRequest { topic, group, node_id, set, validate_only, unset } = &request;
+    let resource = Resource::parse(topic.as_deref(), group.as_deref(), *node_id)?;
+    let change = |name: &String, value: Option<&String>| AlterableConfig {
+        name: name.as_str().into(),
+        config_operation: if value.is_some() { SET } else { DELETE },
+        value: value.map(|value| value.as_str().into()),
+        ..Default::default()
+    };
+    let configs = set.iter().map(|(name, value)| change(name, Some(value)));
+    let configs = configs.chain(unset.iter().map(|name| change(name, None))).collect();
+    let (resource_type, resource_name) = resource.to_kafka();
+    let resources = vec![AlterConfigsResource { resource_type, resource_name, configs, ..Default::default() }];
+    let validate_only = *validate_only;
+    let alter = IncrementalAlterConfigsRequest { resources, validate_only, ..Default::default() };
+    let (_, connection) = dial_broker(&session, own, None).await?;
+    if !validate_only {
+        session.begin_change("the change may or may not take effect".to_owned());
     }
+    let in_doubt = |error: ClientError| Status::unknown(format!("{error}\nhint: run `dohle cluster status`"));
+    let mut response = connection.call(&alter, 2 * COMMAND_TIMEOUT).await.map_err(in_doubt)?;
+    session.end_change();
+    let result = response.responses.pop().ok_or(ClientError::NoResponse)?;
+    resource.check_result(result.error_code, result.error_message)?;
+    let (set, unset) = (set.keys().cloned().collect(), unset.clone());
+    Ok(AlteredConfig { set, unset, validate_only, capped_min_isr: None })
+}
+
+/// Connects to broker `only` or, without it, to any broker. This node, `own`, comes first, so that a caller who
+/// repeats its requests here sees its own changes.
+async fn dial_broker(
+    session: &RelaySession,
+    own: NodeId,
+    only: Option<NodeId>,
+) -> Result<(NodeId, BrokerConnection), Status> {
+    let RelaySession { image, cluster: kafka, .. } = session;
+    if let Some(node) = only.filter(|node| !image.nodes().get(*node).is_some_and(|it| it.is_broker())) {
+        return Err(unknown_node(node));
+    }
+    kafka.refresh(&[]).await?;
+    let mut brokers: Vec<NodeId> = kafka.brokers().into_keys().filter(|it| only.is_none_or(|o| o == *it)).collect();
+    brokers.sort_by_key(|broker| *broker != own);
+    let mut error = Status::unavailable(match only {
+        Some(node) => format!("node {node} is down, and only that node knows its startup configuration"),
+        None => "no broker is up".to_owned(),
+    });
+    for broker in brokers {
+        match kafka.dial(broker).await {
+            Ok(connection) => return Ok((broker, connection)),
+            Err(failure) => error = failure.into(),
+        }
+    }
+    Err(error)
 }
 
 /// Returns the name of one of Kafka's configuration sources.

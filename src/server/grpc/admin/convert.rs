@@ -8,16 +8,17 @@ use crate::broker::OfflineReplica;
 use crate::config::listener::Protocol;
 use crate::controller::{awaited_brokers, supported_levels};
 use crate::metadata::Image;
-use crate::metadata::acls::Acl;
+use crate::metadata::acls::{Acl, Operation};
 use crate::metadata::configs::{ConfigScope, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, QUORUM_MEMBER};
 use crate::metadata::nodes::{BrokerEndpoint, Node, NodeState};
 use crate::metadata::partitions::Partition;
-use crate::metadata::record::FeatureLevel;
+use crate::metadata::record::{FeatureLevel, RecordOrigin};
 use crate::metadata::security::SecurityStage;
 use crate::metadata::topics::Topic;
 use crate::quorum::Member;
 use crate::rpc::admin as proto;
 use crate::rpc::controller::{MemberState, QuorumState};
+use crate::server::admin_auth::Caller;
 
 fn listener(image: &Image, endpoint: &BrokerEndpoint) -> proto::Listener {
     let is_converted = endpoint.protocol == Protocol::Plaintext && image.security_stage() >= SecurityStage::Audit;
@@ -244,14 +245,18 @@ fn voter_problem(node: Option<&Node>, directory: DirectoryId, is_in_contact: boo
 pub(super) fn summary(image: &Image, topic: &Topic) -> proto::TopicSummary {
     let mut partitions = proto::PartitionCounts::default();
     add_counts(image, topic, &mut partitions);
-    let first = topic.partition(PartitionIndex(0));
     proto::TopicSummary {
         name: topic.name.to_string(),
         topic_id: topic.id.to_string(),
-        replication_factor: first.map_or(0, |partition| partition.replicas.len() as u32),
+        replication_factor: replication_factor(topic),
         is_internal: topic.is_internal(),
         partitions: Some(partitions),
     }
+}
+
+/// Returns the replication factor of the topic's first partition.
+pub(super) fn replication_factor(topic: &Topic) -> u32 {
+    topic.partition(PartitionIndex(0)).map_or(0, |partition| partition.replicas.len() as u32)
 }
 
 pub(super) fn topic(image: &Image, topic: &Topic) -> proto::Topic {
@@ -326,4 +331,21 @@ pub(super) fn acl(acl: &Acl) -> proto::Acl {
         operation: spell(acl.operation),
         effect: spell(acl.effect),
     }
+}
+
+impl From<&RecordOrigin> for proto::ChangeOrigin {
+    fn from(origin: &RecordOrigin) -> Self {
+        let RecordOrigin { principal, api, client_id, address, reason, .. } = origin.clone();
+        Self { principal, api, client_id, address, reason, is_hidden: false }
+    }
+}
+
+/// Returns what `caller` may know about an origin. Identifying another user needs `Describe` on the cluster.
+pub(super) fn visible_origin(origin: &RecordOrigin, caller: &Caller, current: &Image) -> proto::ChangeOrigin {
+    if origin.principal == caller.principal.as_str() || caller.may_on_cluster(current, Operation::Describe) {
+        return origin.into();
+    }
+    let RecordOrigin { principal, api, reason, .. } = origin.clone();
+    let is_hidden = !matches!(principal.as_str(), "" | "broker" | "node");
+    proto::ChangeOrigin { api, reason, is_hidden, ..Default::default() }
 }

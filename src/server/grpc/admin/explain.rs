@@ -9,16 +9,19 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
 
+use super::diagnosis::Subject;
+use super::topics::find_topic;
 use super::{AdminServices, AdminState};
 use crate::base::clock::WallMillis;
 use crate::base::executor::LocalFuture;
-use crate::base::ids::NodeId;
+use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::limits::{MAX_KAFKA_STRING_BYTES, PEER_REQUEST_TIMEOUT};
 use crate::base::time::Millis;
 use crate::broker::{CONSUMER_OFFSETS, GroupReport};
 use crate::coordinator::group::{AwaitedAction, Cause, GroupEvent, MemberLabel, MemberStatus};
 use crate::coordinator::partition_for;
 use crate::metadata::acls::{Operation, ResourceType};
+use crate::metadata::configs::ConfigScope;
 use crate::net::{Lane, Peer, PeerError};
 use crate::rpc::admin::explain_server::Explain;
 use crate::rpc::admin::{self as proto, ExplainGroupRequest, GroupExplanation};
@@ -30,6 +33,60 @@ use crate::wire::Text;
 
 #[tonic::async_trait]
 impl Explain for AdminServices {
+    async fn cluster(
+        &self,
+        request: Request<proto::ExplainClusterRequest>,
+    ) -> Result<Response<proto::Explanation>, Status> {
+        self.diagnose(Caller::of(&request)?, Subject::Cluster).await.map(Response::new)
+    }
+
+    async fn node(&self, request: Request<proto::ExplainNodeRequest>) -> Result<Response<proto::Explanation>, Status> {
+        let (caller, id) = (Caller::of(&request)?, NodeId(request.into_inner().node_id));
+        self.diagnose(caller, Subject::Node(id)).await.map(Response::new)
+    }
+
+    async fn topic(
+        &self,
+        request: Request<proto::ExplainTopicRequest>,
+    ) -> Result<Response<proto::Explanation>, Status> {
+        let (caller, name) = (Caller::of(&request)?, request.into_inner().name);
+        caller.require(&*self.image()?, Operation::Describe, ResourceType::Topic, &name)?;
+        crate::metadata::topics::check_name(&name).map_err(Status::invalid_argument)?;
+        self.diagnose(caller, Subject::Topic(name)).await.map(Response::new)
+    }
+
+    async fn partition(
+        &self,
+        request: Request<proto::ExplainPartitionRequest>,
+    ) -> Result<Response<proto::Explanation>, Status> {
+        let (caller, request) = (Caller::of(&request)?, request.into_inner());
+        find_topic(&*self.image()?, &caller, &request.topic)?;
+        self.diagnose(caller, Subject::Partition(request.topic, PartitionIndex(request.partition)))
+            .await
+            .map(Response::new)
+    }
+
+    async fn setting(
+        &self,
+        request: Request<proto::ExplainSettingRequest>,
+    ) -> Result<Response<proto::Explanation>, Status> {
+        let (caller, image, request) = (Caller::of(&request)?, self.image()?, request.into_inner());
+        let scope = if let Some(name) = &request.topic {
+            caller.require(&image, Operation::DescribeConfigs, ResourceType::Topic, name)?;
+            ConfigScope::Topic(find_topic(&image, &caller, name)?.id)
+        } else if let Some(name) = &request.group {
+            caller.require(&image, Operation::DescribeConfigs, ResourceType::Group, name)?;
+            ConfigScope::Group(name.as_str().into())
+        } else {
+            caller.require_on_cluster(&image, Operation::DescribeConfigs)?;
+            request.node_id.map_or(ConfigScope::Cluster, |id| ConfigScope::Node(NodeId(id)))
+        };
+        if image.configs().value(&scope, &request.key).is_none() {
+            return Err(Status::not_found("the key is not set at that level"));
+        }
+        self.diagnose(caller, Subject::Setting(scope, request.key)).await.map(Response::new)
+    }
+
     async fn group(&self, request: Request<ExplainGroupRequest>) -> Result<Response<GroupExplanation>, Status> {
         let (AdminState { services, network, .. }, image) = (self.state()?, self.image()?);
         let (caller, group) = (Caller::of(&request)?, request.into_inner().group);
@@ -37,6 +94,7 @@ impl Explain for AdminServices {
             return Err(Status::invalid_argument(format!("a group id has at most {MAX_KAFKA_STRING_BYTES} bytes")));
         }
         caller.require(&image, Operation::Describe, ResourceType::Group, &group)?;
+        let _permit = self.state()?.explanations.try_acquire(&caller.principal)?;
         let topic = image.topics().named(CONSUMER_OFFSETS.name).ok_or_else(|| group_not_found(&group))?;
         let index = partition_for(&group, topic.partition_count());
         let leader = topic.partition(index).and_then(|partition| image.nodes().get(partition.state.leader?));
@@ -51,10 +109,15 @@ impl Explain for AdminServices {
             return self.explain_local_group(group).await.map(Response::new);
         }
         let request = DiagnoseGroupRequest { cluster_id: services.cluster.encode(), group };
-        let call = |channel| async move { DiagnosticsClient::new(channel).diagnose_group(request).await };
-        let peer = Peer::new(Arc::clone(network), coordinator.registration.peer_address.as_str(), Lane::Control);
-        let result = peer.call(PEER_REQUEST_TIMEOUT, call).await;
-        result.map(Response::new).map_err(|error| coordinator_error(coordinator.id, &error))
+        let (id, address) = (coordinator.id, coordinator.registration.peer_address.clone());
+        let network = Arc::clone(network);
+        // The handshake runs on the relay's thread, so that it cannot delay Raft.
+        let ask = move || async move {
+            let call = |channel| async move { DiagnosticsClient::new(channel).diagnose_group(request).await };
+            let peer = Peer::new(network, address, Lane::Control);
+            peer.call(PEER_REQUEST_TIMEOUT, call).await.map_err(|error| coordinator_error(id, &error))
+        };
+        self.run_relayed(&caller.principal, ask).await.map(Response::new)
     }
 }
 

@@ -5,20 +5,42 @@
 
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
 use super::AdminServices;
-use crate::base::executor::LocalFuture;
-use crate::base::limits::RELAYED_OPERATION_TIMEOUT;
+use crate::base::World;
+use crate::base::limits::{
+    MAX_RELAYED_OPERATIONS, MAX_RELAYED_REQUESTS, MAX_RELAYED_REQUESTS_PER_USER, RELAYED_OPERATION_TIMEOUT,
+};
 use crate::client::{ClientError, ClientRuntime, KafkaCluster};
 use crate::rpc::peer::RelayHeader;
-use crate::server::admin_auth::Caller;
+use crate::security::Principal;
+use crate::server::admin_auth::{Caller, Limiter};
+use crate::server::lazy_reactor::LazyReactor;
 use crate::server::relay::RelayNetwork;
 use crate::wire::ErrorCode;
 
 const CLIENT_ID: &str = "dohle-admin";
+
+/// The thread that runs operations on the Kafka client, so that decoding large responses never delays Raft.
+pub(super) struct RelayState {
+    reactor: LazyReactor,
+    /// The operations that are running or waiting to run.
+    requests: Limiter,
+    running: Semaphore,
+}
+
+impl RelayState {
+    pub fn new(world: &World) -> Self {
+        Self {
+            reactor: LazyReactor::new(world, "admin-relay"),
+            requests: Limiter::new("requests to the brokers", MAX_RELAYED_REQUESTS, MAX_RELAYED_REQUESTS_PER_USER),
+            running: Semaphore::new(MAX_RELAYED_OPERATIONS),
+        }
+    }
+}
 
 impl AdminServices {
     /// Returns a Kafka client whose requests are authorized as those of the request's caller. Its connections run on
@@ -43,25 +65,14 @@ impl AdminServices {
     /// `Send`, and is cancelled if the request is.
     pub(super) async fn run_relayed<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
         &self,
+        principal: &Principal,
         operation: impl FnOnce() -> F + Send + 'static,
     ) -> Result<T, Status> {
-        let state = self.state()?;
-        let (mut sender, receiver) = oneshot::channel();
-        let make_task = move || -> LocalFuture {
-            Box::pin(async move {
-                let result = tokio::select! {
-                    biased;
-                    () = sender.closed() => return,
-                    result = operation() => result,
-                };
-                drop(sender.send(result)); // the request may have been cancelled
-            })
-        };
+        let relay = &self.state()?.relay;
+        let _permit = relay.requests.try_acquire(principal)?;
         let run = async {
-            let _slot = state.relay.slots.acquire().await;
-            let reactor = state.relay.reactor.get_or_init(|| state.world.executor.reactor("admin-relay"));
-            reactor.run(Box::new(make_task)).await;
-            receiver.await.map_err(|_| Status::unavailable("this node is stopping"))?
+            let _slot = relay.running.acquire().await;
+            relay.reactor.call(operation).await
         };
         let timed_out = |_| Status::deadline_exceeded("timed out waiting for the brokers");
         timeout(RELAYED_OPERATION_TIMEOUT, run).await.map_err(timed_out)?

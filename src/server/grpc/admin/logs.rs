@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{BoxStream, StreamExt};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::topics::{find_topic, origin, visible_topics};
+use super::session::{RelaySession, list_changes};
+use super::topics::{find_topic, visible_topics};
 use super::{AdminServices, AdminState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
@@ -45,8 +46,7 @@ impl Logs for AdminServices {
         let (caller, request, state) = (Caller::of(&request)?, request.into_inner(), self.state()?);
         let image = self.image()?;
         let named = request.topic.map(|name| find_topic(&image, &caller, &name).map(|topic| topic.id)).transpose()?;
-        let too_many = |_| Status::resource_exhausted("this node is already serving too many requests for log sizes");
-        let permit = Arc::clone(&state.log_readers).try_acquire_owned().map_err(too_many)?;
+        let permit = state.log_readers.try_acquire(&caller.principal)?;
         let (snapshot, include_internal) = (Arc::clone(&image), request.include_internal);
         let select = move || {
             let visible = visible_topics(&snapshot, &caller).filter(|it| include_internal || !it.is_internal());
@@ -58,41 +58,45 @@ impl Logs for AdminServices {
         let replies = join_all(queries).await;
         let topics = state.worker.call(move || merge(&image, &ids, replies)).await;
         // The stream owns the permit, because a slow reader keeps the figures in memory.
-        let topics = topics.into_iter().map(move |topic| {
+        let topics = self.stream_from_worker(topics.into_iter())?.inspect(move |_| {
             let _held = &permit;
-            Ok(topic)
         });
-        Ok(Response::new(stream::iter(topics).boxed()))
+        Ok(Response::new(topics.boxed()))
     }
 
     async fn trim(&self, request: Request<TrimTopicRequest>) -> Result<Response<TrimmedTopic>, Status> {
         let (caller, image, trim) = (Caller::of(&request)?, self.image()?, request.get_ref());
         caller.require(&image, Operation::Delete, ResourceType::Topic, &trim.name)?;
         check_trim(trim, find_topic(&image, &caller, &trim.name)?)?;
-        let (kafka, origin) = (self.kafka(&request)?, origin(&request, "Logs/Trim"));
-        let trim = request.into_inner();
-        let operation = move || async move {
-            let topic = Text::from(trim.name.as_str());
-            let no_response = |_| Status::unavailable("the partition leaders did not respond; no records were deleted");
-            let plan = timeout(TRIM_STEP_TIMEOUT, plan_trim(&kafka, &topic, &trim)).await;
-            let mut partitions = plan.map_err(no_response)??;
-            if !trim.validate_only {
-                info!(
-                    event = "topic.trim_started",
-                    topic = %topic,
-                    partitions = partitions.len(),
-                    principal = %origin.principal,
-                    address = %caller.address,
-                    "started deleting the oldest records of a topic"
-                );
-                let offsets = partitions.iter().map(|it| (it.partition, it.start_offset));
-                let mut errors = delete_records(&kafka, &topic, offsets.collect()).await;
-                partitions.iter_mut().for_each(|it| it.error = errors.remove(&it.partition).map(|it| it.to_string()));
-            }
-            Ok(TrimmedTopic { name: trim.name, partitions, validate_only: trim.validate_only })
-        };
-        self.run_relayed(operation).await.map(Response::new)
+        self.run_session(request, run_trim).await.map(Response::new)
     }
+}
+
+async fn run_trim(session: RelaySession, trim: TrimTopicRequest) -> Result<TrimmedTopic, Status> {
+    let (kafka, topic) = (&session.cluster, Text::from(trim.name.as_str()));
+    let no_response = |_| Status::unavailable("the partition leaders did not respond; no records were deleted");
+    let mut partitions = timeout(TRIM_STEP_TIMEOUT, plan_trim(kafka, &topic, &trim)).await.map_err(no_response)??;
+    if !trim.validate_only {
+        let describe =
+            |it: &TrimmedPartition| format!("{}: {} to {}", it.partition, it.old_start_offset, it.start_offset);
+        info!(
+            event = "topic.trim_started",
+            topic = %topic,
+            partitions = partitions.len(),
+            start_offsets = %list_changes(partitions.iter().map(describe)),
+            principal = %session.caller.principal,
+            address = %session.caller.address,
+            "started deleting the oldest records of a topic"
+        );
+        let in_doubt = "the records may or may not have been deleted";
+        session.begin_change(in_doubt.to_owned());
+        let offsets = partitions.iter().map(|it| (it.partition, it.start_offset));
+        let mut errors = delete_records(kafka, &topic, offsets.collect()).await;
+        for partition in &mut partitions {
+            partition.error = errors.remove(&partition.partition).map(|error| format!("{error}; {in_doubt}"));
+        }
+    }
+    Ok(TrimmedTopic { name: trim.name, partitions, validate_only: trim.validate_only })
 }
 
 fn group_by_leader(image: &Image, ids: &[TopicId]) -> TopicsByLeader {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   image ──convert──► messages ──► Cluster, Nodes, Topics, Partitions
-//!   old image, new image ──changes──► events ──► EventHistory ──► Events
+//!   old image, new image ──changes──► events ──history──► Metadata, Events
 //!   Topics ──Command──► broker ──► the active controller
 //! ```
 //!
@@ -12,18 +12,26 @@
 //!
 //! `admin_auth` authenticates each request and checks cluster permissions. The handlers check those for topics.
 
+pub(crate) mod routes;
+
+mod change_counts;
 mod changes;
 mod convert;
+mod diagnosis;
 mod kafka;
-mod relay_thread;
+mod min_isr;
+mod offload;
 mod session;
 
 mod acls;
+mod clients;
 mod cluster;
 mod configs;
+mod deleted_topics;
 mod events;
 mod explain;
 mod groups;
+mod history;
 mod logs;
 mod partitions;
 mod quorum;
@@ -42,51 +50,30 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use axum::Router;
-use axum::middleware::map_response;
-use axum::response::Response;
-use http::HeaderValue;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tonic::Status;
-use tonic::service::Routes;
 
-use super::health;
 use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::{ClusterIdentity, NodeId};
 use crate::base::limits::{
-    MAX_ADMIN_LOOKUP_BYTES, MAX_ADMIN_PRODUCE_BYTES, MAX_LOG_STATS_READERS, MAX_RELAYED_REQUEST_BYTES,
+    MAX_CLIENT_MEASUREMENTS, MAX_CLIENT_MEASUREMENTS_PER_USER, MAX_EVENT_READERS, MAX_EVENT_READERS_PER_USER,
+    MAX_EXPLANATIONS, MAX_EXPLANATIONS_PER_USER, MAX_HISTORY_FOLLOWERS, MAX_HISTORY_FOLLOWERS_PER_USER,
+    MAX_HISTORY_REPLAYS, MAX_HISTORY_REPLAYS_PER_USER, MAX_LOG_STATS_READERS, MAX_LOG_STATS_READERS_PER_USER,
 };
 use crate::base::network::Network;
 use crate::broker::Broker;
 use crate::metadata::Image;
 use crate::net::{LivenessResult, Prober};
 use crate::quorum::{Controller, Member, SetOnce};
+use crate::rpc::admin as proto;
 use crate::rpc::controller::QuorumState;
-use crate::rpc::{ADMIN_DESCRIPTORS, STALE_HEADER, admin as proto};
+use crate::server::admin_auth::Limiter;
 use crate::server::kafka::PortMetrics;
+use crate::server::lazy_reactor::LazyReactor;
 use crate::server::security::NodeSecurity;
-use crate::telemetry::{Condition, Health};
-pub use events::ChangeCounts;
-use events::EventHistory;
-use proto::acls_server::AclsServer;
-use proto::cluster_server::ClusterServer;
-use proto::configs_server::ConfigsServer;
-use proto::events_server::EventsServer;
-use proto::explain_server::ExplainServer;
-use proto::groups_server::GroupsServer;
-use proto::logs_server::LogsServer;
-use proto::metadata_server::MetadataServer;
-use proto::nodes_server::NodesServer;
-use proto::partitions_server::PartitionsServer;
-use proto::quorum_server::QuorumServer;
-use proto::quotas_server::QuotasServer;
-use proto::records_server::RecordsServer;
-use proto::strays_server::StraysServer;
-use proto::topics_server::TopicsServer;
-use proto::transactions_server::TransactionsServer;
-use proto::users_server::UsersServer;
+pub use change_counts::ChangeCounts;
 
 /// The node components that the admin services use. Available once the node has joined its cluster.
 pub struct NodeServices {
@@ -129,46 +116,63 @@ struct AdminState {
     network: Arc<dyn Network>,
     clock: Arc<dyn WallClock>,
     worker: Arc<dyn Worker>,
-    history: Arc<EventHistory>,
+    /// The thread that describes metadata changes, and the limit on its listings.
+    listing_thread: LazyReactor,
+    listings: Limiter,
     changes: Arc<Mutex<ChangeCounts>>,
     world: World,
     /// One permit for each request for log sizes that may be in progress.
-    log_readers: Arc<Semaphore>,
-    relay: relay_thread::RelayThread,
+    log_readers: Limiter,
+    client_measurements: Limiter,
+    explanations: Limiter,
+    relay: kafka::RelayState,
+    /// The thread that replays the metadata history, and the limit on its queries.
+    replay_thread: LazyReactor,
+    replays: Limiter,
+    /// The replays of followers. They never end, so they must not count against the limit on queries.
+    followers: Limiter,
     records: records_state::RecordsState,
     /// Set once the accesses of plaintext clients have been removed from the list of missing ACLs.
     has_forgotten_anonymous: AtomicBool,
 }
 
 impl AdminServices {
-    /// Makes the admin services available. The caller must run the returned future, which records events.
+    /// Makes the admin services available. The caller must run the returned future, which counts changes.
     ///
     /// # Panics
     /// Panics if called twice.
     pub fn attach(&self, world: &World, services: NodeServices) -> impl Future<Output = ()> + Send + use<> {
-        let (history, changes) = (Arc::new(EventHistory::new()), Arc::<Mutex<ChangeCounts>>::default());
-        let recorder = events::EventRecorder {
-            history: Arc::clone(&history),
+        let changes = Arc::<Mutex<ChangeCounts>>::default();
+        let recorder = change_counts::ChangeCounter {
             changes: Arc::clone(&changes),
             node: services.node,
             broker: services.broker.clone(),
-            clock: Arc::clone(&world.clock),
         };
         let recording = recorder.run(services.images.clone());
         let (network, clock) = (Arc::clone(&world.network), Arc::clone(&world.clock));
         let worker = world.executor.worker("admin");
         let (world, has_forgotten_anonymous) = (world.clone(), AtomicBool::new(false));
-        let relay = relay_thread::RelayThread::default();
-        let log_readers = Arc::new(Semaphore::new(MAX_LOG_STATS_READERS));
+        let (relay, records) = (kafka::RelayState::new(&world), records_state::RecordsState::new(&world));
+        let log_readers = Limiter::new("requests for log sizes", MAX_LOG_STATS_READERS, MAX_LOG_STATS_READERS_PER_USER);
         let state = AdminState {
+            replay_thread: LazyReactor::new(&world, "admin-history"),
+            replays: Limiter::new("history queries", MAX_HISTORY_REPLAYS, MAX_HISTORY_REPLAYS_PER_USER),
+            followers: Limiter::new("history followers", MAX_HISTORY_FOLLOWERS, MAX_HISTORY_FOLLOWERS_PER_USER),
+            explanations: Limiter::new("explanations", MAX_EXPLANATIONS, MAX_EXPLANATIONS_PER_USER),
             log_readers,
+            client_measurements: Limiter::new(
+                "client measurements",
+                MAX_CLIENT_MEASUREMENTS,
+                MAX_CLIENT_MEASUREMENTS_PER_USER,
+            ),
             relay,
-            records: records_state::RecordsState::default(),
+            records,
             services,
             network,
             clock,
             worker,
-            history,
+            listing_thread: LazyReactor::new(&world, "admin-events"),
+            listings: Limiter::new("event readers", MAX_EVENT_READERS, MAX_EVENT_READERS_PER_USER),
             changes,
             world,
             has_forgotten_anonymous,
@@ -233,64 +237,3 @@ fn broker_addresses(image: &Image) -> String {
     let addresses: Vec<&str> = nodes.map(|node| node.registration.admin_address.as_str()).collect();
     if addresses.is_empty() { "none is registered".to_owned() } else { addresses.join(", ") }
 }
-
-/// Returns the routes of the admin services, the gRPC health service and reflection.
-pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
-    let services = Routes::new(ClusterServer::new(admin.clone()))
-        .add_service(NodesServer::new(admin.clone()))
-        .add_service(QuorumServer::new(admin.clone()))
-        .add_service(TopicsServer::new(admin.clone()))
-        .add_service(PartitionsServer::new(admin.clone()))
-        .add_service(LogsServer::new(admin.clone()))
-        .add_service(ConfigsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(GroupsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(TransactionsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(RecordsServer::new(admin.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
-        .add_service(StraysServer::new(admin.clone()))
-        .add_service(MetadataServer::new(admin.clone()))
-        .add_service(EventsServer::new(admin.clone()))
-        .add_service(ExplainServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(UsersServer::new(admin.clone()))
-        .add_service(AclsServer::new(admin.clone()))
-        .add_service(QuotasServer::new(admin.clone()))
-        .add_service(health::service(health.clone(), &SERVICES));
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(ADMIN_DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let message = "the built-in protobuf descriptors should be valid";
-    // Older tools support only the `v1alpha` reflection API.
-    let v1 = reflection().build_v1().expect(message).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
-    let v1alpha = reflection().build_v1alpha().expect(message).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
-    let services = services.add_service(v1).add_service(v1alpha);
-    let mark_stale = move |mut response: Response| {
-        if !health.is_met(Condition::QuorumLeader) {
-            response.headers_mut().insert(STALE_HEADER, HeaderValue::from_static("true"));
-        }
-        std::future::ready(response)
-    };
-    // Unknown paths get an HTTP 404, which gRPC clients also understand.
-    services.into_axum_router().layer(map_response(mark_stale)).reset_fallback()
-}
-
-/// The services that a health check can name.
-const SERVICES: [&str; 17] = [
-    proto::cluster_server::SERVICE_NAME,
-    proto::nodes_server::SERVICE_NAME,
-    proto::quorum_server::SERVICE_NAME,
-    proto::topics_server::SERVICE_NAME,
-    proto::partitions_server::SERVICE_NAME,
-    proto::logs_server::SERVICE_NAME,
-    proto::configs_server::SERVICE_NAME,
-    proto::groups_server::SERVICE_NAME,
-    proto::transactions_server::SERVICE_NAME,
-    proto::records_server::SERVICE_NAME,
-    proto::strays_server::SERVICE_NAME,
-    proto::metadata_server::SERVICE_NAME,
-    proto::events_server::SERVICE_NAME,
-    proto::explain_server::SERVICE_NAME,
-    proto::users_server::SERVICE_NAME,
-    proto::acls_server::SERVICE_NAME,
-    proto::quotas_server::SERVICE_NAME,
-];

@@ -1,9 +1,6 @@
 //! The admin services for partitions and for strays (replicas on disk that the metadata does not assign to the node).
 
-use std::sync::Arc;
-
-use futures_util::stream;
-use futures_util::stream::{BoxStream, StreamExt};
+use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::topics::{origin, unexpected_reply};
@@ -16,8 +13,8 @@ use crate::metadata::Image;
 use crate::rpc::admin::partitions_server::Partitions;
 use crate::rpc::admin::strays_server::Strays;
 use crate::rpc::admin::{
-    AdoptStraysRequest, ListPartitionsRequest, Partition, PlanRequest, PurgeStraysReply, PurgeStraysRequest,
-    ReassignReply, ReassignRequest, Reassignment, RejectedReassignment, Topic,
+    AdoptStraysRequest, ListPartitionsRequest, Partition, PartitionCounts, PlanRequest, PurgeStraysReply,
+    PurgeStraysRequest, ReassignReply, ReassignRequest, Reassignment, RejectedReassignment, Topic, TopicSummary,
 };
 use crate::server::admin_auth::Caller;
 
@@ -31,14 +28,16 @@ impl Partitions for AdminServices {
         let image = self.image()?;
         let topic_ids: Vec<TopicId> = match &request.topic {
             Some(name) => vec![topics::find_topic(&image, &caller, name)?.id],
-            None => topics::visible_topics(&image, &caller).map(|topic| topic.id).collect(),
+            None => {
+                let select = move |image: &Image| topics::visible_topics(image, &caller).map(|it| it.id).collect();
+                self.read_on_worker(&image, select).await?
+            }
         };
         // Topics are converted to messages one at a time, as the client reads them.
         let partitions = topic_ids.into_iter().flat_map(move |id| {
-            let image = Arc::clone(&image);
             image.topics().get(id).map_or_else(Vec::new, |topic| convert::matching_partitions(&image, topic, condition))
         });
-        Ok(Response::new(stream::iter(partitions.map(Ok)).boxed()))
+        self.stream_from_worker(partitions).map(Response::new)
     }
 
     type PlanStream = BoxStream<'static, Result<Reassignment, Status>>;
@@ -56,12 +55,12 @@ impl Partitions for AdminServices {
             Vec::from_iter(moves.into_iter().map(|it| to_reassignment(&image, it)))
         };
         let planned = self.state()?.worker.call(plan).await;
-        Ok(Response::new(stream::iter(planned.into_iter().map(Ok)).boxed()))
+        self.stream_from_worker(planned.into_iter()).map(Response::new)
     }
 
     async fn reassign(&self, request: Request<ReassignRequest>) -> Result<Response<ReassignReply>, Status> {
         let origin = origin(&request, "Partitions/Reassign");
-        let (image, partitions) = (self.image()?, request.into_inner().partitions);
+        let (image, ReassignRequest { partitions, validate_only }) = (self.image()?, request.into_inner());
         let (outdated, partitions): (Vec<_>, Vec<_>) = partitions.into_iter().partition(|it| is_outdated(&image, it));
         let partitions = partitions.into_iter().map(|it| controller::Reassignment {
             topic: it.topic,
@@ -69,10 +68,8 @@ impl Partitions for AdminServices {
             replicas: Some(it.replicas.into_iter().map(NodeId).collect()),
         });
         let alter = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor: false };
-        let Reply::PartitionOutcomes(outcomes) = self.submit(&Command::AlterReassignments(alter), &origin).await?
-        else {
-            return Err(unexpected_reply());
-        };
+        let reply = self.submit_or_validate(Command::AlterReassignments(alter), &origin, validate_only).await?;
+        let Reply::PartitionOutcomes(outcomes) = reply else { return Err(unexpected_reply()) };
         let outdated = outdated.into_iter().map(|it| RejectedReassignment {
             topic: it.topic,
             partition: it.partition,
@@ -111,20 +108,36 @@ fn to_rejection(it: PartitionOutcome) -> Option<RejectedReassignment> {
 impl Strays for AdminServices {
     async fn adopt(&self, request: Request<AdoptStraysRequest>) -> Result<Response<Topic>, Status> {
         let origin = origin(&request, "Strays/Adopt");
-        let AdoptStraysRequest { topic_id, name, configs } = request.into_inner();
+        let AdoptStraysRequest { topic_id, name, configs, validate_only } = request.into_inner();
         let (topic, configs) = (parse_stray(&topic_id)?, configs.into_iter().collect());
-        self.submit(&Command::AdoptStrays(AdoptStrays { topic, name, configs }), &origin).await?;
+        let command = Command::AdoptStrays(AdoptStrays { topic, name: name.clone(), configs });
+        self.submit_or_validate(command, &origin, validate_only).await?;
         let image = self.image()?;
+        if validate_only {
+            return Ok(Response::new(preview_adoption(&image, topic, name)));
+        }
         let still_recovering = || Status::unknown("the topic was adopted, but this node is still recovering its logs");
         Ok(Response::new(convert::topic(&image, image.topics().get(topic).ok_or_else(still_recovering)?)))
     }
 
     async fn purge(&self, request: Request<PurgeStraysRequest>) -> Result<Response<PurgeStraysReply>, Status> {
         let origin = origin(&request, "Strays/Purge");
-        let topic_id = request.into_inner().topic_id;
-        self.submit(&Command::PurgeStrays { topic: parse_stray(&topic_id)? }, &origin).await?;
+        let PurgeStraysRequest { topic_id, validate_only } = request.into_inner();
+        let command = Command::PurgeStrays { topic: parse_stray(&topic_id)? };
+        self.submit_or_validate(command, &origin, validate_only).await?;
         Ok(Response::new(PurgeStraysReply { topic_id }))
     }
+}
+
+/// Returns the name, id and partition count that a topic would have after its stray replicas are adopted.
+fn preview_adoption(image: &Image, id: TopicId, name: Option<String>) -> Topic {
+    let strays: Vec<_> = image.nodes().iter().filter_map(|node| node.strays.get(&id)).collect();
+    let existing = image.topics().get(id).map(|topic| topic.name.to_string());
+    let name = name.or(existing).or_else(|| strays.first().map(|stray| stray.name.clone())).unwrap_or_default();
+    let last = strays.iter().filter_map(|stray| stray.partitions.keys().next_back()).max();
+    let partitions = Some(PartitionCounts { total: last.map_or(0, |index| index.0 as u64 + 1), ..Default::default() });
+    let summary = TopicSummary { name, topic_id: id.to_string(), partitions, ..Default::default() };
+    Topic { summary: Some(summary), ..Default::default() }
 }
 
 fn parse_stray(topic_id: &str) -> Result<TopicId, Status> {

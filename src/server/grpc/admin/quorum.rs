@@ -16,7 +16,8 @@ use crate::quorum::{Backup, StoredMetadata};
 use crate::rpc::admin::metadata_server::Metadata;
 use crate::rpc::admin::quorum_server::Quorum;
 use crate::rpc::admin::{BackupChunk, BackupRequest, ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
-use crate::server::admin_auth::has_loaded_metadata;
+use crate::rpc::admin::{MetadataAtRequest, MetadataDiffRequest, MetadataLogReply, MetadataLogRequest, MetadataState};
+use crate::server::admin_auth::{Caller, has_loaded_metadata};
 
 #[tonic::async_trait]
 impl Quorum for AdminServices {
@@ -31,7 +32,8 @@ impl Quorum for AdminServices {
         let set = |nodes: &[i32], vote: &str| -> Vec<_> { nodes.iter().map(|node| set_vote(*node, vote)).collect() };
         let resources = [set(&change.add, "always"), set(&change.remove, "never")].concat();
         let command = Command::AlterConfigs(AlterConfigs { resources, validate_only: false });
-        let Reply::AlteredConfigs(altered) = self.submit(&command, &origin).await? else {
+        let reply = self.submit_or_validate(command, &origin, change.validate_only).await?;
+        let Reply::AlteredConfigs(altered) = reply else {
             return Err(Status::internal("the controller sent an unexpected reply"));
         };
         for altered in altered {
@@ -48,6 +50,9 @@ fn set_vote(node: i32, vote: &str) -> ConfigAlteration {
 
 /// Rejects a change to the voters that cannot succeed, such as adding a node without the controller role.
 fn validate_change(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumStatus) -> Result<(), Status> {
+    if let Some(node) = change.add.first().filter(|node| change.remove.contains(node)) {
+        return Err(Status::invalid_argument(format!("node {node} cannot replace itself")));
+    }
     if quorum.leader.is_none() {
         return Err(Status::unavailable("cannot change the quorum because no controller is active"));
     }
@@ -83,6 +88,24 @@ fn validate_change(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumS
 
 #[tonic::async_trait]
 impl Metadata for AdminServices {
+    type LogStream = BoxStream<'static, Result<MetadataLogReply, Status>>;
+
+    async fn log(&self, request: Request<MetadataLogRequest>) -> Result<Response<Self::LogStream>, Status> {
+        self.list_history(Caller::of(&request)?, request.into_inner(), false).await.map(Response::new)
+    }
+
+    type DiffStream = BoxStream<'static, Result<MetadataLogReply, Status>>;
+
+    async fn diff(&self, request: Request<MetadataDiffRequest>) -> Result<Response<Self::DiffStream>, Status> {
+        self.diff_history(Caller::of(&request)?, request.into_inner()).map(Response::new)
+    }
+
+    type AtStream = BoxStream<'static, Result<MetadataState, Status>>;
+
+    async fn at(&self, request: Request<MetadataAtRequest>) -> Result<Response<Self::AtStream>, Status> {
+        self.past_state(Caller::of(&request)?, request.into_inner()).map(Response::new)
+    }
+
     type BackupStream = BoxStream<'static, Result<BackupChunk, Status>>;
 
     async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {

@@ -24,7 +24,7 @@ impl Quotas for AdminServices {
 
     async fn alter(&self, request: Request<AlterQuotaRequest>) -> Result<Response<Quota>, Status> {
         let origin = origin(&request, "Quotas/Alter");
-        let AlterQuotaRequest { entity, set, unset } = request.into_inner();
+        let AlterQuotaRequest { entity, set, unset, validate_only } = request.into_inner();
         let proto::QuotaEntity { user, is_default_user, client_id, is_default_client_id } = entity.unwrap_or_default();
         let entity = QuotaEntity {
             user: parse_name(user, is_default_user)?,
@@ -35,8 +35,13 @@ impl Quotas for AdminServices {
         let values = changes.map(|(key, value)| Ok((parse_kind(key)?, value))).collect::<Result<_, Status>>()?;
         let entities = vec![QuotaAlteration { entity: entity.clone(), values }];
         let command = Command::AlterQuotas(AlterQuotas { entities, validate_only: false });
-        check_outcomes(self.submit(&command, &origin).await?)?;
-        Ok(Response::new(describe(&*self.image()?, &entity)))
+        check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
+        let mut quota = describe(&*self.image()?, &entity);
+        if validate_only {
+            quota.limits.retain(|key, _| !unset.contains(key));
+            quota.limits.extend(set);
+        }
+        Ok(Response::new(quota))
     }
 }
 

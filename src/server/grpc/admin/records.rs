@@ -13,9 +13,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::Context;
 
+use axum::extract::State;
+use axum::middleware::Next;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
 use super::AdminServices;
@@ -25,8 +27,8 @@ use crate::base::clock::WallMillis;
 use crate::base::entropy::Entropy;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::limits::{
-    ADMIN_PRODUCE_TIMEOUT, ADMIN_PRODUCER_LIFETIME, MAX_ADMIN_PRODUCE_CALLS, MAX_ADMIN_PRODUCE_RECORDS,
-    MAX_READER_BATCH_BYTES, MAX_RECORD_READERS,
+    ADMIN_PRODUCE_TIMEOUT, ADMIN_PRODUCER_LIFETIME, ADMIN_REQUEST_TIMEOUT, ADMIN_STALL_TIMEOUT,
+    MAX_ADMIN_PRODUCE_CALLS, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS, MAX_READER_BATCH_BYTES,
 };
 use crate::client::{
     ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions, RecordWriter,
@@ -40,8 +42,30 @@ use crate::rpc::admin::{
     ProducedRecord, ProducedRecords, RecordHeader, TopicRecord,
 };
 use crate::security::Principal;
-use crate::server::admin_auth::Caller;
+use crate::server::admin_auth::{Caller, Permit};
 use crate::wire::Text;
+
+/// Runs a `Produce` call on the service's reactor, including the decoding of its message, which may have a million
+/// elements. The call takes its permit first, so that few messages wait for the reactor. Other requests pass through.
+pub(super) async fn offload_produce(
+    State(admin): State<AdminServices>,
+    mut request: axum::extract::Request,
+    next: Next,
+) -> axum::response::Response {
+    let is_produce = request.uri().path() == "/dohle.admin.v1.Records/Produce";
+    let Some(caller) = request.extensions().get::<Caller>().filter(|_| is_produce).cloned() else {
+        return next.run(request).await;
+    };
+    let run = async {
+        let records = &admin.state()?.records;
+        request.extensions_mut().insert(Arc::new(records.produce_calls.try_acquire(&caller.principal)?));
+        // On an open port, the body has not been received yet, and a frozen caller must not keep the permit.
+        let call = records.reactor.call(move || async move { Ok(next.run(request).await) });
+        let timed_out = |_| Status::deadline_exceeded("the call timed out; its records may have been written");
+        timeout(2 * ADMIN_REQUEST_TIMEOUT, call).await.map_err(timed_out)?
+    };
+    run.await.unwrap_or_else(Status::into_http)
+}
 
 #[tonic::async_trait]
 impl Records for AdminServices {
@@ -58,13 +82,15 @@ impl Records for AdminServices {
         if records.len() > MAX_ADMIN_PRODUCE_RECORDS {
             return Err(Status::invalid_argument(format!("a call can write {MAX_ADMIN_PRODUCE_RECORDS} records")));
         }
-        let permit =
-            acquire(&self.state()?.records.produce_calls, MAX_ADMIN_PRODUCE_CALLS, "concurrent Produce calls")?;
+        if records.iter().map(|record| record.headers.len()).sum::<usize>() > MAX_ADMIN_PRODUCE_HEADERS {
+            return Err(Status::invalid_argument(format!("a call can write {MAX_ADMIN_PRODUCE_HEADERS} headers")));
+        }
+        let permit = request.extensions().get::<Arc<Permit>>().cloned(); // from `offload_produce`
         let (cluster, writers) = (self.kafka(&request)?, Arc::clone(&self.state()?.records.writers));
         let key = (caller.principal, caller.address.ip(), caller.is_local_operator);
         let seed = self.state()?.world.entropy.next_u64();
         let (request, (reply, response)) = (request.into_inner(), oneshot::channel());
-        self.spawn_record_task(move || async move {
+        let task = move || async move {
             let (writer, is_cached_here) = find_writer(&writers, key, cluster, seed);
             let result = write(&writer, request).await;
             drop(permit);
@@ -72,8 +98,8 @@ impl Records for AdminServices {
             if is_cached_here {
                 sleep(ADMIN_PRODUCER_LIFETIME).await; // the cache entry is valid while this task holds the writer
             }
-        })
-        .await?;
+        };
+        self.state()?.records.reactor.spawn(task).await;
         response.await.map_err(|_| Status::unknown("the node stopped during the write"))?.map(Response::new)
     }
 
@@ -85,7 +111,7 @@ impl Records for AdminServices {
         }
         let (options, cluster) = (read_options(message)?, self.kafka(&request)?);
         let (chunks, mut receiver) = mpsc::channel(1);
-        let permit = Arc::new(acquire(&self.state()?.records.readers, MAX_RECORD_READERS, "record readers")?);
+        let permit = Arc::new(self.state()?.records.readers.try_acquire(&caller.principal)?);
         let task = ReaderTask {
             chunks,
             principal: caller.principal,
@@ -93,7 +119,7 @@ impl Records for AdminServices {
             entropy: Arc::clone(&self.state()?.world.entropy),
             _permit: Arc::clone(&permit),
         };
-        self.spawn_record_task(move || task.run(cluster, options)).await?;
+        self.state()?.records.reactor.spawn(move || task.run(cluster, options)).await;
         let poll = move |context: &mut Context<'_>| {
             let _permit = &permit; // the last chunk can wait here after the task has ended
             receiver.poll_recv(context)
@@ -141,26 +167,10 @@ impl AdminServices {
             None => Ok(()),
         }
     }
-
-    /// Runs the future that `make` returns on the service's reactor.
-    async fn spawn_record_task<F: Future<Output = ()> + 'static>(
-        &self,
-        make: impl FnOnce() -> F + Send + 'static,
-    ) -> Result<(), Status> {
-        let state = self.state()?;
-        let reactor = state.records.reactor.get_or_init(|| state.world.executor.reactor("admin-records"));
-        reactor.run(Box::new(|| Box::pin(make()))).await;
-        Ok(())
-    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn acquire(permits: &Arc<Semaphore>, limit: usize, what: &str) -> Result<OwnedSemaphorePermit, Status> {
-    let message = || format!("this node has reached its limit of {limit} {what}\nhint: use another node with --admin");
-    Arc::clone(permits).try_acquire_owned().map_err(|_| Status::resource_exhausted(message()))
 }
 
 /// Returns the caller's writer, and whether this call has added it to the cache.
@@ -241,7 +251,7 @@ struct ReaderTask {
     principal: Principal,
     commits: Arc<Mutex<PendingCommits>>,
     entropy: Arc<dyn Entropy>,
-    _permit: Arc<OwnedSemaphorePermit>,
+    _permit: Arc<Permit>,
 }
 
 impl ReaderTask {
@@ -273,9 +283,10 @@ impl ReaderTask {
                 lock(&self.commits).insert(message.commit_token.clone(), (self.principal.clone(), sender));
             }
             let disconnected = || Status::cancelled("the caller has disconnected");
+            // This wait is bounded, because the admin port closes a connection that is not being read.
             self.chunks.send(Ok(message)).await.map_err(|_| disconnected())?;
             if has_group {
-                let reply = commit.await.map_err(|_| disconnected())?;
+                let reply = wait_for_commit(commit).await?;
                 let result = reader.commit().await.map_err(Status::from);
                 let _ = reply.send(result.clone()); // the caller may have disconnected
                 result?;
@@ -283,6 +294,14 @@ impl ReaderTask {
         }
         Ok(())
     }
+}
+
+/// Waits for the caller's `Commit` call. The timeout frees the reader and the group's partitions.
+async fn wait_for_commit<T>(commit: oneshot::Receiver<T>) -> Result<T, Status> {
+    let seconds = ADMIN_STALL_TIMEOUT.as_secs();
+    let timed_out = |_| Status::deadline_exceeded(format!("the records were not committed within {seconds}s"));
+    let result = timeout(ADMIN_STALL_TIMEOUT, commit).await.map_err(timed_out)?;
+    result.map_err(|_| Status::cancelled("the caller has disconnected"))
 }
 
 fn to_message(partition: PartitionIndex, consumed: ConsumedRecord) -> Result<TopicRecord, Status> {
@@ -301,4 +320,16 @@ fn to_message(partition: PartitionIndex, consumed: ConsumedRecord) -> Result<Top
         value: record.value,
         headers: headers.collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_does_not_wait_for_a_commit_for_ever() {
+        let (_caller, commit) = oneshot::channel::<()>();
+        let result = timeout(2 * ADMIN_STALL_TIMEOUT, wait_for_commit(commit)).await.unwrap();
+        assert_eq!(result.unwrap_err().code(), tonic::Code::DeadlineExceeded);
+    }
 }

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::base::executor::Reactor;
-use crate::base::limits::{MAX_ADMIN_PRODUCE_CALLS, MAX_RECORD_READERS};
+use crate::base::World;
+use crate::base::limits::{
+    MAX_ADMIN_PRODUCE_CALLS, MAX_ADMIN_PRODUCE_CALLS_PER_USER, MAX_RECORD_READERS, MAX_RECORD_READERS_PER_USER,
+};
 use crate::client::{KafkaCluster, RecordWriter};
 use crate::security::Principal;
+use crate::server::admin_auth::Limiter;
+use crate::server::lazy_reactor::LazyReactor;
 
 /// Everything about a caller that affects its permissions: its name, its address, and whether it has the admin token.
 pub(super) type CallerKey = (Principal, IpAddr, bool);
@@ -22,9 +26,9 @@ type CommitReply = oneshot::Sender<Result<bool, Status>>;
 pub(super) type PendingCommits = BTreeMap<String, (Principal, oneshot::Sender<CommitReply>)>;
 
 pub(super) struct RecordsState {
-    pub reactor: OnceLock<Arc<dyn Reactor>>,
-    pub readers: Arc<Semaphore>,
-    pub produce_calls: Arc<Semaphore>,
+    pub reactor: LazyReactor,
+    pub readers: Limiter,
+    pub produce_calls: Limiter,
     /// The writers of recent callers. A writer is reused because partitions remember every producer id for a day.
     pub writers: Arc<Mutex<BTreeMap<CallerKey, Weak<CachedWriter>>>>,
     pub commits: Arc<Mutex<PendingCommits>>,
@@ -35,12 +39,16 @@ pub(super) struct CachedWriter {
     pub writer: RecordWriter,
 }
 
-impl Default for RecordsState {
-    fn default() -> Self {
+impl RecordsState {
+    pub fn new(world: &World) -> Self {
         Self {
-            reactor: OnceLock::new(),
-            readers: Arc::new(Semaphore::new(MAX_RECORD_READERS)),
-            produce_calls: Arc::new(Semaphore::new(MAX_ADMIN_PRODUCE_CALLS)),
+            reactor: LazyReactor::new(world, "admin-records"),
+            readers: Limiter::new("record readers", MAX_RECORD_READERS, MAX_RECORD_READERS_PER_USER),
+            produce_calls: Limiter::new(
+                "concurrent Produce calls",
+                MAX_ADMIN_PRODUCE_CALLS,
+                MAX_ADMIN_PRODUCE_CALLS_PER_USER,
+            ),
             writers: Arc::default(),
             commits: Arc::default(),
         }

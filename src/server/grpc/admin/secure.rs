@@ -142,7 +142,7 @@ impl AdminServices {
     /// resulting status.
     pub(super) async fn advance_security(
         &self,
-        SecureRequest { stage: goal, force }: SecureRequest,
+        SecureRequest { stage: goal, force, validate_only }: SecureRequest,
         origin: &RecordOrigin,
     ) -> Result<SecurityStatus, Status> {
         let goal = SecurityStage::from_name(&goal).ok_or_else(|| Status::invalid_argument("unknown security stage"))?;
@@ -157,7 +157,7 @@ impl AdminServices {
         let lacks_secret = |report: &Result<NodeSecurityStatus, _>| {
             report.as_ref().is_ok_and(|status| status.secret_fingerprint.is_none())
         };
-        if current == SecurityStage::Open && survey.values().all(lacks_secret) {
+        if current == SecurityStage::Open && survey.values().all(lacks_secret) && !validate_only {
             self.create_secret().await?;
             return self.security_status().await;
         }
@@ -168,12 +168,15 @@ impl AdminServices {
         if !force {
             check_clients(next, &status.nodes).map_err(Status::failed_precondition)?;
         }
-        self.set_stage(next, origin).await?;
+        self.set_stage(next, origin, validate_only).await?;
+        if validate_only {
+            return Ok(status);
+        }
         info!(event = "security.stage_raised", stage = %next, force, "raised the security stage of the cluster");
         self.security_status().await
     }
 
-    async fn set_stage(&self, stage: SecurityStage, origin: &RecordOrigin) -> Result<(), Status> {
+    async fn set_stage(&self, stage: SecurityStage, origin: &RecordOrigin, validate_only: bool) -> Result<(), Status> {
         let AdminState { worker, world, .. } = self.state()?;
         let mut admin_credentials = Vec::new();
         // The credentials are sent only now, when all connections between nodes are encrypted.
@@ -183,7 +186,8 @@ impl AdminServices {
             let entropy = Arc::clone(&world.entropy);
             admin_credentials = worker.call(move || secret.admin_credentials(&*entropy)).await;
         }
-        self.submit(&Command::SetSecurityStage(SetSecurityStage { stage, admin_credentials }), origin).await.map(drop)
+        let command = Command::SetSecurityStage(SetSecurityStage { stage, admin_credentials });
+        self.submit_or_validate(command, origin, validate_only).await.map(drop)
     }
 
     /// Creates this node's secret file unless it exists, and waits briefly for the node to load it.

@@ -1,12 +1,13 @@
-//! The state that the `Groups` and `Transactions` services share for one request.
+//! The state of one request that the admin port relays to the brokers.
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tonic::{Request, Status};
 
 use super::AdminServices;
 use crate::base::clock::{WallClock, WallMillis};
-use crate::base::limits::{MAX_RELAYED_NAMES, MAX_SUGGESTED_ID_BYTES};
+use crate::base::limits::{MAX_LISTED_CHANGES, MAX_RELAYED_NAMES, MAX_SUGGESTED_ID_BYTES};
 use crate::base::spelling::nearest;
 use crate::client::KafkaCluster;
 use crate::config::listener::Address;
@@ -21,6 +22,8 @@ pub(super) struct RelaySession {
     pub caller: Caller,
     pub image: Arc<Image>,
     clock: Arc<dyn WallClock>,
+    /// What the request may have changed so far. It is added to any error, including a timeout.
+    change: watch::Sender<Option<String>>,
 }
 
 impl AdminServices {
@@ -34,13 +37,36 @@ impl AdminServices {
         F: Future<Output = Result<T, Status>> + 'static,
     {
         let (cluster, caller) = (self.kafka(&request)?, Caller::of(&request)?);
-        let session = RelaySession { cluster, caller, image: self.image()?, clock: Arc::clone(&self.state()?.clock) };
+        let (principal, (change, last_change)) = (caller.principal.clone(), watch::channel(None));
+        let session =
+            RelaySession { cluster, caller, image: self.image()?, clock: Arc::clone(&self.state()?.clock), change };
         let message = request.into_inner();
-        self.run_relayed(move || operation(session, message)).await
+        let result = self.run_relayed(&principal, move || operation(session, message)).await;
+        result.map_err(|status| match &*last_change.borrow() {
+            Some(change) => mention_change(&status, change),
+            None => status,
+        })
     }
 }
 
+/// Adds a description of a possible change to an error, before the error's hint.
+fn mention_change(status: &Status, change: &str) -> Status {
+    let no_hint = (status.message(), "check the current state before you run the command again");
+    let (error, hint) = status.message().split_once("\nhint: ").unwrap_or(no_hint);
+    Status::new(status.code(), format!("{error}; {change}\nhint: {hint}"))
+}
+
 impl RelaySession {
+    /// Records that a change is about to be sent. If the request fails from now on, its error includes `description`.
+    pub fn begin_change(&self, description: String) {
+        self.change.send_replace(Some(description));
+    }
+
+    /// Records that the result of the change is known.
+    pub fn end_change(&self) {
+        self.change.send_replace(None);
+    }
+
     pub fn now(&self) -> WallMillis {
         self.clock.now()
     }
@@ -65,6 +91,35 @@ impl RelaySession {
     }
 }
 
+/// Runs `change`, and then calls `log` once with the outcome `done` or `unknown`. It also does so if the future is
+/// dropped, so that a caller cannot hide a change by disconnecting.
+pub(super) async fn log_outcome<T, E>(
+    change: impl Future<Output = Result<T, E>>,
+    log: impl Fn(&'static str),
+) -> Result<T, E> {
+    struct LogOnDrop<F: Fn(&'static str)> {
+        log: F,
+        outcome: &'static str,
+    }
+    impl<F: Fn(&'static str)> Drop for LogOnDrop<F> {
+        fn drop(&mut self) {
+            (self.log)(self.outcome);
+        }
+    }
+    let mut guard = LogOnDrop { log, outcome: "unknown" };
+    let value = change.await?;
+    guard.outcome = "done";
+    drop(guard);
+    Ok(value)
+}
+
+/// Joins the first `MAX_LISTED_CHANGES` items with commas, and counts the others.
+pub(super) fn list_changes(items: impl ExactSizeIterator<Item = String>) -> String {
+    let more = items.len().saturating_sub(MAX_LISTED_CHANGES);
+    let rest = (more > 0).then(|| format!("and {more} more"));
+    items.take(MAX_LISTED_CHANGES).chain(rest).collect::<Vec<_>>().join(", ")
+}
+
 /// Returns a "does not exist" error for `id` that suggests the most similar name in `existing`, if any.
 pub(super) fn not_found(kind: &str, id: &str, existing: &[Text]) -> Status {
     let is_short = |name: &&str| name.len().max(id.len()) <= MAX_SUGGESTED_ID_BYTES;
@@ -78,4 +133,29 @@ pub(super) fn check_name_count(count: usize, kind: &str) -> Result<(), Status> {
         return Err(Status::invalid_argument(format!("a request may name at most {MAX_RELAYED_NAMES} {kind}")));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::future::{pending, ready};
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_change_is_logged_once_even_if_it_fails_or_is_cancelled() {
+        let logged = RefCell::new(Vec::new());
+        let log = |outcome| logged.borrow_mut().push(outcome);
+        assert_eq!(log_outcome(ready(Ok::<_, ()>(1)), log).now_or_never(), Some(Ok(1)));
+        assert_eq!(log_outcome(ready(Err::<(), _>(2)), log).now_or_never(), Some(Err(2)));
+        assert_eq!(log_outcome(pending::<Result<(), ()>>(), log).now_or_never(), None);
+        assert_eq!(logged.into_inner(), ["done", "unknown", "unknown"]);
+    }
+
+    #[test]
+    fn a_long_list_of_changes_is_cut_off() {
+        assert!(list_changes((0..25).map(|it| it.to_string())).ends_with("18, 19, and 5 more"), "20 should be listed");
+    }
 }

@@ -2,9 +2,10 @@
 //!
 //! A controller rejection becomes the closest gRPC status, with Kafka's error name and the controller's message.
 
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
+use super::min_isr;
 use super::{AdminServices, convert};
 use crate::base::ids::TopicId;
 use crate::base::limits::COMMAND_TIMEOUT;
@@ -15,6 +16,7 @@ use crate::controller::{
 };
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
+use crate::metadata::configs::{ConfigScope, MIN_INSYNC_REPLICAS};
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::{Topic as MetadataTopic, check_name};
 use crate::rpc::admin::topics_server::Topics;
@@ -32,20 +34,26 @@ impl Topics for AdminServices {
     async fn list(&self, request: Request<ListTopicsRequest>) -> Result<Response<Self::ListStream>, Status> {
         let (caller, with_internal) = (Caller::of(&request)?, request.into_inner().include_internal);
         let image = self.image()?;
-        let selected = visible_topics(&image, &caller).filter(|topic| with_internal || !topic.is_internal());
-        let selected: Vec<TopicId> = selected.map(|topic| topic.id).collect();
+        let select = move |image: &Image| -> Vec<TopicId> {
+            let selected = visible_topics(image, &caller).filter(|topic| with_internal || !topic.is_internal());
+            selected.map(|topic| topic.id).collect()
+        };
+        let selected = self.read_on_worker(&image, select).await?;
         let summaries =
             selected.into_iter().filter_map(move |id| Some(convert::summary(&image, image.topics().get(id)?)));
-        Ok(Response::new(stream::iter(summaries.map(Ok)).boxed()))
+        self.stream_from_worker(summaries).map(Response::new)
     }
 
     async fn describe(&self, request: Request<DescribeTopicRequest>) -> Result<Response<Topic>, Status> {
         let (caller, image, name) = (Caller::of(&request)?, self.image()?, request.into_inner().name);
-        let mut topic = convert::topic(&image, find_topic(&image, &caller, &name)?);
-        if !caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, &name) {
-            topic.configs.clear();
-        }
-        Ok(Response::new(topic))
+        let describe = move |image: &Image| -> Result<Topic, Status> {
+            let mut topic = convert::topic(image, find_topic(image, &caller, &name)?);
+            if !caller.may(image, Operation::DescribeConfigs, ResourceType::Topic, &name) {
+                topic.configs.clear();
+            }
+            Ok(topic)
+        };
+        self.read_on_worker(&image, describe).await?.map(Response::new)
     }
 
     async fn create(&self, request: Request<CreateTopicRequest>) -> Result<Response<CreatedTopic>, Status> {
@@ -54,12 +62,13 @@ impl Topics for AdminServices {
             caller.require(&image, Operation::Create, ResourceType::Topic, &request.get_ref().name)?;
         }
         let origin = origin(&request, "Topics/Create");
+        let own_min_isr = request.get_ref().configs.get(MIN_INSYNC_REPLICAS).cloned();
         let mut reply = self.submit(&create_command(request.into_inner())?, &origin).await?;
         hide_collisions(&mut reply, &*self.image()?, &caller);
         let (mut created, image) = (to_created_topic(reply)?, self.image()?);
-        if caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, &created.name) {
-            let topic = image.topics().named(&created.name);
-            created.min_insync_replicas = topic.map(|topic| image.configs().min_insync_replicas(topic.id) as u32);
+        if own_min_isr.is_some() || caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, &created.name) {
+            let inherited = image.configs().value(&ConfigScope::Cluster, MIN_INSYNC_REPLICAS);
+            created.min_insync_replicas = Some(min_isr::parse(own_min_isr.as_deref().or(inherited)));
         }
         Ok(Response::new(created))
     }
@@ -88,14 +97,27 @@ impl Topics for AdminServices {
             caller.require(&image, Operation::Delete, ResourceType::Topic, &request.get_ref().name)?;
         }
         let origin = origin(&request, "Topics/Delete");
-        let delete =
-            DeleteTopics { topics: vec![TopicNameOrId::Name(request.into_inner().name)], validate_only: false };
-        let reply = self.submit(&Command::DeleteTopics(delete), &origin).await?;
-        to_deleted_topic(reply).map(Response::new)
+        let DeleteTopicRequest { name, validate_only } = request.into_inner();
+        let delete = DeleteTopics { topics: vec![TopicNameOrId::Name(name)], validate_only: false };
+        let reply = self.submit_or_validate(Command::DeleteTopics(delete), &origin, validate_only).await?;
+        let (mut deleted, image) = (to_deleted_topic(reply)?, self.image()?);
+        let kept = deleted.topic_id.parse::<TopicId>().ok().and_then(|id| image.restorable().get(id));
+        deleted.restorable_until_ms = kept.map(|it| it.deletion.expires_at.0);
+        Ok(Response::new(deleted))
     }
 }
 
 impl AdminServices {
+    /// Submits a command. With `validate_only`, the controller decides it and discards its records.
+    pub(super) async fn submit_or_validate(
+        &self,
+        command: Command,
+        origin: &RecordOrigin,
+        validate_only: bool,
+    ) -> Result<Reply, Status> {
+        self.submit(&if validate_only { Command::DryRun(Box::new(command)) } else { command }, origin).await
+    }
+
     pub(super) async fn submit(&self, command: &Command, origin: &RecordOrigin) -> Result<Reply, Status> {
         let timeout = COMMAND_TIMEOUT;
         self.broker()?.submit(command, origin, timeout).await.map_err(|error| match error {
@@ -129,7 +151,8 @@ pub(super) fn origin<T>(request: &Request<T>, api: &str) -> RecordOrigin {
         acl_version: caller.and_then(|caller| caller.acl_version),
         api: format!("admin.{api}"),
         client_id: agent.unwrap_or_default().to_owned(),
-        record_count: 0, // filled in by the controller
+        address: caller.map(|caller| caller.address.ip().to_canonical().to_string()).unwrap_or_default(),
+        ..RecordOrigin::default()
     }
 }
 
@@ -180,7 +203,8 @@ pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {
         }
         _ => to_status(&rejection),
     })?;
-    Ok(DeletedTopic { name: topic.name.unwrap_or_default(), topic_id: topic.id.unwrap_or_default().to_string() })
+    let (name, topic_id) = (topic.name.unwrap_or_default(), topic.id.unwrap_or_default().to_string());
+    Ok(DeletedTopic { name, topic_id, restorable_until_ms: None })
 }
 
 /// Fails with the first rejection in the reply to a change of ACLs, users or quotas.

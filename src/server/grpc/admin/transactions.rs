@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::AdminServices;
-use super::session::{RelaySession, not_found};
+use super::session::{RelaySession, log_outcome, not_found};
 use crate::base::clock::WallMillis;
 use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::broker::TRANSACTION_STATE;
@@ -60,15 +60,21 @@ async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Resul
     let before = require_transaction(&session, Operation::Write, &request.transactional_id).await?;
     if !request.validate_only {
         let fence = async |coordinator: &Coordinator| coordinator.fence(&before.id).await;
-        session.cluster.with_txn_coordinator(&before.id, RELAY_RETRY_TIMEOUT, fence).await?;
-        info!(
-            event = "admin.transaction_aborted",
-            transactional_id = %before.id.escape_debug(),
-            state = %before.state,
-            principal = %session.caller.principal,
-            address = %session.caller.address,
-            "fenced a producer, which aborts its open transaction"
-        );
+        session.begin_change("the transaction may or may not have been aborted".to_owned());
+        let log = |outcome| {
+            info!(
+                event = "admin.transaction_aborted",
+                transactional_id = %before.id.escape_debug(),
+                state = %before.state,
+                producer_id = before.producer.0,
+                partitions = before.partitions.len(),
+                outcome,
+                principal = %session.caller.principal,
+                address = %session.caller.address,
+                "fenced a producer, which aborts its open transaction"
+            );
+        };
+        log_outcome(session.cluster.with_txn_coordinator(&before.id, RELAY_RETRY_TIMEOUT, fence), log).await?;
     }
     Ok(to_summary(&before, session.now()))
 }

@@ -50,7 +50,8 @@ impl Users for AdminServices {
         let credentials = image.users().credentials(name).map(|(mechanism, _)| (mechanism, None)).collect();
         let command =
             Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: name.clone(), credentials }] });
-        check_outcomes(self.submit(&command, &origin(&request, "Users/Delete")).await?)?;
+        let (origin, validate_only) = (origin(&request, "Users/Delete"), request.get_ref().validate_only);
+        check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
         Ok(Response::new(user))
     }
 }
@@ -67,14 +68,14 @@ impl AdminServices {
 
     async fn store_credentials(&self, user: UserCredentials, origin: &RecordOrigin) -> Result<ChangedUser, Status> {
         // With only one mechanism replaced, the old password would remain valid for the other.
-        let UserCredentials { name, sha256: Some(sha256), sha512: Some(sha512) } = user else {
+        let UserCredentials { name, sha256: Some(sha256), sha512: Some(sha512), validate_only } = user else {
             return Err(Status::invalid_argument("both `sha256` and `sha512` are required"));
         };
         let credentials = [(ScramMechanism::Sha256, sha256), (ScramMechanism::Sha512, sha512)];
         let credentials = credentials.map(|(mechanism, keys)| (mechanism, Some(to_credential(keys)))).into();
         let command =
             Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: name.clone(), credentials }] });
-        check_outcomes(self.submit(&command, origin).await?)?;
+        check_outcomes(self.submit_or_validate(command, origin, validate_only).await?)?;
         let secret = self.security()?.cluster_secret();
         Ok(ChangedUser { name, ca_certificate: secret.map(|secret| secret.ca_pem()) })
     }

@@ -21,6 +21,8 @@ pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out
         out.gauge("kafka_server_replicamanager_offlinereplicacount", "Offline replicas on this broker.").value(offline);
         out.gauge("kafka_log_logmanager_offlinelogdirectorycount", "Failed log directories on this broker.")
             .value(broker.failed_log_dirs());
+        out.gauge("dohle_deleted_topic_bytes", "Bytes that this broker keeps for deleted topics that can be restored.")
+            .value(broker.deleted_topic_bytes());
         out.counter("kafka_server_replicamanager_isrshrinks_total", "Replicas removed from this leader's ISRs.")
             .value(changes.isr_shrinks);
         out.counter("kafka_server_replicamanager_isrexpands_total", "Replicas added to this leader's ISRs.")
@@ -28,6 +30,7 @@ pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out
     }
     if let Ok(controller) = services.controller.get() {
         write_controller(image, controller, out);
+        write_history(controller, out);
         write_raft(controller, out);
         write_failovers(controller, out);
         out.counter(
@@ -36,6 +39,15 @@ pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out
         )
         .value(changes.unclean_elections);
     }
+}
+
+fn write_history(controller: &Controller, out: &mut Exposition) {
+    let Ok(history) = controller.history() else { return };
+    let (bytes, oldest_ms, errors) = history.stats();
+    out.gauge("dohle_metadata_history_bytes", "Size of this controller's metadata history.").value(bytes);
+    out.gauge("dohle_metadata_history_oldest_timestamp_seconds", "Start of this controller's metadata history, or 0.")
+        .value(oldest_ms.unwrap_or(0) / 1000);
+    out.counter("dohle_metadata_history_write_errors_total", "Failures to write the metadata history.").value(errors);
 }
 
 /// A partition that this broker leads, with its effective minimum ISR size.

@@ -1,6 +1,6 @@
 //! The metrics that Kafka reports as a rate or an average instead of a counter.
 //!
-//! They are computed from the counters at this scrape and at an earlier one, so a node that nobody scrapes does no work
+//! They are computed from the counters at this scrape and at an earlier one, so a node that is not scraped does no work
 //! for them. The first scrape omits them.
 
 use std::time::Duration;

@@ -62,8 +62,9 @@ impl RequestContext {
             principal: principal.to_owned(),
             api: self.header.api.name().to_owned(),
             client_id: self.client_id().to_owned(),
-            record_count: 0,
+            address: self.client.address.ip().to_canonical().to_string(),
             acl_version: (!self.is_super_user()).then_some(acl_version),
+            ..RecordOrigin::default()
         };
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
         let reply = broker.submit(command, &origin, timeout).await;

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use super::disconnect::DisconnectReason;
 use super::memory::MemoryReservation;
 use super::read_buffer::ReadBuffer;
-use super::response_queue::ResponseQueue;
+use super::response_queue::{CompletedRequest, ResponseQueue};
 use super::timeouts::{ConnectionState, ConnectionTimeouts, LastUse};
 use super::write_buffer::WriteBuffer;
 use crate::base::executor::Worker;
@@ -87,8 +87,8 @@ pub(crate) trait RequestHandler {
         Ok(())
     }
 
-    /// Called just before responses are sent. Receives the API key and arrival time of each answered request.
-    fn on_responses(&self, _requests: impl Iterator<Item = (i16, Instant)>) {}
+    /// Called just before responses are sent. Receives the answered requests and the total size of their responses.
+    fn on_responses(&mut self, _requests: impl Iterator<Item = CompletedRequest>, _bytes: usize, _now: Instant) {}
 }
 
 /// Limits that apply to every connection.
@@ -234,10 +234,13 @@ impl<A: RequestHandler> ClientConnection<A> {
 
     /// Moves ready responses to the write buffer, in request order.
     fn collect_responses(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        let unsent_before = self.write_buffer.bytes;
         while let Some(frame) = self.responses.poll_next(cx)? {
             self.write_buffer.push(&frame);
         }
-        self.handler.on_responses(self.responses.drain_completed());
+        if let Some(now) = self.responses.end_local_time() {
+            self.handler.on_responses(self.responses.drain_completed(), self.write_buffer.bytes - unsent_before, now);
+        }
         self.memory.shrink_to(self.request_memory());
         Ok(())
     }

@@ -37,8 +37,8 @@ pub struct ResponseQueue {
     queued: VecDeque<(ApiResponse, InFlightRequest)>,
     /// The requests that arrived after those in `queued`, and have no response yet.
     unhandled: VecDeque<InFlightRequest>,
-    /// The API key and arrival time of each request completed since the last `drain_completed`.
-    completed: Vec<(i16, Instant)>,
+    /// The requests completed since the last `drain_completed`.
+    completed: Vec<CompletedRequest>,
     /// The total size of the requests in `queued` and `unhandled`.
     request_bytes: usize,
     /// The total size of the responses that are ready but queued behind earlier ones.
@@ -51,17 +51,36 @@ struct InFlightRequest {
     api: i16,
     bytes: usize,
     arrived_at: Instant,
+    waiting_since: Option<Instant>,
+}
+
+/// The API key and times of a request that has been answered.
+pub(crate) struct CompletedRequest {
+    pub api: i16,
+    pub arrived_at: Instant,
+    /// When the request started to wait for an event or an earlier response. `None` if it was answered at once.
+    pub waiting_since: Option<Instant>,
 }
 
 impl ResponseQueue {
     /// Registers a new in-flight request.
     pub(crate) fn add_request(&mut self, api: i16, bytes: usize, arrived_at: Instant) {
-        self.unhandled.push_back(InFlightRequest { api, bytes, arrived_at });
+        self.unhandled.push_back(InFlightRequest { api, bytes, arrived_at, waiting_since: None });
         self.request_bytes += bytes;
     }
 
-    /// Returns the API key and arrival time of each request completed since the last call.
-    pub(crate) fn drain_completed(&mut self) -> impl Iterator<Item = (i16, Instant)> {
+    /// Marks the newly queued responses as waiting, after `poll_next` has removed those that are ready. Returns the
+    /// current time, unless no request has started to wait or has completed. One clock read serves both purposes.
+    pub(crate) fn end_local_time(&mut self) -> Option<Instant> {
+        let mut now = (!self.completed.is_empty()).then(Instant::now);
+        for (_, request) in self.queued.iter_mut().rev().take_while(|(_, request)| request.waiting_since.is_none()) {
+            request.waiting_since = Some(*now.get_or_insert_with(Instant::now));
+        }
+        now
+    }
+
+    /// Returns the requests completed since the last call.
+    pub(crate) fn drain_completed(&mut self) -> impl Iterator<Item = CompletedRequest> {
         self.completed.drain(..)
     }
 
@@ -95,8 +114,9 @@ impl ResponseQueue {
     /// Removes the first response and updates the byte counts. Returns the frame of an `ApiResponse::Ready`.
     fn pop_front(&mut self) -> Option<Frame> {
         let (response, request) = self.queued.pop_front()?;
-        self.request_bytes -= request.bytes;
-        self.completed.push((request.api, request.arrived_at));
+        let InFlightRequest { api, bytes, arrived_at, waiting_since } = request;
+        self.request_bytes -= bytes;
+        self.completed.push(CompletedRequest { api, arrived_at, waiting_since });
         let (ready_bytes, ready_memory) = response.ready_bytes();
         self.ready_bytes -= ready_bytes;
         self.ready_memory -= ready_memory;

@@ -209,6 +209,30 @@ fn clear_counters(method: &str, reply: &mut Bytes) {
 
     let clear = |summary| TransactionSummary { producer_id: 0, duration_ms: None, ..summary };
     let encoded = match method {
+        "Explain/Topic" | "Explain/Partition" | "Explain/Setting" => {
+            let mut explanation = dohle::rpc::admin::Explanation::decode(reply.clone()).unwrap();
+            let is_time = |word: &&str| word.starts_with("20") && word.contains('Z');
+            for finding in &mut explanation.findings {
+                finding.timestamp_ms = None;
+                finding.sentence = finding.sentence.split(' ').filter(|word| !is_time(word)).collect();
+            }
+            explanation.encode_to_vec()
+        }
+        "Topics/Delete" => {
+            let deleted = dohle::rpc::admin::DeletedTopic::decode(reply.clone()).unwrap();
+            let restorable_until_ms = deleted.restorable_until_ms.map(|_| 0);
+            dohle::rpc::admin::DeletedTopic { restorable_until_ms, ..deleted }.encode_to_vec()
+        }
+        "Metadata/Log" | "Metadata/Diff" => {
+            let mut log = dohle::rpc::admin::MetadataLogReply::decode(reply.clone()).unwrap();
+            log.range = log.range.map(|_| Default::default());
+            log.entry.iter_mut().for_each(clear_log_entry);
+            log.encode_to_vec()
+        }
+        "Metadata/At" => {
+            let state = dohle::rpc::admin::MetadataState::decode(reply.clone()).unwrap();
+            dohle::rpc::admin::MetadataState { range: None, index: 0, ..state }.encode_to_vec()
+        }
         "Groups/Describe" => {
             let mut group = GroupDetails::decode(reply.clone()).unwrap();
             group.partitions.iter_mut().for_each(|partition| partition.lag_seconds = partition.lag_seconds.map(|_| 0));
@@ -225,6 +249,19 @@ fn clear_counters(method: &str, reply: &mut Bytes) {
         _ => return,
     };
     *reply = encoded.into();
+}
+
+/// Clears the times of a history entry, and its indexes, which `finalized_features_epoch` reveals as well.
+fn clear_log_entry(entry: &mut dohle::rpc::admin::MetadataLogEntry) {
+    (entry.index, entry.last_index, entry.timestamp_ms) = (0, 0, 0);
+    let time = regex::Regex::new("restorable until [0-9:TZ-]+").unwrap();
+    entry.summary = time.replace_all(&entry.summary, "restorable").into_owned();
+    for event in &mut entry.changes {
+        (event.applied_index, event.timestamp_ms) = (0, 0);
+        if let Some(dohle::rpc::admin::event::Kind::TopicChanged(change)) = &mut event.kind {
+            change.restorable_until_ms = change.restorable_until_ms.map(|_| 0);
+        }
+    }
 }
 
 /// Requests an HTTP path of the admin port. The response's headers are omitted, because they include the date.

@@ -128,7 +128,7 @@ impl Administrator<'_> {
         self.change(&request, |response| response.results[0].error_code, claim, true).await;
     }
 
-    /// Repeats a request until it is acknowledged. Then tells the model that `claim` must have become `is_true`.
+    /// Repeats a request until it is acknowledged. Then records in the model that `claim` must have become `is_true`.
     async fn change<R: Request>(
         &mut self,
         request: &R,

@@ -55,7 +55,8 @@ pub async fn run(cluster: &Cluster, world: &World, rng: SharedRng) {
 async fn advance(world: &World, host: &'static str, goal: SecurityStage) -> Result<SecurityStatus, Box<dyn Error>> {
     let connection = world.network.connect(&format!("{host}:{ADMIN_PORT}")).await?;
     let connection = tls::connect(connection, tls::client_config(world, &trust())?, host.try_into()?).await?;
-    let mut request = tonic::Request::new(SecureRequest { stage: goal.name().to_owned(), force: true });
+    let mut request =
+        tonic::Request::new(SecureRequest { stage: goal.name().to_owned(), force: true, validate_only: false });
     let login = BASE64_STANDARD.encode(format!("{ADMIN_USER}:{ADMIN_PASSWORD}"));
     request.metadata_mut().insert("authorization", format!("Basic {login}").parse()?);
     Ok(ClusterClient::new(grpc_channel(connection).await?).secure(request).await?.into_inner())

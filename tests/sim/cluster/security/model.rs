@@ -127,7 +127,7 @@ pub struct Model {
     applied: [MetadataIndex; NAMES.len()],
     observations: Vec<Observation>,
     /// The metadata changes that restricted users have requested, by the unique group name that each refers to. The
-    /// flag says whether the request had to be authorized.
+    /// flag is set if the request had to be authorized.
     requested: BTreeMap<String, (Access, bool)>,
     /// The records that were denied, or were sent after their login had expired.
     pub forbidden_records: Vec<RecordId>,

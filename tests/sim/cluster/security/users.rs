@@ -136,7 +136,7 @@ impl User<'_> {
         is_accepted.then(|| self.count("renewed logins"))
     }
 
-    /// Sends a request, and reports a violation if it is answered although the login had expired.
+    /// Sends a request, and reports a violation if it gets a response although the login had expired.
     async fn call<R: Request>(&self, login: &Login, version: i16, request: &R) -> Option<(R::Response, Sent)> {
         let (has_expired, sent) = (login.has_expired(), self.on_send());
         let pending = login.connection.send_up_to(version, request, Instant::now() + TIMEOUT).ok()?;

@@ -14,9 +14,9 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::AdminServices;
-use super::session::{RelaySession, check_name_count};
+use super::session::{RelaySession, check_name_count, list_changes, log_outcome};
 use crate::base::limits::RELAY_RETRY_TIMEOUT;
-use crate::client::GroupView;
+use crate::client::{Coordinator, GroupView};
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::rpc::admin::groups_server::Groups;
 use crate::rpc::admin::{
@@ -40,10 +40,12 @@ impl Groups for AdminServices {
     }
 
     async fn reset(&self, request: Request<ResetGroupRequest>) -> Result<Response<GroupReset>, Status> {
+        check_name_count(request.get_ref().topics.len(), "topics")?;
         self.run_session(request, reset::run).await.map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteGroupsRequest>) -> Result<Response<Self::DeleteStream>, Status> {
+        check_name_count(request.get_ref().groups.len(), "groups")?;
         let deleted = self.run_session(request, delete_groups).await?;
         Ok(Response::new(stream::iter(deleted).map(Ok).boxed()))
     }
@@ -51,7 +53,6 @@ impl Groups for AdminServices {
 
 /// Deletes the groups, after checking that all of them exist and have no members.
 async fn delete_groups(session: RelaySession, request: DeleteGroupsRequest) -> Result<Vec<DeletedGroup>, Status> {
-    check_name_count(request.groups.len(), "groups")?;
     let mut groups: Vec<GroupView> = Vec::new();
     for id in &request.groups {
         session.require(Operation::Delete, ResourceType::Group, id)?;
@@ -62,12 +63,35 @@ async fn delete_groups(session: RelaySession, request: DeleteGroupsRequest) -> R
         }
     }
     let RelaySession { cluster, caller, .. } = &session;
-    for GroupView { id, .. } in groups.iter().filter(|_| !request.validate_only) {
-        cluster.with_coordinator(id, RELAY_RETRY_TIMEOUT, async |coordinator| coordinator.delete(id).await).await?;
-        let (principal, address, group) = (&caller.principal, caller.address, id.escape_debug());
-        info!(event = "admin.group_deleted", %group, %principal, %address, "deleted a consumer group");
+    for (position, group) in groups.iter().enumerate().filter(|_| !request.validate_only) {
+        let GroupView { id, committed, .. } = group;
+        session.begin_change(describe_progress(&groups[..position], id));
+        let log = |outcome| {
+            info!(
+                event = "admin.group_deleted",
+                group = %id.escape_debug(),
+                offsets = %list_changes(committed.iter().map(|(partition, offset)| format!("{partition}: {offset}"))),
+                outcome,
+                principal = %caller.principal,
+                address = %caller.address,
+                "deleted a consumer group"
+            );
+        };
+        let delete = async |coordinator: &Coordinator| coordinator.delete(id).await;
+        log_outcome(cluster.with_coordinator(id, RELAY_RETRY_TIMEOUT, delete), log).await?;
     }
     Ok(groups.iter().map(to_deleted_group).collect())
+}
+
+/// Describes the state of a request that has deleted the groups in `deleted`, and is deleting `current`.
+fn describe_progress(deleted: &[GroupView], current: &str) -> String {
+    // The names are shortened, because an error must fit in an HTTP header.
+    let name = |id: &str| id.escape_debug().take(50).collect::<String>();
+    let in_doubt = format!("group {} may or may not have been deleted", name(current));
+    match deleted {
+        [] => in_doubt,
+        _ => format!("{in_doubt}; these groups were deleted: {}", list_changes(deleted.iter().map(|it| name(&it.id)))),
+    }
 }
 
 fn to_deleted_group(group: &GroupView) -> DeletedGroup {

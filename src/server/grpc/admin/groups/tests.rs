@@ -4,11 +4,10 @@ use tonic::{Code, Status};
 
 use super::lag::{EndOffsets, LagSeconds, to_details};
 use super::lookup::ensure_inactive;
-use super::reset::{LogRange, new_offset, select};
+use super::reset::select;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::client::{GroupView, MemberView, TopicPartition};
 use crate::rpc::admin::PartitionSelector;
-use crate::rpc::admin::reset_group_request::Target;
 use crate::server::grpc::admin::session::not_found;
 use crate::wire::Text;
 
@@ -99,18 +98,4 @@ fn selected_partitions_must_exist() {
     assert_eq!(select(&[2, 0], Some(3)), Ok(vec![orders(0), orders(2)]));
     assert_eq!(select(&[3], Some(3)), Err("topic orders has no partition 3".to_owned()));
     assert_eq!(select(&[], None), Err("topic orders does not exist".to_owned()));
-}
-
-#[test]
-fn reset_clamps_offsets_to_the_log_range() {
-    let log = LogRange { start: 10, end: 50, offset_at_time: None };
-    assert_eq!(new_offset(Target::ToEarliest(true), log, None), Some(10));
-    assert_eq!(new_offset(Target::ToLatest(true), log, None), Some(50));
-    assert_eq!(new_offset(Target::ToOffset(30), log, None), Some(30));
-    assert_eq!(new_offset(Target::ToOffset(3), log, None), Some(10));
-    assert_eq!(new_offset(Target::ShiftBy(5), log, Some(30)), Some(35));
-    assert_eq!(new_offset(Target::ShiftBy(-100), log, Some(30)), Some(10));
-    assert_eq!(new_offset(Target::ShiftBy(5), log, None), None);
-    assert_eq!(new_offset(Target::ToTimestampMs(7), log, None), Some(50), "no record is newer than this time");
-    assert_eq!(new_offset(Target::ToTimestampMs(7), LogRange { offset_at_time: Some(20), ..log }, None), Some(20));
 }

@@ -1,0 +1,134 @@
+//! Ends the grace period of deleted topics when a disk runs low, so that their files do not make producers fail.
+//!
+//! The broker never deletes those files by its own decision. It asks the controller to purge the topics, which deletes
+//! their replicas on all brokers. Without an active controller, the files therefore stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::log_dirs::KeptSizes;
+use crate::base::disk::DiskSpace;
+use crate::base::ids::TopicId;
+use crate::base::limits::{
+    COMMAND_TIMEOUT, PURGE_CHECK_INTERVAL, PURGE_FREE_BYTES, PURGE_FREE_PERCENT, PURGE_LEAD_CHECKS,
+};
+use crate::broker::Broker;
+use crate::broker::controller_client::link::broker_origin;
+use crate::controller::Command;
+use crate::metadata::Image;
+use crate::metadata::record::RecordOrigin;
+
+/// The space on the disk of each log directory that holds replicas of deleted topics.
+type Spaces = BTreeMap<PathBuf, DiskSpace>;
+
+/// Purges deleted topics whenever a log directory that holds their replicas is low on space. Never returns.
+pub(crate) async fn purge_when_low(broker: Broker) {
+    let mut previous = Spaces::new();
+    loop {
+        sleep(PURGE_CHECK_INTERVAL).await;
+        if broker.image().restorable().iter().next().is_none() {
+            previous.clear();
+            continue;
+        }
+        // This worker also deletes files, so the measurement includes the space that earlier purges have freed.
+        let handle = broker.clone();
+        let (sizes, spaces) = broker.0.remover.call(move || measure(&handle)).await;
+        let (image, mut topics) = (broker.image(), BTreeSet::new());
+        for (dir, space) in &spaces {
+            let is_full = broker.0.context.full_log_dirs.is_full(dir);
+            let needed = if is_full { u64::MAX } else { shortfall(space, previous.get(dir)) };
+            topics.extend(select(&image, &sizes, dir, needed));
+        }
+        previous = spaces;
+        if !topics.is_empty() {
+            purge(&broker, &image, topics.into_iter().collect()).await;
+        }
+    }
+}
+
+fn measure(broker: &Broker) -> (KeptSizes, Spaces) {
+    let sizes = broker.0.log_dirs.kept_sizes();
+    let dirs: BTreeSet<&PathBuf> = sizes.keys().map(|(dir, _)| dir).collect();
+    let spaces = dirs.into_iter().filter_map(|dir| Some((dir.clone(), broker.world().disk.space(dir).ok()?))).collect();
+    (sizes, spaces)
+}
+
+/// Returns how many more bytes should be free on a disk. `previous` is its space at the last check.
+fn shortfall(space: &DiskSpace, previous: Option<&DiskSpace>) -> u64 {
+    let margin = PURGE_FREE_BYTES.min(space.total / 100 * PURGE_FREE_PERCENT);
+    let growth = previous.map_or(0, |previous| previous.free.saturating_sub(space.free));
+    margin.max(growth.saturating_mul(PURGE_LEAD_CHECKS)).saturating_sub(space.free)
+}
+
+/// Selects the oldest deleted topics that together free `needed` bytes in `dir`. Skips those that would free nothing.
+fn select(image: &Image, sizes: &KeptSizes, dir: &Path, needed: u64) -> Vec<TopicId> {
+    let is_purged = |(path, topic): &(PathBuf, TopicId)| path == dir && image.topics().was_deleted(*topic);
+    let mut freed: u64 = sizes.iter().filter(|(key, _)| is_purged(key)).map(|(_, bytes)| bytes).sum();
+    let mut selected = Vec::new();
+    for topic in image.restorable().oldest_first().into_iter().map(|it| it.topic.id) {
+        if let Some(bytes) = sizes.get(&(dir.to_owned(), topic)).filter(|bytes| **bytes > 0 && freed < needed) {
+            freed += bytes;
+            selected.push(topic);
+        }
+    }
+    selected
+}
+
+async fn purge(broker: &Broker, image: &Image, topics: Vec<TopicId>) {
+    let reason = format!("node {} is low on disk space", broker.node());
+    let origin = RecordOrigin { reason, ..broker_origin("PurgeTopics") };
+    let command = Command::PurgeTopics { topics: topics.clone() };
+    if let Err(error) = broker.submit(&command, &origin, COMMAND_TIMEOUT).await {
+        info!(event = "topic.purge_delayed", %error, "failed to purge deleted topics to free disk space, retrying");
+        return;
+    }
+    for deleted in topics.iter().filter_map(|topic| image.restorable().get(*topic)) {
+        warn!(
+            event = "topic.purged_for_space",
+            topic = %deleted.topic.name,
+            topic_id = %deleted.topic.id,
+            "purged a deleted topic before the end of its grace period, because disk space is low"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::ids::{MetadataIndex, Uuid};
+    use crate::metadata::MetadataRecord;
+    use crate::metadata::deleted::Deletion;
+    use crate::metadata::record::FeatureLevel;
+
+    #[test]
+    fn disk_is_low_below_its_margin_or_if_it_fills_quickly() {
+        let disk = |free| DiskSpace { free, total: 10_000 };
+        assert_eq!(shortfall(&disk(1_000), None), 0);
+        assert_eq!(shortfall(&disk(900), None), 100);
+        assert_eq!(shortfall(&disk(3_000), Some(&disk(3_100))), 0);
+        assert_eq!(shortfall(&disk(3_000), Some(&disk(3_400))), 1_000);
+        assert_eq!(shortfall(&DiskSpace { free: PURGE_FREE_BYTES, total: u64::MAX }, None), 0);
+    }
+
+    #[test]
+    fn oldest_topics_are_purged_until_enough_space_is_free() {
+        let (mut image, at, dir) = (Image::default(), MetadataIndex(1), Path::new("/a"));
+        image.apply(at, &MetadataRecord::FeatureLevelSet { level: FeatureLevel::MAX });
+        let topics = [9, 8, 7, 6].map(|byte| TopicId(Uuid([byte; 16])));
+        for (sequence, topic) in (0..).zip(topics) {
+            let deletion = Deletion { sequence, deleted_at: WallMillis(0), expires_at: WallMillis(1) };
+            image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
+            image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
+        }
+        let dirs = ["/a", "/b", "/a", "/a"].map(PathBuf::from);
+        let sizes: KeptSizes = dirs.into_iter().zip(topics).map(|key| (key, 100)).collect();
+        assert_eq!(select(&image, &sizes, dir, 0), []);
+        assert_eq!(select(&image, &sizes, dir, 150), [topics[0], topics[2]]);
+        image.apply(at, &MetadataRecord::TopicPurged { topic: topics[0] });
+        assert_eq!(select(&image, &sizes, dir, 100), [], "files that are about to be deleted should count as free");
+    }
+}

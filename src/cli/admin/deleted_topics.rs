@@ -1,0 +1,114 @@
+//! `dohle topic restore|purge` and `dohle topic list --deleted`.
+
+use clap::Args;
+
+use super::calendar::format_utc;
+use super::dry_run::DryRun;
+use super::target::{AdminClient, CliError, join_ids, render};
+use crate::cli::console::{TextTable, printable};
+use crate::cli::{Console, Output};
+use crate::rpc::admin::deleted_topics_client::DeletedTopicsClient;
+use crate::rpc::admin::{DeletedTopic, ListDeletedTopicsRequest, RestorableTopic, RestoredTopic, SelectDeletedTopics};
+
+#[derive(Args)]
+pub(in crate::cli) struct DeletedTopicArgs {
+    /// Name of the deleted topic
+    topic: String,
+    /// Choose one of several deleted topics with this name, as shown by `dohle topic list --deleted`
+    #[arg(long, value_name = "TOPIC_ID")]
+    id: Option<String>,
+    #[command(flatten)]
+    dry_run: DryRun,
+}
+
+impl DeletedTopicArgs {
+    async fn into_request(self, admin: &AdminClient) -> Result<SelectDeletedTopics, CliError> {
+        let validate_only = self.dry_run.validate_only(admin).await?;
+        Ok(SelectDeletedTopics { name: self.topic, topic_id: self.id, validate_only })
+    }
+}
+
+pub(super) async fn list(admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    let all = admin.call(DeletedTopicsClient::new(admin.channel()).list(ListDeletedTopicsRequest {})).await?;
+    Ok(render(&all.topics, output, |topics| {
+        let mut table = TextTable::new(["NAME", "PARTITIONS", "DELETED", "RESTORABLE-UNTIL", "ID"]);
+        for RestorableTopic { name, topic_id, partitions, deleted_ms, restorable_until_ms } in topics {
+            let (deleted, until) = (format_utc(*deleted_ms), format_utc(*restorable_until_ms));
+            table.push([printable(name), partitions.to_string(), deleted, until, topic_id.clone()]);
+        }
+        table.render()
+    }))
+}
+
+pub(super) async fn restore(args: DeletedTopicArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    let request = args.into_request(admin).await?;
+    let verb = if request.validate_only { "would restore" } else { "restored" };
+    let restored = admin.call(DeletedTopicsClient::new(admin.channel()).restore(request)).await?;
+    Ok(render(&restored, output, |restored| format_restored(verb, restored)))
+}
+
+fn format_restored(verb: &str, restored: &RestoredTopic) -> String {
+    let RestorableTopic { name, topic_id, partitions, .. } = restored.topic.clone().unwrap_or_default();
+    let mut text = format!(
+        "{verb} topic {name} (partitions {partitions}, id {topic_id})\n\
+         note: committed group offsets are not restored; set them with `dohle group reset`\n\
+         note: a transaction that was open at the deletion may have lost its outcome; see docs/topics.md\n"
+    );
+    if !restored.waiting.is_empty() {
+        let mut table = TextTable::new(["PARTITION", "WAITS-FOR-NODES", "FILES-MISSING-ON"]);
+        for it in &restored.waiting {
+            table.push([it.partition.to_string(), join_ids(&it.awaited_nodes), join_ids(&it.nodes_without_files)]);
+        }
+        text += "\nThese partitions have no leader until a node with their committed records is active:\n";
+        text += &table.render();
+    }
+    text
+}
+
+pub(super) async fn purge(
+    args: DeletedTopicArgs,
+    yes: bool,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    let request = args.into_request(admin).await?;
+    let question = format!("Permanently erase the records of deleted topic {}?", printable(&request.name));
+    console.confirm(&question, yes || request.validate_only)?;
+    let verb = if request.validate_only { "would purge" } else { "purged" };
+    let purged = admin.call(DeletedTopicsClient::new(admin.channel()).purge(request)).await?;
+    let line = |it: &RestorableTopic| format!("{verb} deleted topic {} (id {})\n", it.name, it.topic_id);
+    Ok(render(&purged.topics, output, |topics| topics.iter().map(line).collect()))
+}
+
+/// Purges a topic that was just deleted. Succeeds if the topic had no grace period.
+pub(super) async fn purge_deleted(deleted: &mut DeletedTopic, admin: &AdminClient) -> Result<(), CliError> {
+    let (name, id) = (deleted.name.clone(), deleted.topic_id.clone());
+    let request = SelectDeletedTopics { name: name.clone(), topic_id: Some(id.clone()), validate_only: false };
+    let mut client = DeletedTopicsClient::new(admin.channel());
+    let purged = admin.call(async {
+        match client.purge(request).await {
+            // A release without this service has no grace period.
+            Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unimplemented) => Ok(().into()),
+            result => result.map(|response| response.map(drop)),
+        }
+    });
+    purged.await.map_err(|error| CliError {
+        message: format!(
+            "topic {name} was deleted but not purged: {}\nhint: run `dohle topic purge {name} --id {id}`",
+            error.message
+        ),
+        ..error
+    })?;
+    deleted.restorable_until_ms = None;
+    Ok(())
+}
+
+/// Returns the line that says how to undo a deletion, or nothing if it cannot be undone.
+pub(super) fn format_undo(deleted: &DeletedTopic) -> String {
+    let undo = |until| {
+        let (name, until) = (&deleted.name, format_utc(until));
+        format!("to undo this, run `dohle topic restore {name}` before {until}, or sooner if disk space is low\n")
+    };
+    deleted.restorable_until_ms.map(undo).unwrap_or_default()
+}

@@ -1,0 +1,136 @@
+//! Keeps deleted topics for a grace period, and restores or purges them.
+//!
+//! Nothing is committed to a deleted topic, so the members of its last ISR and ELR keep all committed records. A node
+//! that restarts after a machine crash or with a new disk loses that status, as it does for an existing topic.
+//!
+//! A restored partition starts in a new leader epoch, without a leader, and with those replicas as its ELR. The
+//! controller cannot know whether their files still exist, so it elects one only after the brokers have reported their
+//! logs (`elections.rs`). Both epochs continue, so a request from before the deletion is rejected as stale.
+//!
+//! The clock decides only when a topic is purged. A topic can be restored until its purge is committed.
+
+use super::draft::{Changes, Draft};
+use super::{Rejection, RejectionCode, elections, topics};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{NodeId, TopicId};
+use crate::base::limits::{MAX_RESTORABLE_PARTITIONS, MAX_RESTORABLE_TOPICS};
+use crate::metadata::MetadataRecord;
+use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
+use crate::metadata::deleted::Deletion;
+use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
+use crate::metadata::record::{FeatureLevel, PartitionChange};
+
+/// Deletes a topic. It stays restorable if the cluster has a grace period and the topic is within the size limit.
+pub(super) fn delete(draft: &mut Draft<'_>, topic: TopicId, partition_count: usize) {
+    let (image, now) = (draft.image(), draft.env.now);
+    let configured = image.configs().value(&ConfigScope::Cluster, TOPIC_DELETE_GRACE);
+    let grace_ms = configured.and_then(|it| it.trim().parse().ok()).unwrap_or(draft.env.defaults.delete_grace_ms);
+    let is_supported = image.cluster().feature_level >= FeatureLevel::TOPIC_RESTORE;
+    if is_supported && grace_ms > 0 && partition_count <= MAX_RESTORABLE_PARTITIONS {
+        let expires_at = WallMillis(now.0.saturating_add(grace_ms));
+        let deletion = Deletion { sequence: draft.env.index.0, deleted_at: now, expires_at };
+        draft.record(MetadataRecord::TopicSoftDeleted { topic, deletion });
+    } else {
+        draft.record(MetadataRecord::TopicDeleted { topic });
+    }
+}
+
+/// Purges the oldest deleted topics until the rest are within the limits on topics and partitions.
+pub(super) fn enforce_limits(draft: &mut Draft<'_>) {
+    let (mut partitions, mut excess) = (0, Vec::new());
+    for (newer, deleted) in draft.image().restorable().oldest_first().into_iter().rev().enumerate() {
+        partitions += deleted.topic.partition_count();
+        if newer >= MAX_RESTORABLE_TOPICS || partitions > MAX_RESTORABLE_PARTITIONS {
+            excess.push(deleted.topic.id);
+        }
+    }
+    excess.into_iter().for_each(|topic| draft.record(MetadataRecord::TopicPurged { topic }));
+}
+
+pub(super) fn purge_expired(draft: &mut Draft<'_>) {
+    let expired = draft.image().restorable().iter().filter(|it| it.deletion.expires_at <= draft.env.now);
+    let expired: Vec<TopicId> = expired.map(|it| it.topic.id).collect();
+    expired.into_iter().for_each(|topic| draft.record(MetadataRecord::TopicPurged { topic }));
+}
+
+/// Purges deleted topics. Skips those that are already gone, so that a repeated request succeeds.
+pub(super) fn purge(draft: &mut Draft<'_>, topics: &[TopicId]) -> Result<(), Rejection> {
+    for &topic in topics {
+        if let Some(existing) = draft.image().topics().get(topic) {
+            let reason = format!("topic {} (id {topic}) is not deleted, so nothing was purged", existing.name);
+            return Err(RejectionCode::PolicyViolation.because(reason));
+        }
+        if draft.image().restorable().get(topic).is_some() {
+            draft.record(MetadataRecord::TopicPurged { topic });
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn restore(draft: &mut Draft<'_>, topic: TopicId, validate_only: bool) -> Result<(), Rejection> {
+    // A repeated request succeeds, because the response to the first one may have been lost.
+    if draft.image().topics().get(topic).is_some() {
+        return Ok(());
+    }
+    let Some(deleted) = draft.image().restorable().get(topic) else {
+        return Err(RejectionCode::UnknownTopicId.because(format!("no deleted topic with id {topic} is still kept")));
+    };
+    topics::check_new_name(draft, &deleted.topic.name)?;
+    let changes = deleted.topic.partitions().map(|(partition, it)| PartitionChange { partition, state: restored(it) });
+    let changes = changes.collect();
+    draft.record(MetadataRecord::TopicRestored { topic, changes });
+    // A partition that awaits a metadata recovery keeps its epoch, so the brokers may already have reported its logs.
+    let mut elected = Changes::default();
+    elections::update_topic(draft, topic, false, &mut elected);
+    draft.record_changes(elected);
+    if validate_only {
+        draft.discard();
+    }
+    Ok(())
+}
+
+/// Returns the state in which a partition of a deleted topic is restored.
+pub(crate) fn restored(partition: &Partition) -> PartitionState {
+    let mut state = without_leader(partition);
+    // The stricter election rules after a metadata recovery apply only as long as the leader epoch is unchanged.
+    if !partition.awaits_recovery() {
+        state.leader_epoch = state.leader_epoch.next();
+        state.restored_epoch = Some(state.leader_epoch);
+    }
+    state
+}
+
+/// Returns a partition's next state, in which it has no leader and its ISR has joined the ELR.
+fn without_leader(partition: &Partition) -> PartitionState {
+    let old = partition.state;
+    PartitionState {
+        isr: ReplicaSet::EMPTY,
+        elr: old.isr.with(old.elr),
+        leader: None,
+        last_known_leader: old.leader.or(old.last_known_leader),
+        partition_epoch: old.partition_epoch.next(),
+        ..old
+    }
+}
+
+/// Updates the replicas of deleted topics on a node that has restarted. `has_lost` returns whether the node may have
+/// lost committed records of a partition, and `wiped` whether it may have lost whole logs.
+pub(super) fn on_restart(draft: &mut Draft<'_>, node: NodeId, wiped: bool, has_lost: impl Fn(&Partition) -> bool) {
+    let change = |(index, partition): (_, &Partition)| {
+        let (replica, before) = (partition.only(node), without_leader(partition));
+        let mut state = PartitionState { offline: before.offline.without(replica), ..before };
+        if has_lost(partition) {
+            (state.elr, state.flushed) = (state.elr.without(replica), state.flushed.without(replica));
+        }
+        if wiped && !partition.awaits_recovery() && state.last_known_leader == Some(node) {
+            state.last_known_leader = None;
+        }
+        (state != before).then_some(PartitionChange { partition: index, state })
+    };
+    for deleted in draft.image().restorable().clone().iter() {
+        let changes: Vec<_> = deleted.topic.partitions().filter_map(&change).collect();
+        if !changes.is_empty() {
+            draft.record(MetadataRecord::DeletedPartitionsChanged { topic: deleted.topic.id, changes });
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Deleted topics that can still be restored.
+//!
+//! ```text
+//!            TopicSoftDeleted              TopicPurged
+//!   topic ───────────────────────► deleted ───────────► tombstone (brokers delete the files)
+//!         ◄───────────────────────
+//!            TopicRestored
+//! ```
+//!
+//! A deleted topic is not among the image's topics, so clients cannot see it and its name is free. Its id has no
+//! tombstone yet, so brokers keep its files. `controller/deleted_topics.rs` makes the decisions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::configs::{self, ConfigScope};
+use super::hash::{Digest, DigestKind, StateHash};
+use super::topics::{Topic, partition_digest};
+use crate::base::clock::WallMillis;
+use crate::base::ids::TopicId;
+
+/// The time and order of a topic's deletion, and the end of its grace period.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Deletion {
+    /// Orders the deleted topics without relying on a clock. A later deletion has a higher number.
+    pub sequence: u64,
+    pub deleted_at: WallMillis,
+    pub expires_at: WallMillis,
+}
+
+/// A deleted topic whose files the brokers still keep.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestorableTopic {
+    pub topic: Arc<Topic>,
+    pub configs: Arc<BTreeMap<String, String>>,
+    pub deletion: Deletion,
+}
+
+impl RestorableTopic {
+    /// Adds this topic to `hash`, or removes it if it was added before.
+    pub(super) fn toggle(&self, hash: &mut StateHash) {
+        let (id, Deletion { sequence, deleted_at, expires_at }) = (self.topic.id, self.deletion);
+        let digest = Digest::new(DigestKind::Deletion).bytes(&id.0.0).word(sequence);
+        hash.toggle(digest.word(deleted_at.0 as u64).word(expires_at.0 as u64));
+        hash.toggle(self.topic.digest());
+        for (index, partition) in self.topic.partitions() {
+            hash.toggle(partition_digest(id, index, partition));
+        }
+        for (key, value) in self.configs.iter() {
+            hash.toggle(configs::digest(&ConfigScope::Topic(id), key, value));
+        }
+    }
+}
+
+/// All deleted topics that have not been purged.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct RestorableTopics(pub(super) OrdMap<TopicId, RestorableTopic>);
+
+impl RestorableTopics {
+    pub fn get(&self, id: TopicId) -> Option<&RestorableTopic> {
+        self.0.get(&id)
+    }
+
+    /// Returns the topics, ordered by id.
+    pub fn iter(&self) -> impl Iterator<Item = &RestorableTopic> {
+        self.0.values()
+    }
+
+    /// Returns the topics in the order in which they were deleted.
+    pub fn oldest_first(&self) -> Vec<&RestorableTopic> {
+        let mut all: Vec<_> = self.iter().collect();
+        all.sort_unstable_by_key(|it| it.deletion.sequence);
+        all
+    }
+}

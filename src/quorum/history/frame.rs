@@ -1,0 +1,87 @@
+//! The format of a segment file, and the removal of credentials from what is written to it.
+//!
+//! A file is a sequence of frames: a header, the chunks of a snapshot, and then log entries. A frame is a length and a
+//! CRC-32C of four bytes each, followed by a `HistoryFrame` message.
+
+use std::io;
+
+use bytes::{Buf, BytesMut};
+use prost::Message;
+
+use crate::base::ids::MetadataIndex;
+use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_SNAPSHOT_FRAME_RECORDS};
+use crate::config::{ValueType, table};
+use crate::metadata::configs::ConfigScope;
+use crate::metadata::{Image, MetadataRecord, StateHash, codec, snapshot};
+use crate::quorum::image::invalid_data;
+use crate::rpc::controller as proto;
+pub(super) use proto::history_frame::Content;
+
+const PREFIX_BYTES: usize = 8;
+
+/// Appends a frame to `out`.
+pub(super) fn encode(content: Content, out: &mut Vec<u8>) {
+    let body = proto::HistoryFrame { content: Some(content) }.encode_to_vec();
+    out.extend((body.len() as u32).to_be_bytes());
+    out.extend(crc32c::crc32c(&body).to_be_bytes());
+    out.extend(body);
+}
+
+/// Removes the first frame from `buffer`. Returns `None` if the buffer does not hold all of it yet.
+pub(super) fn decode(buffer: &mut BytesMut) -> io::Result<Option<Content>> {
+    let Some(mut prefix) = buffer.get(..PREFIX_BYTES) else { return Ok(None) };
+    let (length, checksum) = (prefix.get_u32() as usize, prefix.get_u32());
+    if length > MAX_PEER_MESSAGE_BYTES {
+        return Err(invalid_data("a frame is too long"));
+    }
+    if buffer.len() < PREFIX_BYTES + length {
+        return Ok(None);
+    }
+    let body = buffer.split_to(PREFIX_BYTES + length).split_off(PREFIX_BYTES).freeze();
+    if crc32c::crc32c(&body) != checksum {
+        return Err(invalid_data("a frame has the wrong checksum"));
+    }
+    let frame = proto::HistoryFrame::decode(body).map_err(invalid_data)?;
+    frame.content.map(Some).ok_or_else(|| invalid_data("a frame is empty"))
+}
+
+/// Appends the frames of a snapshot without credentials to `out`.
+pub(super) fn encode_snapshot(image: &Image, out: &mut Vec<u8>) {
+    let mut records = snapshot::records(image).peekable();
+    let mut is_last = false;
+    while !is_last {
+        let mut chunk: Vec<MetadataRecord> = records.by_ref().take(MAX_SNAPSHOT_FRAME_RECORDS).collect();
+        chunk.iter_mut().for_each(redact);
+        is_last = records.peek().is_none();
+        let (index, chunk) = (image.applied().0, codec::encode_chunk(&chunk));
+        encode(Content::Snapshot(proto::Snapshot { index, chunk, is_last, state_hash: 0 }), out);
+    }
+}
+
+/// Removes the credentials from a log entry. The state hash goes too, because it could confirm a guessed password.
+pub(super) fn redact_entry(entry: proto::Entry) -> io::Result<proto::HistoryEntry> {
+    let mut batch = codec::decode(MetadataIndex(entry.index), entry.batch).map_err(invalid_data)?;
+    batch.header.state_hash = StateHash(0);
+    batch.records.iter_mut().for_each(redact);
+    Ok(proto::HistoryEntry { index: entry.index, time_ms: batch.header.wall.0, batch: codec::encode(&batch) })
+}
+
+fn redact(record: &mut MetadataRecord) {
+    match record {
+        MetadataRecord::CredentialChanged { credential: Some(it), .. } => {
+            (it.salt, it.stored_key, it.server_key) = (Vec::new(), Vec::new(), Vec::new());
+        }
+        MetadataRecord::ConfigSet { scope, key, value } => {
+            let key = match scope {
+                ConfigScope::Topic(_) => table::topic_key(key),
+                ConfigScope::Group(_) => table::group_key(key),
+                ConfigScope::Cluster | ConfigScope::Node(_) => table::server_key(key),
+            };
+            // An unknown key comes from a newer release, in which it may be a password.
+            if key.is_none_or(|key| key.kind == ValueType::Password) {
+                "[hidden]".clone_into(value);
+            }
+        }
+        _ => {}
+    }
+}

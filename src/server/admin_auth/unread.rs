@@ -1,0 +1,179 @@
+//! Limits the memory of responses that callers have not read, for every method of the admin port.
+//!
+//! hyper accepts a whole frame of a response even if the caller's HTTP/2 window is zero or one byte, and keeps it until
+//! it has been written. Each frame therefore owns its part of a budget, which is released when hyper drops the frame.
+//! A response that would exceed the budget ends with RESOURCE_EXHAUSTED.
+//!
+//! A connection is closed when one of its frames stays unwritten for `ADMIN_STALL_TIMEOUT`. An idle stream has no such
+//! frame, so it stays open.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use http::HeaderMap;
+use hyper::body::{Frame, SizeHint};
+use tokio::time::{Instant, sleep_until};
+use tonic::Status;
+
+use super::limiter::{Limiter, Permit};
+use crate::base::limits::{
+    ADMIN_FRAME_OVERHEAD_BYTES, ADMIN_STALL_TIMEOUT, LARGE_ADMIN_FRAME_BYTES, MAX_UNREAD_ADMIN_BYTES,
+    MAX_UNREAD_ADMIN_BYTES_PER_USER, MAX_UNREAD_LARGE_RESPONSES, MAX_UNREAD_LARGE_RESPONSES_PER_USER,
+    SMALL_ADMIN_RESPONSE_BYTES,
+};
+use crate::security::Principal;
+
+/// The limits on response data that has not been written yet. Clones use the same counts.
+#[derive(Clone)]
+pub(super) struct ResponseBudget {
+    bytes: Limiter,
+    /// Counts the responses with a large unwritten frame. Such a response may hold many more items in its stream, whose
+    /// size is not visible here.
+    large_responses: Limiter,
+}
+
+impl ResponseBudget {
+    pub fn new() -> Self {
+        let (total, share) = (MAX_UNREAD_LARGE_RESPONSES, MAX_UNREAD_LARGE_RESPONSES_PER_USER);
+        Self {
+            bytes: Limiter::new("bytes of unread responses", MAX_UNREAD_ADMIN_BYTES, MAX_UNREAD_ADMIN_BYTES_PER_USER),
+            large_responses: Limiter::new("large unread responses", total, share),
+        }
+    }
+
+    /// Wraps a response body, so that its frames count against this budget until they have been written.
+    pub fn meter(&self, body: Body, principal: Principal, unwritten: UnwrittenFrames) -> Body {
+        let budget = self.clone();
+        Body::new(MeteredBody { body, budget, principal, unwritten, is_first_frame: true, large: Weak::new() })
+    }
+}
+
+/// The number of a connection's unwritten frames, by the time at which hyper received them.
+#[derive(Clone, Default)]
+pub(super) struct UnwrittenFrames(Arc<Mutex<BTreeMap<Instant, usize>>>);
+
+impl UnwrittenFrames {
+    /// Returns once a frame has stayed unwritten for `ADMIN_STALL_TIMEOUT`.
+    pub async fn wait_for_stall(&self) {
+        loop {
+            let (oldest, now) = (self.lock().keys().next().copied(), Instant::now());
+            let deadline = oldest.unwrap_or(now) + ADMIN_STALL_TIMEOUT;
+            if deadline <= now {
+                return;
+            }
+            sleep_until(deadline).await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Instant, usize>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The data of a frame, with the permits that it holds until hyper has written and dropped it.
+struct MeteredFrame {
+    data: Bytes,
+    created_at: Instant,
+    unwritten: UnwrittenFrames,
+    _bytes: Option<Permit>,
+    _large: Option<Arc<Permit>>,
+}
+
+impl AsRef<[u8]> for MeteredFrame {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for MeteredFrame {
+    fn drop(&mut self) {
+        let mut unwritten = self.unwritten.lock();
+        if let Some(count) = unwritten.remove(&self.created_at).filter(|count| *count > 1) {
+            unwritten.insert(self.created_at, count - 1);
+        }
+    }
+}
+
+struct MeteredBody {
+    body: Body,
+    budget: ResponseBudget,
+    principal: Principal,
+    unwritten: UnwrittenFrames,
+    is_first_frame: bool,
+    /// The permit that this response's large unwritten frames share.
+    large: Weak<Permit>,
+}
+
+impl MeteredBody {
+    fn charge(&mut self, data: Bytes) -> Result<Bytes, Status> {
+        let is_exempt = std::mem::take(&mut self.is_first_frame) && data.len() <= SMALL_ADMIN_RESPONSE_BYTES;
+        let ResponseBudget { bytes, large_responses } = &self.budget;
+        let size = data.len() + ADMIN_FRAME_OVERHEAD_BYTES;
+        let bytes = (!is_exempt).then(|| bytes.try_acquire_many(&self.principal, size)).transpose()?;
+        let mut large = self.large.upgrade();
+        if large.is_none() && data.len() >= LARGE_ADMIN_FRAME_BYTES {
+            self.large = Arc::downgrade(large.insert(Arc::new(large_responses.try_acquire(&self.principal)?)));
+        }
+        let (created_at, unwritten) = (Instant::now(), self.unwritten.clone());
+        *unwritten.lock().entry(created_at).or_default() += 1;
+        Ok(Bytes::from_owner(MeteredFrame { data, created_at, unwritten, _bytes: bytes, _large: large }))
+    }
+}
+
+impl HttpBody for MeteredBody {
+    type Data = Bytes;
+    type Error = axum::BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)?) else { return Poll::Ready(None) };
+        let frame = match frame.into_data().map(|data| self.charge(data)) {
+            Err(trailers) => trailers,
+            Ok(Ok(data)) => Frame::data(data),
+            Ok(Err(limit)) => {
+                self.body = Body::empty();
+                let message = format!("the request has run, but its response was dropped: {}", limit.message());
+                let mut trailers = HeaderMap::new();
+                Status::resource_exhausted(message).add_header(&mut trailers)?;
+                Frame::trailers(trailers)
+            }
+        };
+        Poll::Ready(Some(Ok(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+
+    /// Returns the frame that hyper would receive for a response of `size` bytes.
+    async fn respond(budget: &ResponseBudget, user: &str, size: usize) -> Frame<Bytes> {
+        let mut body = budget.meter(Body::from(vec![0; size]), Principal::user(user), UnwrittenFrames::default());
+        poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.unwrap().unwrap()
+    }
+
+    #[tokio::test]
+    async fn unwritten_bytes_are_limited_for_each_user_except_in_small_responses() {
+        let (budget, medium) = (ResponseBudget::new(), SMALL_ADMIN_RESPONSE_BYTES + 1);
+        let unread = respond(&budget, "eve", MAX_UNREAD_ADMIN_BYTES_PER_USER).await;
+        let trailers = respond(&budget, "eve", medium).await.into_trailers().unwrap();
+        assert_eq!(Status::from_header_map(&trailers).unwrap().code(), tonic::Code::ResourceExhausted);
+        assert!(respond(&budget, "eve", SMALL_ADMIN_RESPONSE_BYTES).await.is_data(), "a small response should pass");
+        assert!(respond(&budget, "bob", medium).await.is_data(), "another user should be unaffected");
+        drop(unread);
+        assert!(respond(&budget, "eve", medium).await.is_data(), "a written frame should release its bytes");
+    }
+}

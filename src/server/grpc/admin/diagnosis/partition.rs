@@ -1,0 +1,226 @@
+//! Explains one partition, and groups the problems of many partitions by their cause.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::facts::{CRITICAL, Facts, INFO, WARNING, count, list_nodes, verb_before};
+use super::timeline::Watch;
+use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::limits::MAX_EXPLAINED_CAUSES;
+use crate::controller::awaited_brokers;
+use crate::metadata::Image;
+use crate::metadata::partitions::Partition;
+use crate::metadata::record::FeatureLevel;
+use crate::metadata::topics::Topic;
+use crate::rpc::admin::Finding;
+
+pub(super) type Located<'a> = (&'a Topic, PartitionIndex, &'a Partition);
+
+const NEEDS_UNCLEAN_ELECTION: &str =
+    "no replica is known to have all committed records, so an unclean election is needed";
+
+/// Returns what a partition without a leader waits for. This follows the rules in `controller/elections.rs`.
+fn describe_wait(image: &Image, (topic, index, partition): Located<'_>) -> (String, Vec<NodeId>) {
+    let (state, nodes) = (&partition.state, |set| partition.members(set).collect::<Vec<_>>());
+    let is_usable = |id: &NodeId| image.nodes().is_active(*id) && partition.only(*id).and(state.offline).is_empty();
+    let has_reported = |id: &NodeId| {
+        let report = image.nodes().get(*id).and_then(|node| node.log_ends.get(&(topic.id, index)));
+        report.is_some_and(|(epoch, _)| *epoch == state.leader_epoch)
+    };
+    // The first leader of a restored partition comes from its ELR, if it has one.
+    let candidates = if partition.awaits_restore() && !state.elr.is_empty() { state.elr } else { partition.all() };
+    let (usable, missing): (Vec<NodeId>, Vec<NodeId>) = partition.members(candidates).partition(is_usable);
+    let silent: Vec<NodeId> = usable.iter().copied().filter(|id| !has_reported(id)).collect();
+    let is_unclean = image.configs().unclean_leader_election(topic.id);
+    let compares_logs = image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION;
+    let (reason, awaited): (&str, Vec<NodeId>) = match state.last_known_leader {
+        _ if partition.awaits_recovery() => (
+            "after a metadata recovery, all brokers must be active, and one must have a complete log",
+            awaited_brokers(image).collect(),
+        ),
+        None if partition.awaits_restore() && state.elr.is_empty() => (NEEDS_UNCLEAN_ELECTION, Vec::new()),
+        _ if partition.awaits_restore() => match (silent.is_empty(), missing.is_empty()) {
+            (false, _) => ("the topic was restored, and its replicas must first report their logs", silent),
+            (_, false) => {
+                ("the topic was restored, and no available replica is known to have all its records", missing)
+            }
+            _ => ("the topic was restored, but its complete logs are gone, so an unclean election is needed", missing),
+        },
+        _ if partition.replicas.len() == 1 => ("the only replica is unavailable", missing),
+        _ if !state.isr.is_empty() => ("no member of the ISR is available", nodes(state.isr)),
+        _ if is_unclean && usable.is_empty() => ("no replica is available", missing),
+        _ if is_unclean => ("the controller must first compare the replicas' logs", silent),
+        _ if !state.elr.is_empty() => ("no replica that has all committed records is available", nodes(state.elr)),
+        None => (NEEDS_UNCLEAN_ELECTION, Vec::new()),
+        Some(last) if !compares_logs => ("only the last leader may be elected", vec![last]),
+        Some(_) if missing.is_empty() => ("the controller must first compare the replicas' logs", silent),
+        Some(_) => ("no replica is known to be complete, so the logs of all replicas must be compared", missing),
+    };
+    let waits = if awaited.is_empty() { String::new() } else { format!(" (waiting for {})", list_nodes(&awaited)) };
+    (format!("{reason}{waits}"), awaited)
+}
+
+fn is_under_min_isr(image: &Image, (topic, _, partition): Located<'_>) -> bool {
+    partition.state.isr.len() < partition.effective_min_isr(image.configs().min_insync_replicas(topic.id))
+}
+
+pub(super) fn explain(facts: &Facts, located: Located<'_>) -> Vec<Finding> {
+    let (topic, index, partition) = located;
+    let (name, watch) = (format!("{}-{index}", topic.name), Watch::Leader(topic.id, index));
+    let (since, event, state) = (facts.since_because(&watch), facts.events(&watch).first(), &partition.state);
+    let mut findings = Vec::new();
+    if let Some(leader) = state.leader {
+        let led = facts.finding(INFO, "leader", format!("{name} is led by node {leader}{since}."));
+        findings.push(led.with_event(event).with_nodes(&[leader]));
+        if event.is_some_and(|event| event.is_unclean) {
+            let sentence = "That election was unclean, so the leader may lack records that were committed before it.";
+            findings.push(facts.finding(WARNING, "unclean_election", sentence.to_owned()));
+        }
+        if facts.followers.is_none() {
+            let sentence = format!("Node {leader} did not report its followers, so their lag is unknown.");
+            findings.push(facts.finding(WARNING, "no_response", sentence).with_nodes(&[leader]));
+        }
+        if is_under_min_isr(&facts.image, located) {
+            let sentence = "Writes with acks=all are rejected, because the ISR is smaller than min.insync.replicas.";
+            findings.push(facts.finding(CRITICAL, "under_min_isr", sentence.to_owned()));
+        } else if state.isr == partition.all() {
+            findings.push(facts.finding(INFO, "in_sync", "All replicas are in sync.".to_owned()));
+        }
+    } else {
+        let sentence = format!("{name} {} without a leader{since}.", verb_before(&since));
+        findings.push(facts.finding(CRITICAL, "no_leader", sentence).with_event(event));
+        let (wait, nodes) = describe_wait(&facts.image, located);
+        let command = "kafka-leader-election --bootstrap-server HOST:PORT --election-type unclean";
+        let hint = format!("to accept a loss of records, run `{command} --topic {} --partition {index}`", topic.name);
+        let finding = facts.finding(CRITICAL, "election_blocked", format!("No leader can be elected yet: {wait}."));
+        findings.push(match nodes.first() {
+            Some(node) if facts.sees_cluster => {
+                finding.with_nodes(&nodes).with_hint(format!("run `dohle explain node {node}`"))
+            }
+            None if partition.awaits_recovery() => finding.with_hint("see docs/recovery.md".to_owned()),
+            None => finding.with_hint(hint),
+            Some(_) => finding.with_nodes(&nodes),
+        });
+    }
+    if partition.is_reassigning() {
+        let target: Vec<NodeId> = partition.members(partition.all().without(state.removing)).collect();
+        let sentence = format!("The partition is being reassigned to {}.", list_nodes(&target));
+        findings.push(facts.finding(INFO, "reassigning", sentence).with_nodes(&target));
+    }
+    findings
+        .extend(partition.members(partition.all().without(state.isr)).map(|id| explain_replica(facts, located, id)));
+    findings
+}
+
+/// Explains why the replica on node `id` is not in the ISR.
+fn explain_replica(facts: &Facts, (topic, index, partition): Located<'_>, id: NodeId) -> Finding {
+    let watch = Watch::OutOfSync(topic.id, index, id);
+    let (severity, place) = match partition.is_copying_to(id) {
+        true => (INFO, "copying the partition"),
+        false => (WARNING, "out of the ISR"),
+    };
+    let is_offline = !partition.only(id).and(partition.state.offline).is_empty();
+    let state =
+        if is_offline { "has a failed disk or a corrupt log".to_owned() } else { format!("is {}", facts.state_of(id)) };
+    let follower = facts.followers.as_ref().and_then(|reply| Some((reply, reply.end_offsets.get(&id.0)?)));
+    let lag = follower.map(|(reply, end)| (reply.end_offset - end).max(0) as u64);
+    // A node that has not started since the election, and has not contacted the leader, has no record of its epoch.
+    let election = facts.events(&Watch::Leader(topic.id, index)).first();
+    let node = facts.image.nodes().get(id).filter(|node| node.is_fenced());
+    let is_absent = node.zip(election).is_some_and(|(node, event)| node.epoch.0 < event.index.0 as i64);
+    let behind = match (lag, &facts.followers) {
+        (Some(lag), _) => format!(", and is {} behind", count(lag, "record")),
+        (None, Some(reply)) if is_absent && reply.end_offset > reply.epoch_start_offset => {
+            format!(
+                ", and is at least {} behind",
+                count((reply.end_offset - reply.epoch_start_offset) as u64, "record")
+            )
+        }
+        (None, Some(_)) => ", and has not reported its log end to this leader".to_owned(),
+        (None, None) => String::new(),
+    };
+    let since = facts.since_because(&watch);
+    let sentence = format!("Node {id} {} {place}{since}. It {state}{behind}.", verb_before(&since));
+    let finding = facts.finding(severity, "out_of_sync", sentence).with_event(facts.events(&watch).first());
+    let hint = (facts.sees_cluster && severity == WARNING).then(|| format!("run `dohle explain node {id}`"));
+    Finding { count: lag, hint, ..finding.with_nodes(&[id]) }
+}
+
+/// A cause that unhealthy partitions can share.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Problem {
+    NoLeader(String, Vec<NodeId>),
+    NodeDown(NodeId),
+    ReplicaOffline(NodeId),
+    Behind(NodeId),
+}
+
+pub(super) struct Affected {
+    partitions: u64,
+    /// The partitions that reject writes with `acks=all`.
+    under_min_isr: u64,
+    example: String,
+}
+
+/// Groups unhealthy partitions by cause. A partition that lacks two replicas counts for both causes.
+pub(super) fn group<'a>(image: &Image, partitions: impl Iterator<Item = Located<'a>>) -> Vec<(Problem, Affected)> {
+    let mut groups: BTreeMap<Problem, Affected> = BTreeMap::new();
+    for located in partitions {
+        let (topic, index, partition) = located;
+        let mut add = |problem| {
+            let new = || Affected { partitions: 0, under_min_isr: 0, example: format!("{}-{index}", topic.name) };
+            let affected = groups.entry(problem).or_insert_with(new);
+            affected.partitions += 1;
+            affected.under_min_isr += u64::from(partition.state.leader.is_none() || is_under_min_isr(image, located));
+        };
+        let state = &partition.state;
+        if state.leader.is_none() {
+            let (wait, nodes) = describe_wait(image, located);
+            add(Problem::NoLeader(wait, nodes));
+            continue;
+        }
+        for id in partition.members(partition.all().without(state.isr).without(state.adding)) {
+            add(match image.nodes().is_active(id) {
+                false => Problem::NodeDown(id),
+                true if partition.only(id).is_subset_of(state.offline) => Problem::ReplicaOffline(id),
+                true => Problem::Behind(id),
+            });
+        }
+    }
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    groups.sort_by_key(|(problem, it)| {
+        (!matches!(problem, Problem::NoLeader(..)), Reverse(it.under_min_isr), Reverse(it.partitions))
+    });
+    groups
+}
+
+pub(super) fn explain_groups(facts: &Facts, groups: &[(Problem, Affected)]) -> Vec<Finding> {
+    let explain_one = |(problem, affected): &(Problem, Affected)| {
+        let Affected { partitions, under_min_isr, example } = affected;
+        let (kind, cause, nodes) = match problem {
+            Problem::NoLeader(wait, nodes) => ("no_leader", wait.clone(), nodes.clone()),
+            Problem::NodeDown(id) => ("node_down", facts.describe_node(*id), vec![*id]),
+            Problem::ReplicaOffline(id) => {
+                ("replica_offline", format!("node {id} has a failed disk or a corrupt log"), vec![*id])
+            }
+            Problem::Behind(id) => ("behind", format!("node {id} has not caught up"), vec![*id]),
+        };
+        let (number, verb) = (count(*partitions, "partition"), if *partitions == 1 { "is" } else { "are" });
+        let sentence = match (problem, *under_min_isr) {
+            (Problem::NoLeader(..), _) => format!("{number} {verb} without a leader: {cause}."),
+            (_, 0) => format!("{number} {verb} under-replicated, because {cause}."),
+            (_, rejecting) => format!(
+                "{number} {verb} under-replicated, because {cause}. Writes with acks=all fail for {rejecting} of them."
+            ),
+        };
+        let finding = facts.finding(if *under_min_isr > 0 { CRITICAL } else { WARNING }, kind, sentence);
+        let finding = finding.with_nodes(&nodes).with_hint(format!("run `dohle explain partition {example}`"));
+        Finding { count: Some(*partitions), ..finding }
+    };
+    let mut findings: Vec<Finding> = groups.iter().take(MAX_EXPLAINED_CAUSES).map(explain_one).collect();
+    if groups.len() > findings.len() {
+        let more = count((groups.len() - findings.len()) as u64, "further cause");
+        findings.push(facts.finding(WARNING, "omitted", format!("This list omits {more}.")));
+    }
+    findings
+}

@@ -1,0 +1,42 @@
+//! Reconstructs the metadata as it was at a given time.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use tonic::Status;
+
+use super::replay::{Reader, Step};
+use crate::base::clock::WallMillis;
+use crate::metadata::Image;
+
+/// Returns the metadata at `time`, or the latest metadata. Fails if the history does not cover that time.
+pub(super) async fn image_at(reader: &mut Reader, time: Option<WallMillis>) -> Result<Arc<Image>, Status> {
+    let segments = reader.segments().to_vec();
+    let Some(position) = segments.iter().rposition(|it| time.is_none_or(|time| it.start <= time)) else {
+        return Err(before_start(segments.first().map(|it| it.start).unwrap_or_default()));
+    };
+    let mut replay = reader.replay_segment(&segments[position]).await?;
+    let (mut state, mut known_until) = (None, segments[position].start);
+    while let Some(step) = replay.next().await? {
+        match step {
+            Step::Snapshot { image, .. } => state = Some(image),
+            Step::Change(change) if time.is_some_and(|time| change.time > time) => return Ok(change.before),
+            Step::Change(change) => (state, known_until) = (Some(change.after), change.time),
+        }
+    }
+    if let Some(next) = segments.get(position + 1).filter(|next| next.is_gap && time > Some(known_until)) {
+        let (from, to) = (format_time(known_until), format_time(next.start));
+        return Err(Status::invalid_argument(format!(
+            "the history has a gap from {from} to {to}\nhint: choose a time outside the gap"
+        )));
+    }
+    state.ok_or_else(|| Status::unavailable("the controller sent an empty history"))
+}
+
+pub(super) fn before_start(start: WallMillis) -> Status {
+    Status::invalid_argument(format!("the history begins at {}\nhint: choose a later time", format_time(start)))
+}
+
+fn format_time(time: WallMillis) -> String {
+    Timestamp::from_millisecond(time.0).map_or_else(|_| time.0.to_string(), |time| format!("{time:.3}"))
+}

@@ -1,0 +1,295 @@
+//! Replays the metadata history, which it fetches from the controller that has the most of it.
+
+use std::collections::VecDeque;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, join_all, maybe_done};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::base::clock::WallMillis;
+use crate::base::ids::{MetadataIndex, NodeId};
+use crate::base::limits::{HISTORY_LIST_TIMEOUT, HISTORY_READ_TIMEOUT, MAX_QUEUED_HISTORY_RESULTS};
+use crate::net::{Lane, Peer};
+use crate::quorum::SegmentDecoder;
+pub(crate) use crate::quorum::{Change, Step};
+use crate::rpc::controller as proto;
+use crate::rpc::controller::history_store_client::HistoryStoreClient;
+use crate::security::Principal;
+use crate::server::admin_auth::Permit;
+use crate::server::grpc::admin::AdminServices;
+
+/// A part of the history that starts with a snapshot, and can be replayed alone.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Segment {
+    id: u64,
+    bytes: u64,
+    /// The time at which the previous segment ends. It is after `start` only if a clock has jumped.
+    previous_end: WallMillis,
+    /// The time of the snapshot.
+    pub start: WallMillis,
+    /// The last log entry that the snapshot includes.
+    pub index: MetadataIndex,
+    /// Whether changes are missing between the previous segment and this one.
+    pub is_gap: bool,
+}
+
+impl From<&proto::HistorySegment> for Segment {
+    fn from(it: &proto::HistorySegment) -> Self {
+        let (start, previous_end) = (WallMillis(it.start_ms), WallMillis(it.previous_end_ms));
+        Self { id: it.id, bytes: it.bytes, previous_end, start, index: MetadataIndex(it.index), is_gap: it.is_gap }
+    }
+}
+
+/// Runs queries on the metadata history.
+#[derive(Clone)]
+pub(crate) struct History(AdminServices);
+
+impl AdminServices {
+    pub(in crate::server::grpc::admin) fn history(&self) -> Result<History, Status> {
+        self.state().map(|_| History(self.clone()))
+    }
+}
+
+impl History {
+    /// Runs `query` off Raft's thread, within the limits on concurrent queries. Dropping the future cancels it.
+    pub async fn run<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
+        &self,
+        principal: &Principal,
+        query: impl FnOnce(Reader) -> F + Send + 'static,
+    ) -> Result<T, Status> {
+        execute(self.0.clone(), self.acquire(principal)?, self.commit_index(), query).await
+    }
+
+    /// Like `run`, for a streamed response. An error that `query` returns is the last item of the stream.
+    pub fn stream<T: Send + 'static, F: Future<Output = Result<(), Status>> + 'static>(
+        &self,
+        principal: &Principal,
+        query: impl FnOnce(Reader, mpsc::Sender<T>) -> F + Send + 'static,
+    ) -> Result<BoxStream<'static, Result<T, Status>>, Status> {
+        Ok(self.stream_with(self.acquire(principal)?, self.commit_index(), query))
+    }
+
+    /// Takes one unit of the limit on concurrent queries.
+    pub(super) fn acquire(&self, principal: &Principal) -> Result<Permit, Status> {
+        self.0.state()?.replays.try_acquire(principal)
+    }
+
+    /// Asks the active controller for the quorum's commit index. The future must be polled on the admin port's thread,
+    /// because it may open a connection that the broker then shares.
+    pub(super) fn commit_index(&self) -> BoxFuture<'static, Option<u64>> {
+        let admin = self.0.clone();
+        async move { (admin.state().ok()?.services.quorum)().await.map(|quorum| quorum.committed) }.boxed()
+    }
+
+    /// Like `stream`, for a caller that brings its own permit and commit index.
+    pub(super) fn stream_with<T: Send + 'static, F: Future<Output = Result<(), Status>> + 'static>(
+        &self,
+        permit: Permit,
+        committed: BoxFuture<'static, Option<u64>>,
+        query: impl FnOnce(Reader, mpsc::Sender<T>) -> F + Send + 'static,
+    ) -> BoxStream<'static, Result<T, Status>> {
+        let (sender, items) = mpsc::channel(MAX_QUEUED_HISTORY_RESULTS);
+        let query = execute(self.0.clone(), permit, committed, move |reader| query(reader, sender)).boxed();
+        let results = stream::unfold(Some((items, Box::pin(maybe_done(query)))), |state| async move {
+            let (mut items, mut query) = state?;
+            let item = tokio::select! {
+                biased;
+                item = items.recv() => item,
+                () = query.as_mut() => items.recv().await,
+            };
+            if let Some(item) = item {
+                return Some((Ok(item), Some((items, query))));
+            }
+            query.as_mut().await;
+            Some((Err(query.as_mut().take_output()?.err()?), None))
+        });
+        results.boxed()
+    }
+}
+
+async fn execute<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
+    admin: AdminServices,
+    permit: Permit,
+    committed: BoxFuture<'static, Option<u64>>,
+    query: impl FnOnce(Reader) -> F + Send + 'static,
+) -> Result<T, Status> {
+    let state = admin.state()?;
+    let committed = committed.await;
+    let admin = admin.clone();
+    let task = move || async move {
+        let _permit = permit;
+        let reader = Reader::open(admin, committed).await?;
+        let result = AssertUnwindSafe(query(reader)).catch_unwind().await;
+        result.unwrap_or_else(|_| Err(Status::internal("the history query failed; see the node's log")))
+    };
+    state.replay_thread.call(task).await
+}
+
+/// The history of one controller.
+#[derive(Clone)]
+pub(crate) struct Reader {
+    admin: AdminServices,
+    node: NodeId,
+    peer: Arc<Peer>,
+    segments: Vec<Segment>,
+    is_complete: bool,
+}
+
+impl Reader {
+    /// Asks all voters for their segments. Prefers the most recent history, and then the one with the most entries.
+    async fn open(admin: AdminServices, committed: Option<u64>) -> Result<Self, Status> {
+        let state = admin.state()?;
+        let min_index = admin.image()?.applied().0.max(committed.unwrap_or(0));
+        let calls = state.services.voters().into_iter().map(|voter| async move {
+            let peer = Peer::new(Arc::clone(&state.network), voter.address, Lane::Control);
+            let request = proto::ListHistoryRequest { cluster_id: state.services.cluster.encode(), min_index };
+            let call = |channel| async move { HistoryStoreClient::new(channel).list(request).await };
+            let listing = peer.call(HISTORY_LIST_TIMEOUT, call).await;
+            (voter.node, peer, listing)
+        });
+        let (mut found, mut errors) = (Vec::new(), String::new());
+        for (node, peer, listing) in join_all(calls).await {
+            match listing {
+                Ok(listing) if listing.segments.is_empty() => errors += &format!("; node {node} has none yet"),
+                Ok(listing) => found.push((node, peer, listing)),
+                Err(error) => errors += &format!("; {error}"),
+            }
+        }
+        let best = found.into_iter().max_by_key(|(node, _, listing)| {
+            let last = listing.last_index.min(min_index);
+            let ends = listing.segments.iter().skip(1).map(|next| next.previous_index).chain([last]);
+            let entries: u64 = listing.segments.iter().zip(ends).map(|(it, end)| end.saturating_sub(it.index)).sum();
+            (last, entries, *node == state.services.node)
+        });
+        let (node, peer, listing) = best.ok_or_else(|| {
+            Status::unavailable(format!(
+                "no controller returned the metadata history{errors}\nhint: run `dohle quorum status`"
+            ))
+        })?;
+        let mut segments: Vec<Segment> = listing.segments.iter().map(Segment::from).collect();
+        segments[0].is_gap = false;
+        let is_complete = committed.is_some() && listing.last_index >= min_index;
+        Ok(Self { admin: admin.clone(), node, peer: Arc::new(peer), segments, is_complete })
+    }
+
+    /// Returns the segments, oldest first. There is at least one.
+    pub fn segments(&self) -> &[Segment] {
+        &self.segments
+    }
+
+    /// Returns whether the history is known to reach the present. Without a quorum, recent changes may be missing.
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Replays from the start of the segment that contains `since` (or the oldest one), and optionally follows new
+    /// changes.
+    pub async fn replay(&mut self, since: Option<WallMillis>, follow: bool) -> Result<Replay, Status> {
+        // After a clock jump, several segments can contain a time. The one that starts closest to it is right.
+        let contains = |position: &usize| {
+            let is_before_end = self.segments.get(position + 1).is_none_or(|next| since <= Some(next.previous_end));
+            Some(self.segments[*position].start) < since && is_before_end
+        };
+        let first = (0..self.segments.len()).filter(contains).max_by_key(|position| self.segments[*position].start);
+        Ok(self.start(&self.segments[first.unwrap_or(0)..], follow))
+    }
+
+    /// Replays one segment. Callers search backwards in time with it.
+    pub async fn replay_segment(&mut self, segment: &Segment) -> Result<Replay, Status> {
+        Ok(self.start(std::slice::from_ref(segment), false))
+    }
+
+    fn start(&self, segments: &[Segment], follow: bool) -> Replay {
+        let (reader, segments) = (self.clone(), segments.iter().cloned().collect());
+        Replay { reader, segments, position: 0, decoder: SegmentDecoder::default(), follow, last: None, behind: None }
+    }
+
+    async fn read(&self, segment: u64, position: u64) -> Result<proto::ReadHistoryReply, Status> {
+        let cluster_id = self.admin.state()?.services.cluster.encode();
+        let request = proto::ReadHistoryRequest { cluster_id, segment, position };
+        let call = |channel| async move { HistoryStoreClient::new(channel).read(request).await };
+        self.peer.call(HISTORY_READ_TIMEOUT, call).await.map_err(|error| self.interrupted(&error.to_string()))
+    }
+
+    fn interrupted(&self, reason: &str) -> Status {
+        let node = self.node;
+        Status::unavailable(format!("failed to read the history of node {node}: {reason}\nhint: run the command again"))
+    }
+}
+
+/// A replay in progress. Its first step is a snapshot.
+pub(crate) struct Replay {
+    reader: Reader,
+    /// The segment that is being read, and those after it.
+    segments: VecDeque<Segment>,
+    position: u64,
+    decoder: SegmentDecoder,
+    follow: bool,
+    /// The log index of the last step.
+    last: Option<MetadataIndex>,
+    /// Since when the followed controller has lacked a change that this node has applied.
+    behind: Option<Instant>,
+}
+
+impl Replay {
+    /// Returns the next step, or `None` at the end. Cancelling the call loses no step.
+    pub async fn next(&mut self) -> Result<Option<Step>, Status> {
+        while let Some(segment) = self.segments.front().cloned() {
+            tokio::task::coop::consume_budget().await;
+            let step = self.decoder.next_step().map_err(|error| self.corrupt(&segment, &error.to_string()))?;
+            if let Some(mut step) = step {
+                let index = match &mut step {
+                    Step::Snapshot { image, is_gap, .. } => {
+                        *is_gap = segment.is_gap || self.last.is_some_and(|last| last != image.applied());
+                        image.applied()
+                    }
+                    Step::Change(Change { index, .. }) => *index,
+                };
+                self.last = Some(index);
+                return Ok(Some(step));
+            }
+            let is_tail = self.follow && self.segments.len() == 1;
+            if is_tail || self.position < segment.bytes {
+                self.fetch(&segment, is_tail).await?;
+            } else if self.decoder.is_at_boundary() {
+                self.segments.pop_front();
+                (self.position, self.decoder) = (0, SegmentDecoder::default());
+            } else {
+                return Err(self.corrupt(&segment, "it ends within a frame"));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn fetch(&mut self, segment: &Segment, is_tail: bool) -> Result<(), Status> {
+        let applied = self.reader.admin.image()?.applied();
+        let proto::ReadHistoryReply { mut data, next_segment } = self.reader.read(segment.id, self.position).await?;
+        if !is_tail {
+            data.truncate((segment.bytes - self.position) as usize);
+        }
+        self.position += data.len() as u64;
+        self.decoder.push(&data);
+        if let Some(next) = next_segment {
+            self.segments[0].bytes = self.position;
+            self.segments.extend(is_tail.then(|| Segment::from(&next)));
+        } else if !data.is_empty() || self.last >= Some(applied) && is_tail {
+            self.behind = None;
+        } else if self.behind.get_or_insert_with(Instant::now).elapsed() > HISTORY_READ_TIMEOUT {
+            return Err(self.reader.interrupted("the node has stopped recording changes"));
+        }
+        Ok(())
+    }
+
+    fn corrupt(&self, segment: &Segment, reason: &str) -> Status {
+        let (node, id) = (self.reader.node, segment.id);
+        Status::data_loss(format!(
+            "a segment of the metadata history on node {node} is corrupt: {reason}\nhint: delete \
+             history/{id:020}.history in that node's data directory"
+        ))
+    }
+}

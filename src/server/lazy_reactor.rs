@@ -1,0 +1,46 @@
+//! A thread for work that must not delay Raft, with which the admin port shares its own thread.
+
+use std::sync::{Arc, OnceLock};
+
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use crate::base::World;
+use crate::base::executor::{Executor, Reactor};
+
+/// A reactor that starts with its first task, so that a node has no threads for features that nobody uses.
+pub(crate) struct LazyReactor {
+    name: &'static str,
+    executor: Arc<dyn Executor>,
+    reactor: OnceLock<Arc<dyn Reactor>>,
+}
+
+impl LazyReactor {
+    pub fn new(world: &World, name: &'static str) -> Self {
+        Self { name, executor: Arc::clone(&world.executor), reactor: OnceLock::new() }
+    }
+
+    /// Starts the future that `make` returns as a detached task. The future need not be `Send`.
+    pub async fn spawn<F: Future<Output = ()> + 'static>(&self, make: impl FnOnce() -> F + Send + 'static) {
+        let reactor = self.reactor.get_or_init(|| self.executor.reactor(self.name));
+        reactor.run(Box::new(|| Box::pin(make()))).await;
+    }
+
+    /// Runs the future that `make` returns, and returns its result. Dropping the returned future cancels the task.
+    pub async fn call<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
+        &self,
+        make: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<T, Status> {
+        let (mut sender, receiver) = oneshot::channel();
+        let task = move || async move {
+            let result = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                result = Box::pin(make()) => result,
+            };
+            drop(sender.send(result)); // the caller may have been cancelled
+        };
+        self.spawn(task).await;
+        receiver.await.map_err(|_| Status::unavailable("this node is stopping"))?
+    }
+}

@@ -1,0 +1,74 @@
+//! Tests of the limits on what one user can make an admin port hold.
+
+use dohle::rpc::admin::configs_client::ConfigsClient;
+use dohle::rpc::admin::records_client::RecordsClient;
+use dohle::rpc::admin::{
+    ConsumeRecordsRequest, DescribeConfigRequest, ProduceRecordsRequest, RecordHeader, TopicRecord,
+};
+use futures_util::future::join_all;
+use tonic::Code;
+use tonic::transport::Endpoint;
+
+use super::{SECURE, TestNode, request};
+
+/// Starts a locked node with a topic, and returns the credentials of two users who may use the topic.
+fn start() -> (TestNode, String, String) {
+    let node = TestNode::start(&[SECURE]);
+    let (eve, bob) = (node.create_user("eve"), node.create_user("bob"));
+    node.as_operator("topic create orders --partitions 1");
+    node.as_operator("acl grant * --operation all --topic orders");
+    (node, eve, bob)
+}
+
+fn produce(record: TopicRecord) -> ProduceRecordsRequest {
+    ProduceRecordsRequest { topic: "orders".into(), records: vec![record], validate_only: false }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_responses_are_limited_for_each_user() {
+    let (node, eve, bob) = start();
+    let mut client = RecordsClient::new(node.channel().await);
+    let record = TopicRecord { value: Some(vec![0; 100_000].into()), ..Default::default() };
+    client.produce(request(produce(record), &eve)).await.unwrap();
+    let consume = || ConsumeRecordsRequest { topic: "orders".into(), max_records: Some(1), ..Default::default() };
+    let mut read = async |user: &str| client.consume(request(consume(), user)).await?.into_inner().message().await;
+    let endpoint = Endpoint::from_shared(format!("http://{}", node.admin)).unwrap().initial_stream_window_size(1);
+    let (mut stalled, mut unread) = (RecordsClient::new(endpoint.connect().await.unwrap()), Vec::new());
+    while !read(&eve).await.is_err_and(|status| status.message().contains("large unread responses")) {
+        assert!(unread.len() < 90, "the node should stop keeping this user's responses");
+        unread.push(stalled.consume(request(consume(), &eve)).await);
+    }
+    read(&bob).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_headers_waiting_requests_and_connections_are_limited_for_each_user() {
+    let (node, eve, bob) = start();
+    let mut client = RecordsClient::new(node.channel().await);
+    let record = TopicRecord { headers: vec![RecordHeader::default(); 70_000], ..Default::default() };
+    assert_eq!(client.produce(request(produce(record), &eve)).await.unwrap_err().code(), Code::InvalidArgument);
+
+    let follow = || ConsumeRecordsRequest { topic: "orders".into(), follow: true, ..Default::default() };
+    let mut readers = Vec::new();
+    while let Ok(reader) = client.consume(request(follow(), &eve)).await {
+        readers.push(reader);
+    }
+    assert_eq!(readers.len(), 4);
+    client.consume(request(follow(), &bob)).await.unwrap();
+
+    let describe = async |channel, user: &str| {
+        let message = DescribeConfigRequest { topic: Some("orders".into()), ..Default::default() };
+        ConfigsClient::new(channel).describe(request(message, user)).await.map(drop).map_err(|it| it.to_string())
+    };
+    let mut channels = vec![node.channel().await];
+    describe(channels[0].clone(), &eve).await.unwrap();
+    let results = join_all((0..90).map(|_| describe(channels[0].clone(), &eve))).await;
+    assert!(results.iter().any(|it| it.as_ref().is_err_and(|error| error.contains("8 requests to the brokers"))));
+
+    while describe(channels.last().unwrap().clone(), &eve).await.is_ok() {
+        assert!(channels.len() < 70, "the node should limit this user's connections");
+        channels.push(node.channel().await);
+    }
+    assert_eq!(channels.len(), 64, "the first client has the remaining connection");
+    describe(node.channel().await, &bob).await.unwrap();
+}
