@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use tokio::sync::watch;
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
 use super::storage::directory_queue::{DirectoryQueue, Disposal, PartitionKey};
 use super::storage::log_dirs::LogDirs;
@@ -156,6 +156,7 @@ impl Partitions {
                 continue; // the replica is about to be removed
             };
             let settings = TopicSettings::resolve(partition.topic, image, self.context.me, &self.node);
+            pass_restored_epoch(image, &partition);
             if let Err(error) = partition.configure(settings, &role) {
                 log_failure(&partition.name, partition.index, &error);
             }
@@ -227,6 +228,7 @@ impl Partitions {
             None => self.insert(key, name, self.open(image, topic, index)),
             known => known,
         };
+        let partition = partition.inspect(|partition| pass_restored_epoch(image, partition));
         if let Some(Err(error)) = partition.map(|partition| partition.apply_role(&role)) {
             log_failure(name, index, &error);
         }
@@ -258,7 +260,8 @@ impl Partitions {
                 continue;
             };
             let settings = TopicSettings::resolve(key.0, image, me, &self.node);
-            if let Some(Err(error)) = self.insert(key, &name, result).map(|it| it.configure(settings, &role)) {
+            let partition = self.insert(key, &name, result).inspect(|it| pass_restored_epoch(image, it));
+            if let Some(Err(error)) = partition.map(|it| it.configure(settings, &role)) {
                 log_failure(&name, key.1, &error);
             }
         }
@@ -305,24 +308,11 @@ impl Partitions {
     }
 
     /// Returns false if a restored log must be reported as missing: it lacks committed records, and is empty or would
-    /// be elected without a comparison. Warns if the log has transactions that were open when its topic was deleted.
+    /// be elected without a comparison.
     fn check_restored(&self, partition: &Partition, assigned: &Assigned) -> bool {
         let ends = partition.log_ends();
         let is_eligible = assigned.elr().any(|node| node == self.context.me);
-        if self.log_dirs.lacks_committed(partition) && (is_eligible || ends.end == ends.log_start) {
-            return false;
-        }
-        let producers = partition.active_producers();
-        if let Some(first) = producers.iter().map(|it| it.current_txn_first_offset).filter(|first| first.0 >= 0).min() {
-            warn!(
-                event = "partition.restored_with_open_transactions",
-                topic = %partition.name,
-                partition = %partition.index,
-                first_offset = %first,
-                "a restored replica has open transactions, whose markers may be lost. See docs/topics.md"
-            );
-        }
-        true
+        !(self.log_dirs.lacks_committed(partition) && (is_eligible || ends.end == ends.log_start))
     }
 
     /// Registers and returns a newly opened partition. If opening failed, records the replica as offline instead.
@@ -481,6 +471,14 @@ impl Partitions {
 /// scratch, because it may lack a transaction marker or tombstone that the leader has since compacted away.
 fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
     assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
+}
+
+/// Passes the epoch of the topic's last restore to a replica, which needs it before it becomes the leader.
+fn pass_restored_epoch(image: &Image, partition: &Partition) {
+    let assigned = image.topics().get(partition.topic).and_then(|topic| topic.partition(partition.index));
+    if let Some(epoch) = assigned.and_then(|it| it.state.restored_epoch) {
+        partition.set_restored_epoch(epoch);
+    }
 }
 
 fn log_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {

@@ -48,7 +48,10 @@ const EXAMPLES: &str = "Examples:
   dohle status                                  # Show the cluster's nodes and health
   dohle topic create orders --partitions 6      # Create a topic
   dohle config check server.properties          # Validate a configuration file
-  dohle config explain log.retention.hours      # Describe a configuration key and show where it is set";
+  dohle config explain log.retention.hours      # Describe a configuration key and show where it is set
+
+Exit status:
+  0 success, 1 failure, 2 invalid input, 3 no response, 4 not found, 5 refused as unsafe, 6 inconclusive lab run";
 
 #[derive(Subcommand)]
 enum CliCommand {

@@ -47,7 +47,7 @@ enum SecretCommand {
         #[arg(long)]
         dry_run: bool,
         /// Do not ask for confirmation before replacing the certificate authority
-        #[arg(long)]
+        #[arg(short, long)]
         yes: bool,
     },
     /// Remove all but the newest peer secret from a file, once every node has loaded that secret
@@ -57,8 +57,8 @@ enum SecretCommand {
         /// Run the checks and show what would happen, without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
     /// Print the certificate that clients must trust, in PEM format

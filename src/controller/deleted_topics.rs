@@ -14,25 +14,35 @@ use super::{Rejection, RejectionCode, elections, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, TopicId};
 use crate::base::limits::{MAX_RESTORABLE_PARTITIONS, MAX_RESTORABLE_TOPICS};
-use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
 use crate::metadata::deleted::Deletion;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::{FeatureLevel, PartitionChange};
+use crate::metadata::{Image, MetadataRecord};
 
 /// Deletes a topic. It stays restorable if the cluster has a grace period and the topic is within the size limit.
 pub(super) fn delete(draft: &mut Draft<'_>, topic: TopicId, partition_count: usize) {
-    let (image, now) = (draft.image(), draft.env.now);
-    let configured = image.configs().value(&ConfigScope::Cluster, TOPIC_DELETE_GRACE);
-    let grace_ms = configured.and_then(|it| it.trim().parse().ok()).unwrap_or(draft.env.defaults.delete_grace_ms);
-    let is_supported = image.cluster().feature_level >= FeatureLevel::TOPIC_RESTORE;
-    if is_supported && grace_ms > 0 && partition_count <= MAX_RESTORABLE_PARTITIONS {
-        let expires_at = WallMillis(now.0.saturating_add(grace_ms));
+    let (default_ms, now) = (draft.env.defaults.delete_grace_ms, draft.env.now);
+    if let Some(expires_at) = grace_period_end(draft.image(), default_ms, partition_count, now) {
         let deletion = Deletion { sequence: draft.env.index.0, deleted_at: now, expires_at };
         draft.record(MetadataRecord::TopicSoftDeleted { topic, deletion });
     } else {
         draft.record(MetadataRecord::TopicDeleted { topic });
     }
+}
+
+/// Returns until when a topic that is deleted `now` can be restored, or `None` if it gets no grace period.
+pub(crate) fn grace_period_end(
+    image: &Image,
+    default_ms: i64,
+    partitions: usize,
+    now: WallMillis,
+) -> Option<WallMillis> {
+    let configured = image.configs().value(&ConfigScope::Cluster, TOPIC_DELETE_GRACE);
+    let grace_ms = configured.and_then(|it| it.trim().parse().ok()).unwrap_or(default_ms);
+    let is_supported = image.cluster().feature_level >= FeatureLevel::TOPIC_RESTORE;
+    let is_kept = is_supported && grace_ms > 0 && partitions <= MAX_RESTORABLE_PARTITIONS;
+    is_kept.then(|| WallMillis(now.0.saturating_add(grace_ms)))
 }
 
 /// Purges the oldest deleted topics until the rest are within the limits on topics and partitions.
@@ -95,8 +105,8 @@ pub(crate) fn restored(partition: &Partition) -> PartitionState {
     // The stricter election rules after a metadata recovery apply only as long as the leader epoch is unchanged.
     if !partition.awaits_recovery() {
         state.leader_epoch = state.leader_epoch.next();
-        state.restored_epoch = Some(state.leader_epoch);
     }
+    state.restored_epoch = Some(state.leader_epoch);
     state
 }
 

@@ -282,6 +282,10 @@ impl<'a> Elector<'a> {
         let members = Suitability { active: usable.active.and(elr), ..*usable };
         // As in a manual election, a broker with a full disk is not awaited.
         let slot = self.pick_most_complete(index, partition, Election::Unclean, &members)?;
+        // Among equal logs, the last leader's is preferred. Another replica may have missed a deletion of records.
+        let end_of = |node| self.reported_end(node, index, partition);
+        let last = partition.state.last_known_leader.filter(|node| end_of(*node) == end_of(partition.replicas[slot]));
+        let slot = last.and_then(|node| partition.only(node).and(members.active).first_position()).unwrap_or(slot);
         self.with_log(index, partition).contains(slot).then_some(slot)
     }
 

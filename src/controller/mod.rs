@@ -56,7 +56,7 @@ mod tests;
 pub use acls::{CreateAcls, DeleteAcls};
 pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
-pub(crate) use deleted_topics::restored;
+pub(crate) use deleted_topics::{grace_period_end, restored};
 pub use draft::{ConfigValues, ControllerLevel, Defaults, Env};
 pub use elections::{ElectLeaders, ElectionKind};
 pub(crate) use elections::{awaited_brokers, find_imbalanced};

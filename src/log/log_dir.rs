@@ -239,7 +239,7 @@ impl LogDir {
 mod tests {
     use super::*;
     use crate::base::ids::Offset;
-    use crate::log::tests::memory_disk::MemoryDisk;
+    use crate::base::tests::memory_disk::MemoryDisk;
 
     fn dir() -> LogDir {
         LogDir::open(Arc::new(MemoryDisk::default()), Path::new("/log")).expect("open failed")

@@ -118,9 +118,10 @@ impl Partition {
         self.state.leader.is_none() && self.state.unclean_epoch == Some(self.state.leader_epoch)
     }
 
-    /// Returns whether the partition is still waiting for its first leader after its deleted topic was restored.
+    /// Returns whether the partition is still waiting for its first leader after its deleted topic was restored. If
+    /// it also awaits a metadata recovery, the rules for the recovery apply instead.
     pub fn awaits_restore(&self) -> bool {
-        self.state.restored_epoch == Some(self.state.leader_epoch)
+        self.state.restored_epoch == Some(self.state.leader_epoch) && !self.awaits_recovery()
     }
 
     pub fn is_reassigning(&self) -> bool {

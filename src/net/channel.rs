@@ -194,5 +194,5 @@ where
         let connection = once.take();
         async move { connection.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }
     });
-    lane.endpoint().connect_with_connector(connector).await
+    lane.endpoint().user_agent("dohle")?.connect_with_connector(connector).await
 }

@@ -61,6 +61,10 @@ pub(super) struct PartitionInner {
     pub(super) is_disk_full: bool,
     /// Set once the failure of this log or its log directory has been reported to the broker.
     pub(super) failure_reported: bool,
+    /// The leader epoch in which the topic was last restored after a deletion.
+    pub(super) restored_epoch: Option<LeaderEpoch>,
+    /// Set until a new leader has aborted the transactions from before the restore (`write/restored.rs`).
+    pub(super) must_abort_restored: bool,
     /// The number of log truncations. A reader that replays the log must restart when this changes.
     pub(super) truncations: u64,
     /// The current leader and its epoch, used to redirect clients that contact the wrong broker.
@@ -186,6 +190,8 @@ impl Partition {
             maintenance: MaintenanceState::default(),
             is_disk_full: false,
             failure_reported: false,
+            restored_epoch: None,
+            must_abort_restored: false,
             truncations: 0,
             leader_hint: None,
         };

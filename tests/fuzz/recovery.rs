@@ -8,7 +8,7 @@
 
 mod common;
 #[allow(dead_code, reason = "shared with the unit tests")]
-#[path = "../../src/log/tests/memory_disk.rs"]
+#[path = "../../src/base/tests/memory_disk.rs"]
 mod memory_disk;
 
 use std::io::IoSlice;

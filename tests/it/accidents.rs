@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, quorum};
+use crate::history_store::wait_for_history;
 use crate::kafka_api::WireClient;
 use crate::process::{eventually, poll_until};
 
@@ -243,6 +244,7 @@ fn a_survivor_recovers_the_quorum_and_former_voters_rejoin_it() {
     assert_healthy(&cluster);
     append(&cluster, "orders", 1);
     assert_eq!(end_offset(&cluster, "orders"), RECORDS + 1);
+    wait_for_history(&cluster, 2, &["topic orders: created", "the history lacks the changes between"]);
 }
 
 #[test]

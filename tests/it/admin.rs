@@ -237,7 +237,7 @@ async fn services_and_their_documentation_are_found_by_reflection() {
         panic!("expected a FileDescriptor response")
     };
     let text = String::from_utf8_lossy(&file.file_descriptor_proto[0]).into_owned();
-    assert!(text.contains("Permanently deletes a topic and its records."), "the descriptor should include comments");
+    assert!(text.contains("Deletes a topic and its records."), "the descriptor should include comments");
 }
 
 #[tokio::test]

@@ -50,8 +50,8 @@ struct Member {
 }
 
 /// A method counts as a change unless its service is listed here, or its name starts with one of these verbs.
-const READING_SERVICES: [&str; 3] = ["Explain", "Events", "History"];
-const READING_VERBS: &str = "List Describe Status CanStop Measure Plan Consume Backup Check Missing";
+const READING_SERVICES: [&str; 3] = ["Explain", "Events", "Metadata"];
+const READING_VERBS: &str = "List Describe Status CanStop Measure Plan Consume Check Missing";
 
 #[test]
 fn every_method_that_changes_something_has_validate_only() {
@@ -76,7 +76,7 @@ fn dry_runs_leave_the_metadata_unchanged() {
     let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1"]);
     json(&cluster, 1, "topic create orders --partitions 2 --replication-factor 1");
     json(&cluster, 1, "user create alice");
-    json(&cluster, 1, "acl grant alice --operation read --topic orders");
+    assert_eq!(dohle(&cluster, 1, "acl grant alice --operation read --topic orders").0, Some(0));
     cluster.join();
     json(&cluster, 1, "status --wait --brokers 2");
     poll_until("node 2 reports its disk", || json(&cluster, 1, "node list"), |it| it[1]["disk_bytes"].is_u64());

@@ -49,6 +49,7 @@ fn a_restored_topic_a_drained_node_and_frozen_nodes_are_explained() {
     wait_for(&cluster, 1, "explain topic orders", "orders was restored at ");
     let text = dohle(&cluster, 1, "explain topic orders").1;
     assert!(!text.contains("settings were changed"), "{text}");
+    assert!(text.contains("it was deleted at ") && text.contains("it was created at "), "{text}");
 
     let drained = json(&cluster, 1, "explain partition orders-0")["findings"][0]["node_ids"][0].as_u64().unwrap();
     json(&cluster, 1, &format!("node drain {drained} --leaders-only"));

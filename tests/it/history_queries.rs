@@ -56,6 +56,7 @@ fn past_states_show_a_setting_before_and_after_its_change() {
     };
     assert_eq!([retention(&created.to_string()), retention("now")], ["111000", "222000"]);
     find_entry(&cluster, 1, &format!("metadata diff {created} now"), "retention.ms 111000 -> 222000");
+    assert!(dohle(&cluster, 1, "metadata diff 1d now").1.contains("topic orders: created"));
     let (code, text) = dohle(&cluster, 1, "metadata at 1d");
     assert!(code == Some(2) && text.contains("the history begins at") && text.contains("hint: "), "{text}");
 }
@@ -82,6 +83,7 @@ fn a_failover_is_one_entry_and_reaches_a_follower() {
     // Each of the two leaders expands its ISRs with commands of its own.
     cluster.restart(victim);
     let merged = find_entry(&cluster, survivor, "events --topic orders", "6 ISRs expanded");
+    assert_eq!(merged["summary"], format!("6 ISRs expanded to include node {victim}"));
     let args = format!("events --topic orders --expand {}-{} -o json", merged["index"], merged["last_index"]);
     let entries = dohle(&cluster, survivor, &args).1;
     assert!(entries.matches("change_count").count() > 1 && entries.matches("isr_changed").count() == 6, "{entries}");

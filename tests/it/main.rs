@@ -19,6 +19,7 @@ mod feed;
 mod harness;
 mod health;
 mod history_queries;
+mod history_store;
 mod kafka_api;
 mod kafka_tools;
 mod lab;

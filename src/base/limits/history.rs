@@ -22,6 +22,10 @@ pub(crate) const HISTORY_CLOCK_TOLERANCE_MS: i64 = 10_000;
 /// The history leaves this much of its disk free, or a tenth of a small disk. That is more than a log directory needs.
 pub(crate) const HISTORY_MIN_FREE_BYTES: u64 = 4 * super::MIN_FREE_BYTES;
 
+/// A full disk does not shrink the history below this size. Deleting more would free little space, and would let a
+/// producer erase the history.
+pub(crate) const HISTORY_MIN_KEPT_BYTES: u64 = 4 * HISTORY_SEGMENT_BYTES;
+
 /// The interval between checks of retention and free space, and between attempts after an error.
 pub(crate) const HISTORY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -34,10 +38,11 @@ pub(crate) const MAX_HISTORY_READS: usize = 128;
 /// How long a controller holds a call while it waits for new changes.
 pub(crate) const HISTORY_WAIT: Duration = Duration::from_millis(700);
 
-/// How long a node waits for a controller's list of segments. A frozen controller delays a query by this much.
+/// How long a node waits for the other controllers' lists of segments, if it has one that is up to date. A frozen
+/// controller delays a query by this much.
 pub(crate) const HISTORY_LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long a node waits for one read, or for a followed controller to record a change that the node has applied.
+/// How long a node waits for one call, or for a followed controller to record a change that the node has applied.
 pub(crate) const HISTORY_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Queries on one node, in total and for one user. Each holds an image of its own.

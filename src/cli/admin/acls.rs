@@ -62,8 +62,8 @@ pub(in crate::cli) enum AclCommand {
         /// Delete the ACLs that `deny` creates instead
         #[arg(long)]
         deny: bool,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
     /// List ACLs

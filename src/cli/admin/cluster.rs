@@ -186,8 +186,8 @@ Examples:
     Finalize {
         #[command(flatten)]
         dry_run: DryRun,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
 }

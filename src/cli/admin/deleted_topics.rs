@@ -52,7 +52,7 @@ fn format_restored(verb: &str, restored: &RestoredTopic) -> String {
     let mut text = format!(
         "{verb} topic {name} (partitions {partitions}, id {topic_id})\n\
          note: committed group offsets are not restored; set them with `dohle group reset`\n\
-         note: a transaction that was open at the deletion may have lost its outcome; see docs/topics.md\n"
+         note: transactions that were open at the deletion are aborted in this topic, even if they commit elsewhere\n"
     );
     if !restored.waiting.is_empty() {
         let mut table = TextTable::new(["PARTITION", "WAITS-FOR-NODES", "FILES-MISSING-ON"]);
@@ -82,7 +82,7 @@ pub(super) async fn purge(
 }
 
 /// Purges a topic that was just deleted. Succeeds if the topic had no grace period.
-pub(super) async fn purge_deleted(deleted: &mut DeletedTopic, admin: &AdminClient) -> Result<(), CliError> {
+pub(super) async fn purge_deleted(deleted: &DeletedTopic, admin: &AdminClient) -> Result<(), CliError> {
     let (name, id) = (deleted.name.clone(), deleted.topic_id.clone());
     let request = SelectDeletedTopics { name: name.clone(), topic_id: Some(id.clone()), validate_only: false };
     let mut client = DeletedTopicsClient::new(admin.channel());
@@ -100,14 +100,16 @@ pub(super) async fn purge_deleted(deleted: &mut DeletedTopic, admin: &AdminClien
         ),
         ..error
     })?;
-    deleted.restorable_until_ms = None;
     Ok(())
 }
 
 /// Returns the line that says how to undo a deletion, or nothing if it cannot be undone.
-pub(super) fn format_undo(deleted: &DeletedTopic) -> String {
+pub(super) fn format_undo(deleted: &DeletedTopic, is_dry_run: bool) -> String {
     let undo = |until| {
         let (name, until) = (&deleted.name, format_utc(until));
+        if is_dry_run {
+            return format!("it could be restored until {until}, unless disk space is low\n");
+        }
         format!("to undo this, run `dohle topic restore {name}` before {until}, or sooner if disk space is low\n")
     };
     deleted.restorable_until_ms.map(undo).unwrap_or_default()

@@ -70,7 +70,8 @@ pub(in crate::cli) enum HistoryCommand {
     /// Show the metadata as it was at a past time
     #[command(after_help = "Examples:
   dohle metadata at 10m
-  dohle metadata at 2024-03-01T12:30:00 /config/topics/orders")]
+  dohle metadata at 2024-03-01T12:30:00 /config/topics/orders
+  dohle metadata at 10m /brokers/topics/orders/partitions/0/state  # Show a past leader and ISR")]
     At {
         /// A duration ago, a UTC time, or "now"
         #[arg(value_parser = parse_moment)]
@@ -163,7 +164,7 @@ pub(super) async fn run(
     if request.first_index.is_none() {
         request.since_ms.get_or_insert(request.until_ms.unwrap_or(world.clock.now().0) - DEFAULT_EVENTS_AGE_MS);
     }
-    let since = request.since_ms;
+    let since = request.since_ms.or(Some(i64::MAX)); // the start of the history is of no interest for one entry
     let replies = admin.call(MetadataClient::new(admin.channel()).log(request)).await?;
     print_replies(replies, since, format_entry, admin, args.target.output, console).await
 }
@@ -185,8 +186,10 @@ pub(super) async fn run_history(
         }
         HistoryCommand::Diff { from, to, topic } => {
             let request = MetadataDiffRequest { topic, from_ms: from.resolve(world), to_ms: to.resolve(world) };
+            let since = request.from_ms.or(Some(i64::MAX));
             let replies = admin.call(client.diff(request)).await?;
-            print_replies(replies, Some(i64::MAX), format_difference, admin, output, console).await
+            console.eprintln("note: this shows net changes; `dohle metadata log` lists each change and who made it");
+            print_replies(replies, since, format_difference, admin, output, console).await
         }
         HistoryCommand::At { time, path } => {
             let topic = path.as_deref().and_then(tree::topic_in);
@@ -197,6 +200,9 @@ pub(super) async fn run_history(
             }
             state.range.iter().for_each(|range| print_range(range, Some(i64::MAX), console));
             console.print_report(&tree::render_past(&state, path.as_deref(), output).await?);
+            if path.is_none() && output == Output::Table {
+                console.eprintln("hint: add the path /brokers/topics/TOPIC/partitions/N/state to see a leader and ISR");
+            }
             Ok(())
         }
     }

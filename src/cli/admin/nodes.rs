@@ -78,8 +78,8 @@ Examples:
         pace: MoveLimit,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
     /// Unregister a node that is permanently down
@@ -102,7 +102,7 @@ pub(in crate::cli) struct RemoveArgs {
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation, and remove the node even if replicas are still assigned to it
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
 }
 

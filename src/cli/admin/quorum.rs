@@ -49,8 +49,8 @@ Examples:
         node: i32,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
     /// Replace one voter with another in a single step
@@ -62,8 +62,8 @@ Examples:
         new: i32,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
     /// Make a stopped controller the only voter after a permanent loss of quorum

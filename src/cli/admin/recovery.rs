@@ -66,7 +66,7 @@ pub(in crate::cli) struct RestoreArgs {
     #[arg(long)]
     dry_run: bool,
     /// Overwrite any metadata that is still in the data directory
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
 }
 
@@ -82,7 +82,7 @@ pub(in crate::cli) struct RecoverArgs {
     #[arg(long)]
     dry_run: bool,
     /// Perform the recovery instead of previewing what may be lost
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
 }
 

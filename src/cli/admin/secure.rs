@@ -46,8 +46,8 @@ pub(in crate::cli) struct SecureArgs {
     force: bool,
     #[command(flatten)]
     dry_run: DryRun,
-    /// Do not ask for confirmation
-    #[arg(long)]
+    /// Skip the confirmation, which is asked for only on a terminal
+    #[arg(short, long)]
     yes: bool,
     /// Maximum time to wait for the nodes, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]

@@ -46,7 +46,7 @@ Examples:
         #[command(flatten)]
         dry_run: DryRun,
         /// Do not ask for confirmation; a script must pass this flag
-        #[arg(long)]
+        #[arg(short, long)]
         yes: bool,
     },
 }

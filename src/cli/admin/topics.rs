@@ -67,8 +67,8 @@ Examples:
     Purge {
         #[command(flatten)]
         args: DeletedTopicArgs,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
     /// Delete a topic and its records; `dohle topic restore` can undo this during the grace period
@@ -82,8 +82,8 @@ Examples:
         purge: bool,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
 }
@@ -142,9 +142,10 @@ pub(super) async fn run(
             console.confirm(&question, yes || validate_only)?;
             let mut deleted = admin.call(client.delete(DeleteTopicRequest { name: topic, validate_only })).await?;
             if purge && !validate_only {
-                deleted_topics::purge_deleted(&mut deleted, admin).await?;
+                deleted_topics::purge_deleted(&deleted, admin).await?;
             }
-            let undo = deleted_topics::format_undo(&deleted);
+            deleted.restorable_until_ms = deleted.restorable_until_ms.filter(|_| !purge);
+            let undo = deleted_topics::format_undo(&deleted, validate_only);
             let verb = if validate_only { "would delete" } else { "deleted" };
             let format =
                 |deleted: &DeletedTopic| format!("{verb} topic {} (id {})\n{undo}", deleted.name, deleted.topic_id);

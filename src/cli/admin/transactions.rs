@@ -53,7 +53,7 @@ Examples:
         /// Run the checks without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask for confirmation
+        /// Skip the confirmation, which is asked for only on a terminal
         #[arg(long, short)]
         yes: bool,
     },

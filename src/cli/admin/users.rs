@@ -35,8 +35,8 @@ pub(in crate::cli) enum UserCommand {
     SetPassword {
         #[command(flatten)]
         args: PasswordArgs,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
     /// Delete a user's credentials; the user's ACLs and quotas remain
@@ -47,8 +47,8 @@ pub(in crate::cli) enum UserCommand {
         name: String,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Do not ask for confirmation
-        #[arg(long)]
+        /// Skip the confirmation, which is asked for only on a terminal
+        #[arg(short, long)]
         yes: bool,
     },
     /// List users

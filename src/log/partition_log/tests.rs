@@ -7,8 +7,8 @@ use super::*;
 use crate::base::disk::{File, OpenMode};
 use crate::base::ids::{ProducerEpoch, ProducerId, Uuid};
 use crate::base::rng::Rng;
+use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::segment::Segment;
-use crate::log::tests::memory_disk::MemoryDisk;
 use crate::log::{
     LastShutdown, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadOutcome, ReadRequest, RecoveredLog,
     RecoveryParams, TimestampSearch, TruncatedTail,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::*;
 use crate::base::ids::{LeaderEpoch, TopicId, Uuid};
+use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::LogOptions;
-use crate::log::tests::memory_disk::MemoryDisk;
 use crate::record::{Batch, BatchBuilder};
 
 const DAY: i64 = 24 * 3_600_000;

@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::memory_disk::MemoryDisk;
 use super::txn_tracker::TxnTracker;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
 use crate::base::rng::Rng;
+use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
     CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, LastShutdown, Log, LogError, LogOptions, ReadRequest,
     RecoveredLog, RecoveryParams,

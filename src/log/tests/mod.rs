@@ -2,7 +2,6 @@
 
 pub(crate) mod corruption;
 pub(crate) mod crashes;
-pub(crate) mod memory_disk;
 pub(crate) mod model;
 pub(crate) mod replication;
 pub(crate) mod txn_tracker;

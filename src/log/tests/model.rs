@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::memory_disk::MemoryDisk;
 use super::txn_tracker::TxnTracker;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
 use crate::base::rng::Rng;
+use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
     LastShutdown, Log, LogEpochEnd, LogError, LogOptions, LogRead, LogSlice, ProducerEntry, ProducerVisitor,
     ReadLocation, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams, TimestampSearch, TruncatedTail,

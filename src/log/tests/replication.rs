@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::memory_disk::MemoryDisk;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, TopicId, Uuid};
 use crate::base::rng::Rng;
+use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
     CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, Log, LogOptions, LogRead, ReadOutcome, ReadRequest,
 };

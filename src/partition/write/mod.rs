@@ -3,4 +3,5 @@
 pub(crate) mod appends;
 pub(crate) mod coordinator_log;
 pub(crate) mod produce;
+mod restored;
 pub(crate) mod transactions;

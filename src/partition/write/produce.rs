@@ -205,8 +205,9 @@ impl PartitionInner {
         moment: Moment,
         after: &mut PostUnlock,
     ) -> Result<(Offset, Offset), PartitionError> {
-        // Leave any remaining disk space for checkpoints, without which no segment can be deleted.
-        if self.is_disk_full {
+        // Leave any remaining disk space for checkpoints, without which no segment can be deleted. The aborts after a
+        // topic restore must come first, and are pending only if they could not be written.
+        if self.is_disk_full || self.must_abort_restored {
             return Err(PartitionError::NoSpace);
         }
         let marks = self.watermarks();

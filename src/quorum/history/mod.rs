@@ -10,6 +10,8 @@
 mod decoder;
 mod frame;
 mod segments;
+#[cfg(test)]
+mod tests;
 
 use std::convert::Infallible;
 use std::io;
@@ -82,15 +84,18 @@ impl HistoryStore {
             return Err(Status::failed_precondition("dohle.metadata.history.retention.bytes is 0"));
         }
         self.wait_for(|listing| listing.last_index >= min_index).await;
-        Ok(self.listing.borrow().clone())
+        let listing = self.listing.borrow().clone();
+        if let Some(newest) = listing.segments.last() {
+            // If the disk is frozen or the files were deleted, the caller must choose another controller.
+            self.read_file(newest.id, newest.bytes.saturating_sub(1), 1).await?;
+        }
+        Ok(listing)
     }
 
     /// Reads a part of a segment. At the end of the newest segment, waits briefly for more.
     pub async fn read(&self, id: u64, position: u64) -> Result<proto::ReadHistoryReply, Status> {
         // Followers spend most of their time in this wait, so it does not count against the limit on reads.
         self.wait_for(|listing| listing.segments.last().is_none_or(|it| it.id != id || it.bytes > position)).await;
-        let busy = |_| Status::resource_exhausted("too many reads of the history are in progress");
-        let permit = Arc::clone(&self.reads).try_acquire_owned().map_err(busy)?;
         let (segment, next) = {
             let listing = self.listing.borrow();
             let mut rest = listing.segments.iter().skip_while(|it| it.id != id).cloned();
@@ -101,11 +106,17 @@ impl HistoryStore {
         if length == 0 {
             return Ok(proto::ReadHistoryReply { next_segment: next, ..Default::default() });
         }
+        Ok(proto::ReadHistoryReply { data: self.read_file(id, position, length).await?.into(), next_segment: None })
+    }
+
+    async fn read_file(&self, id: u64, position: u64, length: u64) -> Result<Vec<u8>, Status> {
+        let busy = |_| Status::resource_exhausted("too many reads of the history are in progress");
+        let permit = Arc::clone(&self.reads).try_acquire_owned().map_err(busy)?;
         let settings = self.settings.clone();
         // The job holds the permit, so that cancelled calls cannot fill the queue of a frozen disk.
         match self.worker.call(move || (settings.read(id, position, length), permit)).await.0 {
             Ok(data) if data.is_empty() => Err(Status::data_loss("the segment file is too short")),
-            Ok(data) => Ok(proto::ReadHistoryReply { data: data.into(), next_segment: None }),
+            Ok(data) => Ok(data),
             Err(error) => Err(Status::data_loss(error.to_string())),
         }
     }
@@ -157,8 +168,12 @@ impl Recorder {
                 segments = update(&self.store, segments, move |it| it.skip_to(&image, now)).await?;
                 next = segments.next_index();
             } else if next <= applied {
-                let entries =
-                    self.log.limited_get_log_entries(next, (applied + 1).min(next + MAX_FEED_ENTRIES)).await?;
+                // While Raft installs a snapshot, the log ends before the image and may hold uncommitted entries.
+                let entries = if self.log.contains(next, applied) {
+                    self.log.limited_get_log_entries(next, (applied + 1).min(next + MAX_FEED_ENTRIES)).await?
+                } else {
+                    Vec::new()
+                };
                 if entries.first().is_some_and(|first| first.index() == next) {
                     next += entries.len() as u64;
                     let batches = entries.iter().filter_map(|entry| match &entry.payload {

@@ -13,9 +13,10 @@ use tracing::{info, warn};
 use super::frame::{self, Content};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File, OpenMode};
+use crate::base::ids::ClusterIdentity;
 use crate::base::limits::{
-    HISTORY_CLOCK_TOLERANCE_MS, HISTORY_EXPIRY_SPEEDUP, HISTORY_MIN_FREE_BYTES, HISTORY_READ_BYTES,
-    HISTORY_SEGMENT_BYTES, HISTORY_SEGMENTS_PER_RETENTION,
+    HISTORY_CLOCK_TOLERANCE_MS, HISTORY_EXPIRY_SPEEDUP, HISTORY_MIN_FREE_BYTES, HISTORY_MIN_KEPT_BYTES,
+    HISTORY_READ_BYTES, HISTORY_SEGMENT_BYTES, HISTORY_SEGMENTS_PER_RETENTION,
 };
 use crate::metadata::Image;
 use crate::rpc::controller as proto;
@@ -49,7 +50,9 @@ impl Settings {
 
     fn list(&self) -> io::Result<Vec<u64>> {
         let entries = self.disk.list(&self.dir)?;
-        Ok(entries.iter().filter_map(|it| it.name.to_str()?.strip_suffix(".history")?.parse().ok()).collect())
+        let parse =
+            |name: &str| name.strip_suffix(".history")?.parse().ok().filter(|id| self.path(*id).ends_with(name));
+        Ok(entries.iter().filter_map(|it| parse(it.name.to_str()?)).collect())
     }
 }
 
@@ -98,6 +101,7 @@ impl Segments {
     pub fn open(settings: Settings) -> io::Result<Self> {
         settings.disk.create_dir(&settings.dir)?;
         settings.disk.make_dir_private(&settings.dir)?;
+        settings.dir.parent().map_or(Ok(()), |data_dir| settings.disk.sync_dir(data_dir))?;
         drop(settings.disk.remove_file(&settings.dir.join("new.tmp"))); // it exists only after a failure
         let mut this = Self { settings, segments: Vec::new(), tail: None, expiry_ms: i64::MIN };
         for id in this.settings.list()? {
@@ -179,8 +183,11 @@ impl Segments {
         self.own_tail().map_or(1, |tail| tail.last_index + u64::from(tail.unverified_ms.is_none()))
     }
 
+    /// Returns the segments, except those of another cluster that has used the same data directory.
     pub fn listing(&self) -> proto::HistoryListing {
-        proto::HistoryListing { segments: self.segments.clone(), last_index: self.last_index() }
+        let id = |cluster: &[u8]| ClusterIdentity::decode(cluster).map(|it| it.id);
+        let segments = self.segments.iter().filter(|it| id(&it.cluster_id) == id(&self.settings.cluster));
+        proto::HistoryListing { segments: segments.cloned().collect(), last_index: self.last_index() }
     }
 
     /// Appends committed entries. `image` is the controller's current image, which includes all of them.
@@ -283,12 +290,17 @@ impl Segments {
         loop {
             let space = self.settings.disk.space(&self.settings.dir)?;
             let is_low = space.free.saturating_sub(bytes) < HISTORY_MIN_FREE_BYTES.min(space.total / 10);
-            let is_large = self.segments.iter().map(|it| it.bytes).sum::<u64>() + bytes > self.settings.retention_bytes;
-            match (self.segments.len() > 1, is_low, is_large) {
-                (true, true, _) => self.delete_oldest("low disk space")?,
-                (true, false, true) => self.delete_oldest("size")?,
-                (false, true, _) => return Err(io::Error::other("the disk has too little free space")),
-                (_, false, _) => return Ok(()),
+            let (used, limit) = (self.segments.iter().map(|it| it.bytes).sum::<u64>(), self.settings.retention_bytes);
+            let (has_old, min_kept) =
+                (self.segments.len() > 1, HISTORY_MIN_KEPT_BYTES.min(limit / HISTORY_SEGMENTS_PER_RETENTION));
+            if has_old && used + bytes > limit {
+                self.delete_oldest("size")?;
+            } else if !is_low {
+                return Ok(());
+            } else if has_old && used - self.segments[0].bytes >= min_kept {
+                self.delete_oldest("low disk space")?;
+            } else {
+                return Err(io::Error::other("the disk has too little free space"));
             }
         }
     }

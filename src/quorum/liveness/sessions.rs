@@ -246,8 +246,8 @@ impl SessionMonitor {
         origin.reason = match reason {
             FenceReason::Goodbye => "controlled shutdown".to_owned(),
             FenceReason::ConnectionRefused => "connection refused".to_owned(),
-            FenceReason::StreamBroken => "connections to the controller and to another node broke".to_owned(),
-            FenceReason::SilenceCorroborated => "probes by the controller and two other nodes failed".to_owned(),
+            FenceReason::StreamBroken => "disconnected, and reported unreachable by another node".to_owned(),
+            FenceReason::SilenceCorroborated => "no heartbeat, and no response to probes".to_owned(),
             FenceReason::SessionTimeout => format!("session timed out after {:.1} s", silent.as_secs_f64()),
         };
         let pending = PendingCommand { command, origin, responder: Some(responder) };

@@ -100,6 +100,12 @@ impl RaftLog {
         MetadataIndex(self.lock().last.map_or(0, |last| last.index() + 1))
     }
 
+    /// Returns whether the log has all entries from `first` to `last`.
+    pub(crate) fn contains(&self, first: u64, last: u64) -> bool {
+        let inner = self.lock();
+        inner.purged.is_none_or(|it| it.index() < first) && inner.last.is_some_and(|it| it.index() >= last)
+    }
+
     /// Returns the current vote and the id of the last entry. These values might not be durable yet.
     pub(crate) fn vote_and_last_id(&self) -> (Option<VoteOf<Types>>, Option<LogIdOf<Types>>) {
         let inner = self.lock();

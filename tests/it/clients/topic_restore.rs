@@ -2,12 +2,16 @@
 
 use std::path::PathBuf;
 
+use rdkafka::producer::Producer;
 use serde_json::json;
 
-use super::transactions::{payload_counts, produce_numbers};
+use super::transactions::{TxnProducer, payload_counts, produce_numbers, send, txn_producer};
 use super::{create_topic, delete_topic};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
+use crate::kafka_api::WireClient;
+use crate::mounts;
+use crate::process::{TIMEOUT, poll_until};
 
 fn count(cluster: &Cluster) -> usize {
     payload_counts(&cluster.client(), "orders", "read_committed").into_values().sum()
@@ -27,7 +31,10 @@ fn restore_brings_back_records_and_settings_unless_the_name_is_in_use() {
     let mut cluster = Cluster::start(1, &[]);
     create_topic(&cluster.client(), "orders", (1, 1), &[("retention.ms", "123456789")]);
     produce_numbers(&cluster.client(), "orders", 0..100);
+    assert!(dohle(&cluster, 1, "topic restore orders").1.contains("exists and is not deleted"));
+    assert!(dohle(&cluster, 1, "topic delete orders --dry-run").1.contains("could be restored until"));
     delete(&mut cluster, 1);
+    assert!(dohle(&cluster, 1, "topic describe orders").1.contains("run `dohle topic restore orders`"));
     create_topic(&cluster.client(), "orders", (1, 1), &[]);
     let (code, text) = dohle(&cluster, 1, "topic restore orders");
     assert!(code == Some(1) && text.contains("is in use"), "{text}");
@@ -80,4 +87,77 @@ fn records_survive_a_crash_of_all_nodes_and_the_loss_of_two_replicas() {
     json(&cluster, 1, "topic restore orders");
     produce_numbers(&cluster.client(), "orders", 100..150);
     assert_eq!(count(&cluster), 150);
+}
+
+#[test]
+fn transaction_that_was_open_at_the_deletion_is_aborted_and_a_later_one_is_not() {
+    let mut cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), "orders", (1, 1), &[]);
+    let begin = |producer: &TxnProducer, payload| {
+        producer.begin_transaction().unwrap();
+        send(producer, "orders", payload).unwrap();
+        producer.flush(TIMEOUT).unwrap();
+    };
+    let [active, idle] = ["active", "idle"].map(|id| txn_producer(&cluster.client(), id).unwrap());
+    begin(&active, "aborted");
+    begin(&idle, "aborted, and its producer never returns");
+    delete(&mut cluster, 1);
+    for (id, producer) in [("active", &active), ("idle", &idle)] {
+        producer.abort_transaction(TIMEOUT).unwrap();
+        let state = || json(&cluster, 1, &format!("transaction describe {id}")).to_string();
+        poll_until("the marker is dropped", state, |state| state.contains("CompleteAbort"));
+    }
+    json(&cluster, 1, "topic restore orders");
+
+    // A new instance has the same producer id. The restart makes a new leader check the open transactions again.
+    let active = txn_producer(&cluster.client(), "active").unwrap();
+    begin(&active, "committed");
+    cluster.kill(1);
+    cluster.restart(1);
+    active.commit_transaction(TIMEOUT).unwrap();
+    let read = || Vec::from_iter(payload_counts(&cluster.client(), "orders", "read_committed").into_keys());
+    poll_until("the commit is visible", read, |payloads| !payloads.is_empty());
+    assert_eq!(read(), ["committed"]);
+}
+
+#[test]
+fn trimmed_records_stay_deleted_and_a_stopped_node_keeps_its_replica_when_the_name_is_reused() {
+    let mut cluster = Cluster::start(3, &[]);
+    create_topic(&cluster.client(), "orders", (1, 3), &[]);
+    produce_numbers(&cluster.client(), "orders", 0..100);
+    json(&cluster, 1, "topic trim orders --before-offset 40 --yes");
+    let id = json(&cluster, 1, "topic describe orders")["summary"]["topic_id"].as_str().unwrap().to_owned();
+    cluster.stop(3);
+    delete(&mut cluster, 2);
+    create_topic(&cluster.client(), "orders", (1, 2), &[]);
+    produce_numbers(&cluster.client(), "orders", 0..5);
+    cluster.restart(3);
+    let kept = cluster.partition_dir(3, &format!("stray/{id}/orders-0"));
+    cluster.wait_until("the stopped node sets its replica aside", || kept.exists());
+    delete(&mut cluster, 0);
+    cluster.kill_all();
+    (1..=3).for_each(|id| cluster.launch(id));
+    (1..=3).for_each(|id| cluster.wait_ready(id));
+    for _ in 0..2 {
+        json(&cluster, 1, &format!("topic restore orders --id {id}"));
+        assert_eq!(count(&cluster), 60);
+        delete(&mut cluster, 3);
+    }
+}
+
+#[test]
+fn deleting_a_topic_frees_a_full_disk() {
+    if !mounts::enter_namespace("clients::topic_restore::deleting_a_topic_frees_a_full_disk") {
+        return;
+    }
+    let mut cluster = Cluster::start_with(1, &[], |_, dir| mounts::mount(dir, 200));
+    create_topic(&cluster.client(), "orders", (1, 1), &[]);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let (orders, value) = (wire.topic_id("orders"), vec![1; 900_000]);
+    (0..60).for_each(|_| wire.produce(orders, 0, &value));
+    mounts::fill(&cluster.data_directory(1).join("ballast"));
+    let id = json(&cluster, 1, "topic delete orders")["topic_id"].as_str().unwrap().to_owned();
+    let dirs = ["orders-0".to_owned(), format!("stray/{id}/orders-0")].map(|name| cluster.partition_dir(1, &name));
+    cluster.wait_for_event(1, "topic.purged_for_space");
+    cluster.wait_until("the files are deleted", || dirs.iter().all(|dir| !dir.exists()));
 }

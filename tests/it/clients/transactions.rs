@@ -36,9 +36,9 @@ const MAX_TXN_RECORDS: usize = 50;
 /// shutdown.
 const COPIES_PER_KILL: usize = 2_000;
 
-type TxnProducer = ThreadedProducer<DefaultProducerContext>;
+pub(super) type TxnProducer = ThreadedProducer<DefaultProducerContext>;
 
-fn txn_producer(client: &ClientConfig, id: &str) -> KafkaResult<TxnProducer> {
+pub(super) fn txn_producer(client: &ClientConfig, id: &str) -> KafkaResult<TxnProducer> {
     let mut config = client.clone();
     config.set("transactional.id", id).set("transaction.timeout.ms", "300000");
     let producer: TxnProducer = config.create()?;
@@ -46,7 +46,7 @@ fn txn_producer(client: &ClientConfig, id: &str) -> KafkaResult<TxnProducer> {
     Ok(producer)
 }
 
-fn send(producer: &TxnProducer, topic: &str, payload: &str) -> KafkaResult<()> {
+pub(super) fn send(producer: &TxnProducer, topic: &str, payload: &str) -> KafkaResult<()> {
     producer.send(BaseRecord::<(), _>::to(topic).payload(payload)).map_err(|(error, _)| error)
 }
 

@@ -63,6 +63,10 @@ impl TestNode {
         Self { server, kafka, admin, dir }
     }
 
+    pub fn read_bytes(&self, file: &str) -> Vec<u8> {
+        std::fs::read(self.dir.path().join(file)).unwrap()
+    }
+
     pub fn read(&self, file: &str) -> String {
         std::fs::read_to_string(self.dir.path().join(file)).unwrap()
     }

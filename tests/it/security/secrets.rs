@@ -191,5 +191,7 @@ fn no_secret_appears_in_the_log_the_events_the_metrics_or_the_configuration() {
     secrets.assert_absent("the metrics", &metrics, "failed_authentication_total");
     node.server.stop("-TERM");
 
+    let segment = Bytes::from(node.read_bytes("data/history/00000000000000000001.history"));
+    secrets.assert_absent("the history's file", &format!("{segment:?}"), "carol");
     secrets.assert_absent("the log", &node.server.log().join("\n"), "sasl.logged_in");
 }

@@ -20,6 +20,7 @@ mod faults;
 mod groups;
 mod history;
 mod members;
+mod metadata_history;
 mod monitor;
 mod node;
 mod plan;
@@ -361,7 +362,11 @@ impl Driver {
             }
             Phase::Draining if self.restore_replicas(elapsed) || self.restore_voters(elapsed) => {}
             Phase::Draining => match self.convergence_blocker() {
-                None => self.start_final_read(sim),
+                None => match metadata_history::check(&self.cluster.hosts) {
+                    Ok(None) => self.start_final_read(sim),
+                    Ok(Some(_)) if elapsed <= CONVERGENCE_TIMEOUT => {}
+                    Ok(Some(reason)) | Err(reason) => self.abort(sim, &reason),
+                },
                 Some(reason) if elapsed > CONVERGENCE_TIMEOUT => {
                     self.abort(sim, &format!("the cluster did not converge: {reason}"))
                 }

@@ -220,6 +220,7 @@ fn config(name: &str, plan: &Plan, security_flags: Vec<RawSetting>) -> NodeConfi
     // Make committed offsets as durable as the workload's records, and compact their log during the run. Use short
     // session timeouts, so that silent members expire within a run.
     let durability = format!("dohle.durability={}", plan.durability());
+    let grace = format!("dohle.topic.delete.grace.ms={}", plan.delete_grace_ms());
     let snapshots = format!("dohle.quorum.snapshot.entries={}", plan.snapshot_entries);
     for setting in [
         &durability,
@@ -228,8 +229,7 @@ fn config(name: &str, plan: &Plan, security_flags: Vec<RawSetting>) -> NodeConfi
         "offsets.topic.num.partitions=1",
         "transaction.state.log.num.partitions=2",
         "log.roll.ms=3000",
-        // The final check expects that no files of deleted topics are left.
-        "dohle.topic.delete.grace.ms=0",
+        &grace,
         "group.initial.rebalance.delay.ms=200",
         "group.min.session.timeout.ms=1000",
         "group.consumer.min.session.timeout.ms=1000",

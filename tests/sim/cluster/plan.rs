@@ -66,6 +66,11 @@ impl Plan {
         if self.is_fsync { "fsync" } else { "replicated" }
     }
 
+    /// Returns how long deleted topics are kept. A third of the plans keep them, briefly enough to purge some in a run.
+    pub fn delete_grace_ms(&self) -> u64 {
+        if self.max_padding == 500 { 3_000 } else { 0 }
+    }
+
     pub fn unclean_configs() -> BTreeMap<&'static str, String> {
         BTreeMap::from([
             ("min.insync.replicas", "1".to_owned()),

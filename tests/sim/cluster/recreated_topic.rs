@@ -4,7 +4,7 @@
 //! - The compacted part of a log holds each key at most once.
 //! - While no writes are in flight, every replica that is eligible to lead has the latest value of every key.
 //!
-//! At the end of the run, no disk may hold files of a deleted topic.
+//! At the end of the run, no disk may hold files of a deleted topic, unless it can still be restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -203,14 +203,20 @@ fn read_records(host: &NodeHost, dir: &Path) -> Vec<DiskRecord> {
     records
 }
 
-/// Returns a violation for each partition directory that belongs to a deleted topic.
+/// Returns a violation for each partition directory that belongs to a deleted topic. A topic that has not been purged
+/// is exempt, because a clock jump can extend its grace period beyond the end of the run.
 pub fn find_strays(hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
     let mut violations = BTreeSet::new();
     for host in hosts {
         host.machine.disk.visit_files(Path::new(LOG_ROOT), |path, _| {
             let dir = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
             let topic = dir.rsplit_once('-').map_or("", |(topic, _)| topic);
-            if !topic.is_empty() && monitor.newest().topics().named(topic).is_none() {
+            let is_set_aside = path.iter().any(|part| part == "stray");
+            let is_kept = monitor.newest().restorable().iter().any(|it| match is_set_aside {
+                true => path.iter().any(|part| part == it.topic.id.to_string().as_str()),
+                false => *it.topic.name == *topic,
+            });
+            if !topic.is_empty() && monitor.newest().topics().named(topic).is_none() && !is_kept {
                 violations.insert(format!("{} still has directory {dir} of a deleted topic", host.name));
             }
         });

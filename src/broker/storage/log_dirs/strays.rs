@@ -119,7 +119,7 @@ impl LogDirs {
     pub(crate) fn restore_stray(
         &self,
         (topic, name, index): (TopicId, &str, PartitionIndex),
-        &PartitionState { leader_epoch, restored_epoch, .. }: &PartitionState,
+        &PartitionState { leader_epoch, restored_epoch, unclean_epoch, .. }: &PartitionState,
     ) -> Result<(), PartitionError> {
         // Skip the lookup for a new topic. A partition adopted from strays with records starts above leader epoch 0.
         if leader_epoch == LeaderEpoch(0) || !self.may_have_strays.load(Ordering::Relaxed) {
@@ -135,7 +135,8 @@ impl LogDirs {
             && self.dir_for_existing(topic, name, index)?.is_none()
         {
             // A log from before a topic deletion was set aside with its checkpoint entry, so no offset is guessed.
-            let offsets = match restored_epoch > Some(end.epoch) {
+            // That is not known if the partition awaited a recovery when it was restored.
+            let offsets = match restored_epoch > Some(end.epoch) && restored_epoch != unclean_epoch {
                 true => dir.files.saved_offsets(&stray.path)?,
                 false => dir.files.stray_offsets(&stray.path)?,
             };

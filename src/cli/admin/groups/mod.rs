@@ -61,7 +61,7 @@ Examples:
         /// Run the checks without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask for confirmation
+        /// Skip the confirmation, which is asked for only on a terminal
         #[arg(long, short)]
         yes: bool,
     },
@@ -82,6 +82,11 @@ pub(super) async fn run(
         }
         GroupCommand::Describe { group } => {
             let group = admin.call(client.describe(DescribeGroupRequest { group })).await?;
+            let is_rebalancing = |state: &str| !matches!(state, "Stable" | "Empty" | "Dead");
+            if let Some(summary) = group.summary.as_ref().filter(|summary| is_rebalancing(&summary.state)) {
+                let name = printable(&summary.group);
+                console.eprintln(&format!("note: the group is rebalancing; `dohle explain group {name}` shows why"));
+            }
             Ok(render(&group, output, lag::format_group))
         }
         GroupCommand::Reset(args) => {

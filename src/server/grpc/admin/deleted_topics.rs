@@ -94,10 +94,13 @@ impl AdminServices {
         let mut found = image.restorable().oldest_first();
         found.retain(|it| *it.topic.name == **name && id.is_none_or(|id| id == it.topic.id));
         if found.is_empty() {
-            return Err(Status::not_found(format!(
-                "no matching deleted topic {} is still kept\nhint: run `dohle topic list --deleted`",
-                name.escape_debug()
-            )));
+            let may_describe = caller.may(&image, Operation::Describe, ResourceType::Topic, name);
+            let problem = match image.topics().named(name).filter(|it| may_describe && id.is_none_or(|id| id == it.id))
+            {
+                Some(_) => format!("topic {name} exists and is not deleted"),
+                None => format!("no matching deleted topic {} is still kept", name.escape_debug()),
+            };
+            return Err(Status::not_found(format!("{problem}\nhint: run `dohle topic list --deleted`")));
         }
         Ok(found.into_iter().cloned().collect())
     }

@@ -10,9 +10,10 @@ use super::{AdminServices, convert};
 use crate::base::ids::TopicId;
 use crate::base::limits::COMMAND_TIMEOUT;
 use crate::broker::SubmitError;
+use crate::config::key;
 use crate::controller::{
     Command, CreatePartitions, CreateTopics, DeleteTopics, NewPartitions, NewTopic, Rejection, RejectionCode, Reply,
-    TopicNameOrId,
+    TopicNameOrId, grace_period_end,
 };
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
@@ -103,6 +104,13 @@ impl Topics for AdminServices {
         let (mut deleted, image) = (to_deleted_topic(reply)?, self.image()?);
         let kept = deleted.topic_id.parse::<TopicId>().ok().and_then(|id| image.restorable().get(id));
         deleted.restorable_until_ms = kept.map(|it| it.deletion.expires_at.0);
+        if let Some(topic) = image.topics().named(&deleted.name).filter(|_| validate_only) {
+            // This is an estimate, because the controller uses its own clock and default.
+            let broker = self.broker()?;
+            let default_ms = broker.settings().number(key!("dohle.topic.delete.grace.ms"));
+            let end = grace_period_end(&image, default_ms, topic.partition_count(), broker.world().clock.now());
+            deleted.restorable_until_ms = end.map(|end| end.0);
+        }
         Ok(Response::new(deleted))
     }
 }
@@ -139,7 +147,12 @@ pub(super) fn visible_topics<'a>(image: &'a Image, caller: &'a Caller) -> impl I
 /// Returns the topic with this name. A caller who may not describe it does not learn whether it exists.
 pub(super) fn find_topic<'a>(image: &'a Image, caller: &Caller, name: &str) -> Result<&'a MetadataTopic, Status> {
     caller.require(image, Operation::Describe, ResourceType::Topic, name)?;
-    image.topics().named(name).ok_or_else(|| Status::not_found(format!("topic {name} does not exist")))
+    image.topics().named(name).ok_or_else(|| match image.restorable().iter().any(|it| *it.topic.name == *name) {
+        true => Status::not_found(format!(
+            "topic {name} does not exist\nhint: it was deleted; to bring it back, run `dohle topic restore {name}`"
+        )),
+        false => Status::not_found(format!("topic {name} does not exist")),
+    })
 }
 
 /// Returns the caller's identity, which the controller records with the change.

@@ -1,10 +1,10 @@
 //! Explains the state of the cluster, a node, a topic, a partition or a setting.
 //!
-//! This file gathers the `Facts`: the current image, the quorum's status, the leader's view of its followers, and the
+//! This file gathers the `Inputs`: the current image, the quorum's status, the leader's view of its followers, and the
 //! relevant changes in the metadata history. The sources are queried at the same time, each with a time limit. Pure
-//! functions in `resources.rs` and `partition.rs` then turn the facts into findings.
+//! functions in `resources.rs` and `partition.rs` then turn the inputs into findings.
 
-mod facts;
+mod inputs;
 mod partition;
 mod resources;
 mod timeline;
@@ -35,7 +35,7 @@ use crate::rpc::peer::leader_logs_client::LeaderLogsClient;
 use crate::rpc::peer::{FollowersReply, FollowersRequest};
 use crate::rpc::words;
 use crate::server::admin_auth::Caller;
-use facts::{Facts, INFO};
+use inputs::{INFO, Inputs};
 use timeline::{Timeline, Watch};
 
 /// The resource to explain. The caller's permission for it has been checked.
@@ -59,9 +59,9 @@ impl Subject {
     }
 
     /// Lists the values whose history the explanation needs.
-    fn watches(&self, facts: &Facts) -> Vec<Watch> {
-        let (nodes, topics) = (facts.image.nodes(), facts.image.topics());
-        let down = nodes.iter().filter(|node| facts.sees_cluster && !node.is_active()).take(MAX_EXPLAINED_CAUSES);
+    fn watches(&self, inputs: &Inputs) -> Vec<Watch> {
+        let (nodes, topics) = (inputs.image.nodes(), inputs.image.topics());
+        let down = nodes.iter().filter(|node| inputs.sees_cluster && !node.is_active()).take(MAX_EXPLAINED_CAUSES);
         let down = down.map(|node| Watch::NodeState(node.id));
         let draining = nodes.iter().filter(|node| node.draining).map(|node| Watch::Draining(node.id));
         match self {
@@ -72,7 +72,8 @@ impl Subject {
                 own.chain([Watch::NodeState(*id), Watch::Registration(*id)]).collect()
             }
             Self::Topic(name) => {
-                let settings = topics.named(name).filter(|_| facts.sees_settings).map(|it| Watch::TopicSettings(it.id));
+                let settings =
+                    topics.named(name).filter(|_| inputs.sees_settings).map(|it| Watch::TopicSettings(it.id));
                 down.chain(settings).chain([Watch::Topic(name.clone())]).collect()
             }
             Self::Partition(name, index) => {
@@ -85,28 +86,32 @@ impl Subject {
         }
     }
 
-    fn explain(&self, facts: &Facts) -> Result<Vec<Finding>, Status> {
-        let limit = facts.timeline.limit.as_ref();
+    fn explain(&self, inputs: &Inputs) -> Result<Vec<Finding>, Status> {
+        let limit = inputs.timeline.limit.as_ref();
         let mut findings = match self {
-            Self::Cluster => resources::explain_cluster(facts),
-            Self::Node(id) => resources::explain_node(facts, *id),
-            Self::Topic(name) => resources::explain_topic(facts, name),
+            Self::Cluster => resources::explain_cluster(inputs),
+            Self::Node(id) => resources::explain_node(inputs, *id),
+            Self::Topic(name) => resources::explain_topic(inputs, name),
             Self::Partition(name, index) => {
-                let found = facts.image.topics().named(name).and_then(|it| Some((it, *index, it.partition(*index)?)));
-                found.map(|located| partition::explain(facts, located)).unwrap_or_default()
+                let found = inputs.image.topics().named(name).and_then(|it| Some((it, *index, it.partition(*index)?)));
+                found.map(|located| partition::explain(inputs, located)).unwrap_or_default()
             }
             Self::Setting(scope, key) => {
-                return Ok(vec![resources::explain_setting(facts, &Watch::Setting(scope.clone(), key.clone()))]);
+                return Ok(vec![resources::explain_setting(inputs, &Watch::Setting(scope.clone(), key.clone()))]);
             }
         };
         if findings.is_empty() && !matches!(self, Self::Cluster) {
             let history = limit.filter(|_| matches!(self, Self::Topic(_)));
             let history = history.map(|limit| format!("; no deletion was found, but {limit}")).unwrap_or_default();
-            return Err(Status::not_found(format!("{} does not exist{history}", facts.subject.escape_debug())));
+            let hint = match self {
+                Self::Partition(name, _) => format!("\nhint: run `dohle topic describe {name}`"),
+                _ => String::new(),
+            };
+            return Err(Status::not_found(format!("{} does not exist{history}{hint}", inputs.subject.escape_debug())));
         }
-        findings.splice(0..0, resources::explain_lost_quorum(facts));
+        findings.splice(0..0, resources::explain_lost_quorum(inputs));
         let note = limit.map(|limit| format!("Some times and causes are unknown, because {limit}."));
-        findings.extend(note.map(|sentence| facts.finding(INFO, "history_incomplete", sentence)));
+        findings.extend(note.map(|sentence| inputs.finding(INFO, "history_incomplete", sentence)));
         Ok(findings)
     }
 }
@@ -116,26 +121,26 @@ impl AdminServices {
         let (state, image) = (self.state()?, self.image()?);
         let permit = state.explanations.try_acquire(&caller.principal)?;
         let may_read = |name: &str| caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, name);
-        let mut facts = Facts {
+        let mut inputs = Inputs {
             now: state.clock.now(),
             subject: subject.name(),
             sees_cluster: caller.may_on_cluster(&image, Operation::Describe),
             sees_settings: matches!(&subject, Subject::Topic(name) if may_read(name)),
             image: Arc::clone(&image),
-            ..Facts::default()
+            ..Inputs::default()
         };
-        let search = Search { watches: subject.watches(&facts), image: Arc::clone(&image), caller: caller.clone() };
+        let search = Search { watches: subject.watches(&inputs), image: Arc::clone(&image), caller: caller.clone() };
         let (timeline, quorum, followers) = futures_util::future::join3(
-            Box::pin(self.search_history(search, facts.now)),
+            Box::pin(self.search_history(search, inputs.now)),
             Box::pin(self.quorum_status()),
             Box::pin(self.ask_leader(&caller, &image, &subject)),
         )
         .await;
-        (facts.timeline, facts.quorum, facts.followers) = (timeline, quorum?, followers);
+        (inputs.timeline, inputs.quorum, inputs.followers) = (timeline, quorum?, followers);
         // Visiting every partition of a large cluster must not delay Raft, which shares this thread.
         let explain = move || {
             let _permit = permit; // A cancelled request counts until the worker has finished it.
-            subject.explain(&facts)
+            subject.explain(&inputs)
         };
         let findings = state.worker.call(explain).await?;
         Ok(Explanation { findings })

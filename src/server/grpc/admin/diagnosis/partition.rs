@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::facts::{CRITICAL, Facts, INFO, WARNING, count, list_nodes, verb_before};
+use super::inputs::{CRITICAL, INFO, Inputs, WARNING, count, list_nodes, verb_before};
 use super::timeline::Watch;
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::limits::MAX_EXPLAINED_CAUSES;
@@ -64,37 +64,37 @@ fn is_under_min_isr(image: &Image, (topic, _, partition): Located<'_>) -> bool {
     partition.state.isr.len() < partition.effective_min_isr(image.configs().min_insync_replicas(topic.id))
 }
 
-pub(super) fn explain(facts: &Facts, located: Located<'_>) -> Vec<Finding> {
+pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
     let (topic, index, partition) = located;
     let (name, watch) = (format!("{}-{index}", topic.name), Watch::Leader(topic.id, index));
-    let (since, event, state) = (facts.since_because(&watch), facts.events(&watch).first(), &partition.state);
+    let (since, event, state) = (inputs.since_because(&watch), inputs.events(&watch).first(), &partition.state);
     let mut findings = Vec::new();
     if let Some(leader) = state.leader {
-        let led = facts.finding(INFO, "leader", format!("{name} is led by node {leader}{since}."));
+        let led = inputs.finding(INFO, "leader", format!("{name} is led by node {leader}{since}."));
         findings.push(led.with_event(event).with_nodes(&[leader]));
         if event.is_some_and(|event| event.is_unclean) {
             let sentence = "That election was unclean, so the leader may lack records that were committed before it.";
-            findings.push(facts.finding(WARNING, "unclean_election", sentence.to_owned()));
+            findings.push(inputs.finding(WARNING, "unclean_election", sentence.to_owned()));
         }
-        if facts.followers.is_none() {
+        if inputs.followers.is_none() {
             let sentence = format!("Node {leader} did not report its followers, so their lag is unknown.");
-            findings.push(facts.finding(WARNING, "no_response", sentence).with_nodes(&[leader]));
+            findings.push(inputs.finding(WARNING, "no_response", sentence).with_nodes(&[leader]));
         }
-        if is_under_min_isr(&facts.image, located) {
+        if is_under_min_isr(&inputs.image, located) {
             let sentence = "Writes with acks=all are rejected, because the ISR is smaller than min.insync.replicas.";
-            findings.push(facts.finding(CRITICAL, "under_min_isr", sentence.to_owned()));
+            findings.push(inputs.finding(CRITICAL, "under_min_isr", sentence.to_owned()));
         } else if state.isr == partition.all() {
-            findings.push(facts.finding(INFO, "in_sync", "All replicas are in sync.".to_owned()));
+            findings.push(inputs.finding(INFO, "in_sync", "All replicas are in sync.".to_owned()));
         }
     } else {
         let sentence = format!("{name} {} without a leader{since}.", verb_before(&since));
-        findings.push(facts.finding(CRITICAL, "no_leader", sentence).with_event(event));
-        let (wait, nodes) = describe_wait(&facts.image, located);
+        findings.push(inputs.finding(CRITICAL, "no_leader", sentence).with_event(event));
+        let (wait, nodes) = describe_wait(&inputs.image, located);
         let command = "kafka-leader-election --bootstrap-server HOST:PORT --election-type unclean";
         let hint = format!("to accept a loss of records, run `{command} --topic {} --partition {index}`", topic.name);
-        let finding = facts.finding(CRITICAL, "election_blocked", format!("No leader can be elected yet: {wait}."));
+        let finding = inputs.finding(CRITICAL, "election_blocked", format!("No leader can be elected yet: {wait}."));
         findings.push(match nodes.first() {
-            Some(node) if facts.sees_cluster => {
+            Some(node) if inputs.sees_cluster => {
                 finding.with_nodes(&nodes).with_hint(format!("run `dohle explain node {node}`"))
             }
             None if partition.awaits_recovery() => finding.with_hint("see docs/recovery.md".to_owned()),
@@ -105,30 +105,33 @@ pub(super) fn explain(facts: &Facts, located: Located<'_>) -> Vec<Finding> {
     if partition.is_reassigning() {
         let target: Vec<NodeId> = partition.members(partition.all().without(state.removing)).collect();
         let sentence = format!("The partition is being reassigned to {}.", list_nodes(&target));
-        findings.push(facts.finding(INFO, "reassigning", sentence).with_nodes(&target));
+        findings.push(inputs.finding(INFO, "reassigning", sentence).with_nodes(&target));
     }
     findings
-        .extend(partition.members(partition.all().without(state.isr)).map(|id| explain_replica(facts, located, id)));
+        .extend(partition.members(partition.all().without(state.isr)).map(|id| explain_replica(inputs, located, id)));
     findings
 }
 
 /// Explains why the replica on node `id` is not in the ISR.
-fn explain_replica(facts: &Facts, (topic, index, partition): Located<'_>, id: NodeId) -> Finding {
+fn explain_replica(inputs: &Inputs, (topic, index, partition): Located<'_>, id: NodeId) -> Finding {
     let watch = Watch::OutOfSync(topic.id, index, id);
     let (severity, place) = match partition.is_copying_to(id) {
         true => (INFO, "copying the partition"),
         false => (WARNING, "out of the ISR"),
     };
     let is_offline = !partition.only(id).and(partition.state.offline).is_empty();
-    let state =
-        if is_offline { "has a failed disk or a corrupt log".to_owned() } else { format!("is {}", facts.state_of(id)) };
-    let follower = facts.followers.as_ref().and_then(|reply| Some((reply, reply.end_offsets.get(&id.0)?)));
+    let state = if is_offline {
+        "has a failed disk or a corrupt log".to_owned()
+    } else {
+        format!("is {}", inputs.state_of(id))
+    };
+    let follower = inputs.followers.as_ref().and_then(|reply| Some((reply, reply.end_offsets.get(&id.0)?)));
     let lag = follower.map(|(reply, end)| (reply.end_offset - end).max(0) as u64);
     // A node that has not started since the election, and has not contacted the leader, has no record of its epoch.
-    let election = facts.events(&Watch::Leader(topic.id, index)).first();
-    let node = facts.image.nodes().get(id).filter(|node| node.is_fenced());
+    let election = inputs.events(&Watch::Leader(topic.id, index)).first();
+    let node = inputs.image.nodes().get(id).filter(|node| node.is_fenced());
     let is_absent = node.zip(election).is_some_and(|(node, event)| node.epoch.0 < event.index.0 as i64);
-    let behind = match (lag, &facts.followers) {
+    let behind = match (lag, &inputs.followers) {
         (Some(lag), _) => format!(", and is {} behind", count(lag, "record")),
         (None, Some(reply)) if is_absent && reply.end_offset > reply.epoch_start_offset => {
             format!(
@@ -139,10 +142,10 @@ fn explain_replica(facts: &Facts, (topic, index, partition): Located<'_>, id: No
         (None, Some(_)) => ", and has not reported its log end to this leader".to_owned(),
         (None, None) => String::new(),
     };
-    let since = facts.since_because(&watch);
+    let since = inputs.since_because(&watch);
     let sentence = format!("Node {id} {} {place}{since}. It {state}{behind}.", verb_before(&since));
-    let finding = facts.finding(severity, "out_of_sync", sentence).with_event(facts.events(&watch).first());
-    let hint = (facts.sees_cluster && severity == WARNING).then(|| format!("run `dohle explain node {id}`"));
+    let finding = inputs.finding(severity, "out_of_sync", sentence).with_event(inputs.events(&watch).first());
+    let hint = (inputs.sees_cluster && severity == WARNING).then(|| format!("run `dohle explain node {id}`"));
     Finding { count: lag, hint, ..finding.with_nodes(&[id]) }
 }
 
@@ -194,12 +197,12 @@ pub(super) fn group<'a>(image: &Image, partitions: impl Iterator<Item = Located<
     groups
 }
 
-pub(super) fn explain_groups(facts: &Facts, groups: &[(Problem, Affected)]) -> Vec<Finding> {
+pub(super) fn explain_groups(inputs: &Inputs, groups: &[(Problem, Affected)]) -> Vec<Finding> {
     let explain_one = |(problem, affected): &(Problem, Affected)| {
         let Affected { partitions, under_min_isr, example } = affected;
         let (kind, cause, nodes) = match problem {
             Problem::NoLeader(wait, nodes) => ("no_leader", wait.clone(), nodes.clone()),
-            Problem::NodeDown(id) => ("node_down", facts.describe_node(*id), vec![*id]),
+            Problem::NodeDown(id) => ("node_down", inputs.describe_node(*id), vec![*id]),
             Problem::ReplicaOffline(id) => {
                 ("replica_offline", format!("node {id} has a failed disk or a corrupt log"), vec![*id])
             }
@@ -213,14 +216,14 @@ pub(super) fn explain_groups(facts: &Facts, groups: &[(Problem, Affected)]) -> V
                 "{number} {verb} under-replicated, because {cause}. Writes with acks=all fail for {rejecting} of them."
             ),
         };
-        let finding = facts.finding(if *under_min_isr > 0 { CRITICAL } else { WARNING }, kind, sentence);
+        let finding = inputs.finding(if *under_min_isr > 0 { CRITICAL } else { WARNING }, kind, sentence);
         let finding = finding.with_nodes(&nodes).with_hint(format!("run `dohle explain partition {example}`"));
         Finding { count: Some(*partitions), ..finding }
     };
     let mut findings: Vec<Finding> = groups.iter().take(MAX_EXPLAINED_CAUSES).map(explain_one).collect();
     if groups.len() > findings.len() {
         let more = count((groups.len() - findings.len()) as u64, "further cause");
-        findings.push(facts.finding(WARNING, "omitted", format!("This list omits {more}.")));
+        findings.push(inputs.finding(WARNING, "omitted", format!("This list omits {more}.")));
     }
     findings
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Subject;
-use super::facts::{Facts, count};
+use super::inputs::{Inputs, count};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
 use crate::metadata::nodes::Registration;
@@ -39,13 +39,13 @@ fn led_by(leader: i32, isr: u32) -> PartitionState {
     PartitionState { leader: Some(NodeId(leader)), isr: ReplicaSet(isr), ..Default::default() }
 }
 
-fn explain(subject: &Subject, mut facts: Facts, change: Option<&Change>) -> String {
-    let watches = subject.watches(&facts);
+fn explain(subject: &Subject, mut inputs: Inputs, change: Option<&Change>) -> String {
+    let watches = subject.watches(&inputs);
     if let Some(change) = change {
-        facts.timeline.record(&watches, change, || (&change.origin).into());
+        inputs.timeline.record(&watches, change, || (&change.origin).into());
     }
-    facts.quorum.leader = Some(2);
-    subject.explain(&facts).unwrap().into_iter().map(|finding| finding.sentence + "\n").collect()
+    inputs.quorum.leader = Some(2);
+    subject.explain(&inputs).unwrap().into_iter().map(|finding| finding.sentence + "\n").collect()
 }
 
 fn partition() -> Subject {
@@ -77,8 +77,8 @@ fn a_failover_is_explained_with_its_time_cause_and_lag() {
     ];
     for (subject, sees_cluster, expected) in cases {
         let followers = Some(FollowersReply { end_offset: 1_300, epoch_start_offset: 100, ..Default::default() });
-        let facts = Facts { image: Arc::clone(&change.after), sees_cluster, followers, ..Default::default() };
-        let text = explain(&subject, facts, Some(&change));
+        let inputs = Inputs { image: Arc::clone(&change.after), sees_cluster, followers, ..Default::default() };
+        let text = explain(&subject, inputs, Some(&change));
         assert!(text.contains(&expected), "expected {expected:?} in:\n{text}");
     }
 }
@@ -92,7 +92,7 @@ fn a_partition_without_a_leader_names_what_it_waits_for() {
     ];
     for (elr, last_known_leader, expected) in cases {
         let state = PartitionState { elr: ReplicaSet(elr), last_known_leader, ..Default::default() };
-        let text = explain(&partition(), Facts { image: build_image(&[1], state), ..Default::default() }, None);
+        let text = explain(&partition(), Inputs { image: build_image(&[1], state), ..Default::default() }, None);
         assert!(text.starts_with("orders-0 is without a leader.\n") && text.contains(expected), "{text}");
     }
 }
@@ -107,7 +107,7 @@ fn a_restored_partition_waits_for_the_logs_of_its_complete_replicas() {
     for (elr, last_known_leader, expected) in cases {
         let mut state = PartitionState { elr: ReplicaSet(elr), last_known_leader, ..Default::default() };
         state.restored_epoch = Some(state.leader_epoch);
-        let text = explain(&partition(), Facts { image: build_image(&[1], state), ..Default::default() }, None);
+        let text = explain(&partition(), Inputs { image: build_image(&[1], state), ..Default::default() }, None);
         assert!(text.contains(expected), "{text}");
     }
 }
@@ -129,7 +129,7 @@ fn a_change_by_an_unknown_command_gets_no_cause() {
             after: build_image(&[], state),
         };
         let text =
-            explain(&partition(), Facts { image: Arc::clone(&change.after), ..Default::default() }, Some(&change));
+            explain(&partition(), Inputs { image: Arc::clone(&change.after), ..Default::default() }, Some(&change));
         assert!(text.contains(expected), "{text}");
     }
 }

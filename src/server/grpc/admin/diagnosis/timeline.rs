@@ -61,7 +61,7 @@ impl Watch {
 
     /// Returns whether an explanation lists several recent changes of this value, and not only the latest one.
     pub fn is_list(&self) -> bool {
-        matches!(self, Self::Registration(_) | Self::TopicSettings(_))
+        matches!(self, Self::Registration(_) | Self::Topic(_) | Self::TopicSettings(_))
     }
 
     fn is_changed_by(&self, change: &Change) -> bool {
@@ -81,6 +81,7 @@ impl Watch {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Cause {
     Created,
+    Deleted,
     Restored,
     Registered(NodeId, BootKind),
     Fenced(NodeId),
@@ -164,6 +165,9 @@ fn is_unclean_election(old: &Partition, new: &Partition) -> bool {
 
 fn cause_in_records(watch: &Watch, change: &Change) -> Option<Cause> {
     let was_stopping = |id| change.before.nodes().get(id).is_some_and(|node| node.state == NodeState::ShuttingDown);
+    if matches!(watch, Watch::Topic(name) if change.after.topics().named(name).is_none()) {
+        return Some(Cause::Deleted);
+    }
     if let Watch::TopicSettings(id) = watch {
         let own = ConfigScope::Topic(*id);
         let changes = change.records.iter().filter_map(|record| match record {

@@ -8,7 +8,7 @@ use super::replay::Change;
 use super::summary::Summary;
 use super::view::View;
 use crate::base::limits::{MAX_LOG_MESSAGE_BYTES, MAX_MERGED_EXPANSIONS_MS};
-use crate::metadata::{Delta, Image};
+use crate::metadata::{Delta, Image, MetadataRecord};
 use crate::rpc::admin::event::Kind;
 use crate::rpc::admin::{Event, MetadataLogEntry, MetadataLogReply};
 use crate::server::grpc::admin::{changes, convert};
@@ -34,7 +34,8 @@ impl Listing {
         let entry = MetadataLogEntry { index: index.0, timestamp_ms: time.0, origin, ..Default::default() };
         let delta = Delta::of(records);
         let secrets = || changes::replaced_secrets(before, after, records);
-        self.add(entry, || changes::between(before, after, &delta).chain(secrets())).await
+        let is_registration = records.iter().any(|record| matches!(record, MetadataRecord::NodeRegistered { .. }));
+        self.add(entry, is_registration, || changes::between(before, after, &delta).chain(secrets())).await
     }
 
     /// Adds an entry without an origin. If only one image has its secrets, changes of secrets cannot be detected.
@@ -47,16 +48,18 @@ impl Listing {
         };
         // `Delta::between` does not compare the deleted topics, whose purges `cluster` stands for.
         let delta = Delta { cluster: true, ..Delta::between(old, new) };
-        self.add(entry, || changes::between(old, new, &delta).filter(is_known)).await
+        self.add(entry, false, || changes::between(old, new, &delta).filter(is_known)).await
     }
 
     /// Reads the changes twice, first for the summary, because they may be too many to keep in memory.
     async fn add<I: Iterator<Item = Kind>>(
         &mut self,
         mut entry: MetadataLogEntry,
+        is_registration: bool,
         changes: impl Fn() -> I,
     ) -> Result<(), Status> {
         let (mut summary, mut current) = (Summary::default(), self.view.current());
+        summary.is_registration = is_registration;
         for kind in changes().filter_map(|kind| self.view.authorize(&current, kind)) {
             if self.view.selects(&kind) {
                 summary.add(&kind);

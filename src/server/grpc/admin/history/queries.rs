@@ -34,6 +34,9 @@ impl AdminServices {
         if request.follow && (request.until_ms.is_some() || request.last_index.is_some()) {
             return Err(Status::invalid_argument("a listing that follows new changes cannot have an end"));
         }
+        if request.since_ms.zip(request.until_ms).is_some_and(|(since, until)| since > until) {
+            return Err(Status::invalid_argument("the start is later than the end\nhint: swap --since and --until"));
+        }
         let (state, base) = (self.state()?, self.image()?);
         if !has_loaded_metadata(&base, state.services.broker.as_ref()) {
             return Err(Status::unavailable(
@@ -79,6 +82,8 @@ impl AdminServices {
         let (principal, now) = (caller.principal.clone(), self.state()?.clock.now());
         let view = self.view(caller, request.topic)?;
         let query = move |mut reader: Reader, sender| async move {
+            let start = WallMillis(range(&reader).start_ms);
+            let from = from.map(|from| from.max(start));
             let (old, new) = (image_at(&mut reader, from).await?, image_at(&mut reader, to).await?);
             let mut listing = Listing { view, sender, expand: true, merge_expansions: false, run: None };
             listing.send(MetadataLogReply { range: Some(range(&reader)), ..Default::default() }).await?;

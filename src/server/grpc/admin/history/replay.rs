@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all, maybe_done};
-use futures_util::stream::{self, BoxStream};
+use futures_util::future::{BoxFuture, maybe_done};
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::base::clock::WallMillis;
@@ -149,15 +149,22 @@ impl Reader {
             let peer = Peer::new(Arc::clone(&state.network), voter.address, Lane::Control);
             let request = proto::ListHistoryRequest { cluster_id: state.services.cluster.encode(), min_index };
             let call = |channel| async move { HistoryStoreClient::new(channel).list(request).await };
-            let listing = peer.call(HISTORY_LIST_TIMEOUT, call).await;
+            let listing = peer.call(HISTORY_READ_TIMEOUT, call).await;
             (voter.node, peer, listing)
         });
-        let (mut found, mut errors) = (Vec::new(), String::new());
-        for (node, peer, listing) in join_all(calls).await {
+        let (mut calls, deadline) = (calls.collect::<FuturesUnordered<_>>(), Instant::now() + HISTORY_LIST_TIMEOUT);
+        let (mut found, mut errors, mut is_current) = (Vec::new(), String::new(), false);
+        loop {
+            let next =
+                if is_current { timeout_at(deadline, calls.next()).await.ok().flatten() } else { calls.next().await };
+            let Some((node, peer, listing)) = next else { break };
             match listing {
                 Ok(listing) if listing.segments.is_empty() => errors += &format!("; node {node} has none yet"),
-                Ok(listing) => found.push((node, peer, listing)),
-                Err(error) => errors += &format!("; {error}"),
+                Ok(listing) => {
+                    is_current |= listing.last_index >= min_index;
+                    found.push((node, peer, listing));
+                }
+                Err(error) => errors += &format!("; node {node}: {error}"),
             }
         }
         let best = found.into_iter().max_by_key(|(node, _, listing)| {
@@ -190,13 +197,9 @@ impl Reader {
     /// Replays from the start of the segment that contains `since` (or the oldest one), and optionally follows new
     /// changes.
     pub async fn replay(&mut self, since: Option<WallMillis>, follow: bool) -> Result<Replay, Status> {
-        // After a clock jump, several segments can contain a time. The one that starts closest to it is right.
-        let contains = |position: &usize| {
-            let is_before_end = self.segments.get(position + 1).is_none_or(|next| since <= Some(next.previous_end));
-            Some(self.segments[*position].start) < since && is_before_end
-        };
-        let first = (0..self.segments.len()).filter(contains).max_by_key(|position| self.segments[*position].start);
-        Ok(self.start(&self.segments[first.unwrap_or(0)..], follow))
+        let now = self.admin.state()?.clock.now();
+        let first = since.map_or(0, |since| find_first(&self.segments, since, now));
+        Ok(self.start(&self.segments[first..], follow))
     }
 
     /// Replays one segment. Callers search backwards in time with it.
@@ -220,6 +223,18 @@ impl Reader {
         let node = self.node;
         Status::unavailable(format!("failed to read the history of node {node}: {reason}\nhint: run the command again"))
     }
+}
+
+/// Returns the position of the segment at which a replay of the changes after `since` starts.
+///
+/// After a clock jump, several segments can contain that time. The first one is chosen, so that no change is omitted.
+/// A segment that ends in the future was written while a clock was wrong, and is chosen only if it starts closest.
+fn find_first(segments: &[Segment], since: WallMillis, now: WallMillis) -> usize {
+    let end = |position: usize| segments.get(position + 1).map(|next| next.previous_end);
+    let candidates =
+        (0..segments.len()).filter(|it| segments[*it].start < since && end(*it).is_none_or(|end| since <= end));
+    let first = candidates.clone().find(|it| end(*it).is_some_and(|end| end <= now));
+    first.or_else(|| candidates.max_by_key(|it| segments[*it].start)).unwrap_or(0)
 }
 
 /// A replay in progress. Its first step is a snapshot.
@@ -291,5 +306,21 @@ impl Replay {
             "a segment of the metadata history on node {node} is corrupt: {reason}\nhint: delete \
              history/{id:020}.history in that node's data directory"
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_starts_at_the_first_segment_that_can_have_later_changes() {
+        // The clock jumped back from 300 to 250 in the second segment.
+        let segments = [(100, 100), (200, 200), (250, 300), (400, 400)].map(|(start_ms, previous_end_ms)| {
+            Segment::from(&proto::HistorySegment { start_ms, previous_end_ms, ..Default::default() })
+        });
+        let find = |since, now| find_first(&segments, WallMillis(since), WallMillis(now));
+        assert_eq!([50, 150, 200, 201, 270, 301, 500].map(|since| find(since, 600)), [0, 0, 0, 1, 1, 2, 3]);
+        assert_eq!(find(270, 280), 2, "a segment that ends in the future should be skipped");
     }
 }

@@ -17,7 +17,7 @@ pub(super) const CRITICAL: &str = "critical";
 
 /// Everything that was gathered for one explanation.
 #[derive(Default)]
-pub(super) struct Facts {
+pub(super) struct Inputs {
     pub image: Arc<Image>,
     pub now: WallMillis,
     /// The name of the explained resource, such as `topic orders`.
@@ -32,7 +32,7 @@ pub(super) struct Facts {
     pub followers: Option<FollowersReply>,
 }
 
-impl Facts {
+impl Inputs {
     pub fn events(&self, watch: &Watch) -> &[Event] {
         self.timeline.events.get(watch).map(Vec::as_slice).unwrap_or_default()
     }
@@ -56,7 +56,8 @@ impl Facts {
     /// Returns " since TIME, because CAUSE", or as much of that as the history shows.
     pub fn since_because(&self, watch: &Watch) -> String {
         let event = self.events(watch).first();
-        let word = if event.is_some_and(|event| event.cause == Cause::Created) { "when" } else { "because" };
+        let is_start = event.is_some_and(|event| matches!(event.cause, Cause::Created | Cause::Restored));
+        let word = if is_start { "when" } else { "because" };
         let cause = event.and_then(|event| self.describe_cause(event));
         format!("{}{}", self.since(watch), cause.map(|cause| format!(", {word} {cause}")).unwrap_or_default())
     }
@@ -89,7 +90,7 @@ impl Facts {
             Cause::UncleanElection => format!("an unclean election was requested{by}"),
             Cause::Lagged => "the leader reported that it had not kept up".to_owned(),
             Cause::Configured(_) => format!("a setting was changed{by}"),
-            Cause::Other => return None,
+            Cause::Deleted | Cause::Other => return None,
         })
     }
 
@@ -136,7 +137,7 @@ impl Finding {
     }
 }
 
-/// Returns the form of "to be" for a sentence that ends with the result of `Facts::since`.
+/// Returns the form of "to be" for a sentence that ends with the result of `Inputs::since`.
 pub(super) fn verb_before(since: &str) -> &'static str {
     if since.is_empty() { "is" } else { "has been" }
 }

@@ -1,4 +1,4 @@
-//! An in-memory disk for log tests. It can fill up, tear a write, crash at any call, and lose unsynced data.
+//! An in-memory disk for tests. It can fill up, tear a write, crash at any call, and lose unsynced data.
 //!
 //! After a power loss, a prefix of the unsynced directory changes survives, as on a journaling file system. Any part of
 //! a file's unsynced bytes may survive.
@@ -265,7 +265,7 @@ impl Disk for MemoryDisk {
     }
 
     fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
-        Ok(DiskSpace { free: 0, total: 0 })
+        Ok(DiskSpace { free: self.state().free_bytes.map_or(u64::MAX, |free| free as u64), total: u64::MAX })
     }
 
     fn boot_id(&self) -> io::Result<BootId> {
