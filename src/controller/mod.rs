@@ -87,7 +87,7 @@ use draft::Draft;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
     /// Decides another command and returns its reply, but produces no records.
-    DryRun(Box<Command>),
+    DryRun(Box<Self>),
     /// Bootstraps the cluster. This must be the first command.
     CreateCluster(CreateCluster),
     /// Records a new active controller. This is the first command that a newly elected controller submits.

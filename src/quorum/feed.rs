@@ -72,7 +72,9 @@ impl FeedSubscriber {
         let (from, applied) = (self.next.0, image.applied().0);
         let until = (applied + 1).min(from + MAX_FEED_ENTRIES);
         let is_far_behind = applied - from > MAX_FEED_REPLAY_ENTRIES;
-        let entries = if is_far_behind { Vec::new() } else { self.log.limited_get_log_entries(from, until).await? };
+        // While Raft installs a snapshot, the log ends before the image and may hold entries that were never committed.
+        let can_replay = !is_far_behind && self.log.contains(from, applied);
+        let entries = if can_replay { self.log.limited_get_log_entries(from, until).await? } else { Vec::new() };
         self.progress_sent = false;
         if entries.first().is_none_or(|first| first.index() != from) {
             self.ready = snapshot_frames(image);

@@ -18,6 +18,9 @@ use crate::partition::state::{Partition, PartitionInner};
 use crate::partition::{PartitionError, Traffic, TrafficKind, Watch};
 use crate::record::AbortedTransaction;
 
+/// The log end offset of each follower of a partition.
+type FollowerEnds = Vec<(NodeId, Offset)>;
+
 /// The parameters of a consumer's fetch from one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchSpec {
@@ -227,7 +230,7 @@ impl Partition {
     }
 
     /// Returns the log end, the start of the leader epoch and the followers' log ends, or `None` on a follower.
-    pub(crate) fn replication_progress(&self) -> Option<(Offset, Offset, Vec<(NodeId, Offset)>)> {
+    pub(crate) fn replication_progress(&self) -> Option<(Offset, Offset, FollowerEnds)> {
         let state = self.lock();
         Some(state.role.as_leader(state.leader_hint).ok()?.progress())
     }
