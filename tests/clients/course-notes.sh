@@ -12,7 +12,9 @@ trap '[ $? -eq 0 ] || tail -n 20 ./*.log' EXIT
 expect() {
     local output
     # shellcheck disable=SC2053
-    output=$("${@:2}") && [[ $output == $1 ]] || { echo "'${*:2}' printed '$output', not '$1'" && return 1; }
+    if output=$("${@:2}") && [[ $output == $1 ]]; then return; fi
+    echo "'${*:2}' printed '$output', not '$1'"
+    return 1
 }
 
 # Repeats `expect` for up to five minutes.
