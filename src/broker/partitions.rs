@@ -299,6 +299,7 @@ impl Partitions {
         }
         if assigned.awaits_restore() && !self.check_restored(&partition, assigned) {
             partition.mark_removed();
+            self.log_dirs.track_unmoved((topic.id, index), &topic.name);
             return Ok(None);
         }
         if settings.cleanup.compact.is_some() && is_leftover(&partition, assigned, self.context.me) {

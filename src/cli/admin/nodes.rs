@@ -161,6 +161,7 @@ pub(super) async fn run(
         }
         NodeCommand::Decommission { node: node_id, pace, dry_run, yes } => {
             ensure_other_node(admin, node_id).await?;
+            ensure_no_sole_deleted(&describe(admin, node_id).await?)?;
             if dry_run.validate_only(admin).await? {
                 return preview_decommission(admin, node_id, output).await;
             }
@@ -191,6 +192,7 @@ async fn remove(
             return Ok(render(&impact, output, |impact| format_removal("would remove", impact)));
         }
         ensure_no_replicas(&impact)?;
+        ensure_no_sole_deleted(&describe(admin, node_id).await?)?;
     }
     console.confirm(&format!("Remove node {node_id} from the cluster?"), yes)?;
     let removed = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
@@ -240,7 +242,7 @@ pub(super) async fn evacuate(
     progress: &mut Progress<'_>,
 ) -> Result<(), CliError> {
     drain(admin, node_id, true, false).await?;
-    move_replicas(admin, node_id, limit, progress).await?;
+    ensure_no_sole_deleted(&move_replicas(admin, node_id, limit, progress).await?)?;
     remove_voter(admin, node_id, progress).await
 }
 
@@ -334,6 +336,18 @@ fn unsafe_reason(impact: &CanStopReply) -> Option<String> {
 fn format_drained(node: &Node) -> String {
     let Node { node_id, replicas, leaders, .. } = node;
     format!("drained node {node_id}: it leads {leaders} partition(s) and holds {replicas} replica(s)\n")
+}
+
+/// Fails if a deleted topic could no longer be restored without the node. Replicas of deleted topics are not moved.
+fn ensure_no_sole_deleted(&Node { node_id, sole_deleted_replicas: count, .. }: &Node) -> Result<(), CliError> {
+    if count == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "node {node_id} has the only complete copy of {count} partition(s) of deleted topics\nhint: restore or purge \
+         those topics, or wait until they expire; see `dohle topic list --deleted`"
+    );
+    Err(CliError { exit: Exit::Unsafe, message })
 }
 
 /// Fails if the node to be removed still has replicas assigned to it.

@@ -146,6 +146,30 @@ fn trimmed_records_stay_deleted_and_a_stopped_node_keeps_its_replica_when_the_na
 }
 
 #[test]
+fn node_with_the_only_copy_of_a_deleted_topic_is_not_decommissioned() {
+    let mut cluster = Cluster::start(3, &[]);
+    create_topic(&cluster.client(), "orders", (3, 1), &[]);
+    delete(&mut cluster, 0);
+    let (code, text) = dohle(&cluster, 1, "node decommission 3 --yes");
+    assert!(code == Some(5) && text.contains("the only complete copy of 1 partition"), "{text}");
+    json(&cluster, 1, "topic purge orders");
+    json(&cluster, 1, "node decommission 3 --dry-run");
+}
+
+#[test]
+fn purge_erases_a_restored_log_that_was_rejected_as_incomplete() {
+    let mut cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), "orders", (1, 1), &[]);
+    produce_numbers(&cluster.client(), "orders", 0..10);
+    let kept = delete(&mut cluster, 1).remove(0);
+    std::fs::write(kept.join("orders-0/00000000000000000000.log"), b"").unwrap();
+    assert_ne!(json(&cluster, 1, "topic restore orders")["waiting"], json!([]));
+    json(&cluster, 1, "topic delete orders --purge");
+    let dirs = [cluster.partition_dir(1, "orders-0"), kept];
+    cluster.wait_until("the files are deleted", || dirs.iter().all(|dir| !dir.exists()));
+}
+
+#[test]
 fn deleting_a_topic_frees_a_full_disk() {
     if !mounts::enter_namespace("clients::topic_restore::deleting_a_topic_frees_a_full_disk") {
         return;

@@ -26,6 +26,8 @@ pub(crate) type KeptSizes = BTreeMap<(PathBuf, TopicId), u64>;
 pub(super) struct Kept {
     /// The sizes as of the last disk scan.
     pub sizes: KeptSizes,
+    /// The topics that could be restored when the last disk scan was requested. That scan may still be running.
+    pub scanned: Vec<TopicId>,
     /// The replicas that could not be set aside, with their topic names.
     pub unmoved: BTreeMap<PartitionKey, Arc<str>>,
     /// The topics that were set aside since the last disk scan, with the index of the metadata that caused it. A scan
@@ -99,6 +101,11 @@ impl LogDirs {
         let kept = self.kept();
         let purged = kept.unmoved.iter().filter(|((topic, _), _)| image.topics().was_deleted(*topic));
         purged.map(|(key, name)| (*key, Arc::clone(name))).collect()
+    }
+
+    /// Tracks a log that stays in its log directory without being open, so that a purge of its topic deletes it.
+    pub(crate) fn track_unmoved(&self, key: PartitionKey, name: &Arc<str>) {
+        self.kept().unmoved.insert(key, Arc::clone(name));
     }
 
     /// Stops tracking a replica that could not be set aside. Returns false if it was not tracked.

@@ -105,7 +105,13 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
     let (replicas, leaders) = hosted.fold((0, 0), |(replicas, leaders), (_, _, partition)| {
         (replicas + 1, leaders + u64::from(partition.state.leader == Some(node.id)))
     });
+    let deleted = image.restorable().iter().flat_map(|it| it.topic.partitions());
+    let is_sole = |partition: &Partition| {
+        let complete = partition.state.isr.with(partition.state.elr);
+        partition.members(complete).filter(|it| image.nodes().get(*it).is_some()).eq([node.id])
+    };
     proto::Node {
+        sole_deleted_replicas: deleted.filter(|(_, partition)| is_sole(partition)).count() as u64,
         node_id: node.id.0,
         broker_epoch: node.epoch.0,
         state: node_state(node.state).into(),
