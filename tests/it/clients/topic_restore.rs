@@ -165,7 +165,7 @@ fn purge_erases_a_restored_log_that_was_rejected_as_incomplete() {
     std::fs::write(kept.join("orders-0/00000000000000000000.log"), b"").unwrap();
     assert_ne!(json(&cluster, 1, "topic restore orders")["waiting"], json!([]));
     json(&cluster, 1, "topic delete orders --purge");
-    let dirs = [cluster.partition_dir(1, "orders-0"), kept];
+    let dirs = [cluster.partition_dir(1, "orders-0"), kept.join("orders-0")];
     cluster.wait_until("the files are deleted", || dirs.iter().all(|dir| !dir.exists()));
 }
 
