@@ -278,11 +278,11 @@ impl Partitions {
         if assigned.awaits_recovery() || is_original || was_restored {
             self.log_dirs.restore_stray((topic.id, &topic.name, index), &assigned.state)?;
         }
+        // The lookup fails if the restored log may be in a failed log directory, even after the restore has finished.
+        let expects_restored_log = assigned.awaits_restore() || was_restored && is_original;
+        let is_missing = expects_restored_log && self.log_dirs.lacks_restored(topic.id, &topic.name, index)?;
         // An empty log could be elected. It is created once another replica leads, because this one then left the ELR.
-        if (assigned.awaits_restore() || was_restored && is_original)
-            && self.log_dirs.lacks_restored(topic.id, &topic.name, index)?
-            && assigned.awaits_restore()
-        {
+        if is_missing && assigned.awaits_restore() {
             return Ok(None);
         }
         // The replica was moved or deleted by metadata that the recovery lost. Do not create an empty log for it.

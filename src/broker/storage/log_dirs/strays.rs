@@ -164,12 +164,11 @@ impl LogDirs {
     }
 
     /// Returns whether the unassigned replicas on disk need a rescan. A change is reported only once, so act on `true`.
-    pub(crate) fn take_stray_review(&self, image: &Image) -> bool {
+    pub fn take_stray_review(&self, image: &Image) -> bool {
         let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
         let has_ended = self.kept().scanned.iter().any(|topic| image.restorable().get(*topic).is_none());
         let is_due = self.are_strays_changed.swap(false, Ordering::Relaxed)
             || has_ended
-            || self.kept().sizes.keys().any(|(_, topic)| image.restorable().get(*topic).is_none())
             || self.strays.borrow().as_ref().is_some_and(is_purged);
         if is_due {
             self.kept().scanned = image.restorable().iter().map(|it| it.topic.id).collect();
