@@ -31,6 +31,7 @@ use proto::feed_frame::Frame;
 use proto::session_request::Message;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::time::{interval, timeout};
 use tonic::Status;
 
@@ -47,6 +48,7 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 /// A controller with a single-voter quorum.
 pub struct TestController {
     quorum: Quorum,
+    log: RaftLog,
     pub controller: Controller,
     _tasks: ControllerTasks,
     _dir: Arc<TempDir>,
@@ -76,13 +78,13 @@ impl TestController {
         let me = Member { node: NODE, directory: DIRECTORY, address: "127.0.0.1:1".to_owned() };
         let machine = StateMachine::new(store, worker, metadata);
         let quorum = Quorum::start(&world, IDENTITY, me.clone(), log.clone(), machine, tuning).await.unwrap();
-        let (controller, tasks) = start_controller(&world, &quorum, log, image, session_timeout);
+        let (controller, tasks) = start_controller(&world, &quorum, log.clone(), image, session_timeout);
         if quorum.is_initialized().await.unwrap() {
             quorum.campaign_if_alone().await;
         } else {
             quorum.initialize([me]).await.unwrap();
         }
-        Self { quorum, controller, _tasks: tasks, _dir: Arc::clone(dir) }
+        Self { quorum, log, controller, _tasks: tasks, _dir: Arc::clone(dir) }
     }
 
     pub async fn new() -> Self {
@@ -295,6 +297,19 @@ async fn the_feed_gives_the_same_image_from_the_log_from_the_middle_and_from_a_s
     fixture.submit(create_topics(&["last"])).await;
     assert_eq!(follow(fixture.controller.feed(next), &mut late).await, ["batches"]);
     assert_eq!(late, *fixture.controller.image());
+}
+
+#[tokio::test]
+async fn the_feed_sends_no_entries_from_a_log_that_a_snapshot_is_replacing() {
+    let fixture = TestController::new().await;
+    fixture.add_node(1).await;
+    // While Raft installs a snapshot, the image is ahead of the log, which still has its old entries.
+    let current = fixture.controller.image();
+    let index = MetadataIndex(current.applied().0 + 10);
+    let installed = snapshot::rebuild(index, current.hash(), snapshot::records(&current)).unwrap();
+    let (_sender, image) = watch::channel(Arc::new(installed));
+    let (controller, _) = start_controller(&dohle::host::world(), &fixture.quorum, fixture.log, image, LONG_TIMEOUT);
+    assert_eq!(follow(controller.feed(MetadataIndex(0)), &mut Image::default()).await, ["snapshot"]);
 }
 
 #[tokio::test]

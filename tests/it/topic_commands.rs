@@ -3,7 +3,11 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dohle::rpc::admin::TrimTopicRequest;
+use dohle::rpc::admin::logs_client::LogsClient;
 use serde_json::{Value, json};
+use tonic::Code;
+use tonic::transport::Endpoint;
 
 use crate::cluster::{Cluster, free_address};
 use crate::health::{dohle, json, json_at};
@@ -106,6 +110,23 @@ fn topics_are_measured_grown_and_trimmed() {
     assert_eq!(partitions("start_offset"), json!([4, 0]));
     check(&cluster, "topic trim orders --before-time 2999-01-01 --yes", 0, "deleted up to 9 records");
     assert_eq!(partitions("start_offset"), json!([10, 3]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trim_is_rejected_if_the_topic_was_created_again() {
+    let cluster = Cluster::start(1, &[]);
+    json(&cluster, 1, "topic create orders --partitions 1");
+    let topic_id = Some(WireClient::connect(cluster.kafka(1)).topic_id("orders").to_string());
+    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.admin(1))).unwrap();
+    let mut client = LogsClient::new(endpoint.connect().await.unwrap());
+    let trim = TrimTopicRequest { name: "orders".into(), offsets: [(0, -1)].into(), topic_id, ..Default::default() };
+    client.trim(trim.clone()).await.unwrap();
+
+    json(&cluster, 1, "topic delete orders");
+    json(&cluster, 1, "topic create orders --partitions 1");
+    let status = client.trim(trim).await.unwrap_err();
+    assert_eq!(status.code(), Code::FailedPrecondition);
+    assert_eq!(status.message(), "topic orders has been deleted and created again");
 }
 
 #[test]

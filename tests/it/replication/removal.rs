@@ -14,6 +14,7 @@ use dohle::broker::{LogDirs, Partitions};
 use dohle::config::ResolvedConfig;
 use dohle::log::{CleanerConfig, Compaction, CompactionStep, DirMeta, EpochStart, LastShutdown, LogOptions};
 use dohle::metadata::configs::ConfigScope;
+use dohle::metadata::deleted::Deletion;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Delta, Image, MetadataRecord};
@@ -295,6 +296,27 @@ fn a_replica_of_an_unknown_topic_is_set_aside_until_its_id_has_a_tombstone() {
 
     node.apply(&[MetadataRecord::TopicTombstones { topics: vec![OLD] }]);
     assert_eq!(stray_end_offsets(&node), [(KEPT, Offset(60))]);
+}
+
+#[test]
+fn a_purge_during_a_scan_of_the_log_directory_erases_the_log() {
+    let mut node = Node::new();
+    node.create(OLD, NAME);
+    let deletion = Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1) };
+    node.apply(&[MetadataRecord::TopicSoftDeleted { topic: OLD, deletion }]);
+    let mut node = Node::start(node.machine, node.image);
+    node.partitions.remove_strays(&node.image, RecoveryId::default());
+    let has_log = |node: &Node| node.files().keys().any(|path| path.ends_with("00000000000000000000.log"));
+
+    // The first scan starts before the purge, and finishes after the broker has applied the purge.
+    let before_purge = node.image.clone();
+    assert!(node.log_dirs.take_stray_review(&before_purge));
+    node.apply(&[MetadataRecord::TopicPurged { topic: OLD }]);
+    assert!(node.log_dirs.take_stray_review(&node.image), "the purge should cause a second scan");
+    node.log_dirs.review_strays(&before_purge);
+    assert!(has_log(&node));
+    node.log_dirs.review_strays(&node.image);
+    assert!(!has_log(&node));
 }
 
 #[test]

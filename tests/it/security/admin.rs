@@ -12,8 +12,11 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dohle::rpc::admin::events_client::EventsClient;
+use dohle::rpc::admin::records_client::RecordsClient;
 use dohle::rpc::admin::topics_client::TopicsClient;
-use dohle::rpc::admin::{DeleteTopicRequest, DeletedTopic, Event, ListTopicsRequest, WatchRequest};
+use dohle::rpc::admin::{
+    DeleteTopicRequest, DeletedTopic, Event, ListTopicsRequest, ProduceRecordsRequest, TopicRecord, WatchRequest,
+};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -426,6 +429,25 @@ async fn locking_a_running_node_applies_to_open_requests_and_ignores_the_audit()
     assert_eq!(client.delete(delete(&alice)).await.unwrap_err().code(), Code::PermissionDenied);
     assert!(node.as_operator("topic list").contains("earlier"));
     node.as_operator("group list");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn brokers_authorize_a_relayed_request_with_the_address_of_its_caller() {
+    let node = TestNode::start(&[SECURE]);
+    let alice = node.create_user("alice");
+    node.as_operator("topic create orders --partitions 1");
+    node.as_operator("acl grant alice --operation write --topic orders --host 127.0.0.2");
+    let produce_from = async |source: &str| {
+        let endpoint = Endpoint::from_shared(format!("http://{}", node.admin)).unwrap();
+        let channel = endpoint.local_address(Some(source.parse().unwrap())).connect().await.unwrap();
+        let records = vec![TopicRecord::default()];
+        let message = ProduceRecordsRequest { topic: "orders".into(), records, validate_only: false };
+        RecordsClient::new(channel).produce(request(message, &alice)).await
+    };
+    // The node connects to its broker from 127.0.0.1, which the ACL does not allow.
+    assert_eq!(produce_from("127.0.0.1").await.unwrap_err().code(), Code::PermissionDenied);
+    let produced = produce_from("127.0.0.2").await.unwrap().into_inner();
+    assert_eq!(produced.records[0].offset, Some(0), "{produced:?}");
 }
 
 #[test]
