@@ -76,15 +76,22 @@ impl Threshold {
     }
 
     fn is_enabled(&self, event: &Metadata<'_>) -> bool {
-        let max_level = match event.target() {
-            ours if ours.starts_with("dohle") => LevelFilter::TRACE,
-            // `openraft::raft` logs errors that it also returns, such as Raft having stopped during shutdown.
-            raft if raft.starts_with("openraft::raft::") => LevelFilter::OFF,
-            raft if raft.starts_with("openraft") => LevelFilter::ERROR,
-            // Library events below `warn` are only useful to the developers of those libraries.
-            _ => LevelFilter::WARN,
-        };
-        *event.level() <= self.level().filter().min(max_level)
+        *event.level() <= self.level().filter().min(max_level(event.target()))
+    }
+}
+
+/// Returns the most detailed level at which the module `target` may log.
+fn max_level(target: &str) -> LevelFilter {
+    match target {
+        ours if ours.starts_with("dohle") => LevelFilter::TRACE,
+        // `openraft::raft` logs errors that it also returns, such as Raft having stopped during shutdown.
+        raft if raft.starts_with("openraft::raft::") => LevelFilter::OFF,
+        // This module's only error is that a heartbeat response arrived after Raft had stopped. If a failure stopped
+        // Raft, `raft_core` logs that failure.
+        "openraft::core::heartbeat::worker" => LevelFilter::OFF,
+        raft if raft.starts_with("openraft") => LevelFilter::ERROR,
+        // Library events below `warn` are only useful to the developers of those libraries.
+        _ => LevelFilter::WARN,
     }
 }
 
@@ -99,5 +106,16 @@ impl<S: Subscriber> Layer<S> for Threshold {
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(self.level().filter())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_heartbeat_response_is_not_logged_but_a_raft_failure_is() {
+        assert_eq!(max_level("openraft::core::heartbeat::worker"), LevelFilter::OFF);
+        assert_eq!(max_level("openraft::core::raft_core"), LevelFilter::ERROR);
     }
 }
