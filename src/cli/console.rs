@@ -35,7 +35,7 @@ pub(super) enum Exit {
 pub(super) struct Console {
     pub(super) out: Box<dyn Write>,
     pub(super) err: Box<dyn Write>,
-    /// Returns the hint for an error that has none of its own.
+    /// Returns the hint, without its label, for an error that has none of its own.
     pub(super) default_hint: fn() -> String,
     pub(super) colours: Colours,
 }
@@ -48,7 +48,12 @@ impl Console {
 
     /// Writes a command's result to stdout. On a terminal, its tables are coloured.
     pub(super) fn print_report(&mut self, text: &str) {
-        if self.colours.out { self.print(&colour::paint_tables(text)) } else { self.print(text) }
+        self.print(&self.paint_report(text));
+    }
+
+    /// Colours the tables in `text` if stdout gets colour.
+    pub(super) fn paint_report(&self, text: &str) -> String {
+        if self.colours.out { colour::paint_tables(text) } else { text.to_owned() }
     }
 
     /// Writes one line of streaming output to stdout. Fails if the reader has closed the pipe.
@@ -57,13 +62,17 @@ impl Console {
         self.out.flush()
     }
 
-    /// Writes a command's error to stderr, as text or JSON. The text form always includes a hint on what to do next.
+    /// Writes a command's error to stderr, as text or JSON. Both forms always include a hint on what to do next.
     pub(super) fn print_error(&mut self, error: &impl Display, output: Output) {
-        match output {
-            Output::Table if error.to_string().contains("\nhint: ") => self.eprintln(&format!("error: {error}")),
-            Output::Table => self.eprintln(&format!("error: {error}\n{}", (self.default_hint)())),
-            Output::Json => self.eprintln(&serde_json::json!({ "error": error.to_string() }).to_string()),
-        }
+        let error = error.to_string();
+        let (message, hint) = match error.split_once("\nhint: ") {
+            Some((message, hint)) => (message, hint.to_owned()),
+            None => (error.as_str(), (self.default_hint)()),
+        };
+        self.eprintln(&match output {
+            Output::Table => format!("error: {message}\nhint: {hint}"),
+            Output::Json => serde_json::json!({ "error": message, "hint": hint.replace("\nhint: ", "\n") }).to_string(),
+        });
     }
 
     pub(super) fn eprintln(&mut self, text: &str) {
@@ -111,27 +120,60 @@ impl TextTable {
 
     /// Formats the table, ending every line with a newline.
     pub(super) fn render(&self) -> String {
-        let widths = self.widths();
+        self.render_aligned(&mut Vec::new())
+    }
+
+    /// Like `render`, but with columns of at least the given `widths`, which grow to fit this table's cells.
+    pub(super) fn render_aligned(&self, widths: &mut Vec<usize>) -> String {
+        for row in &self.rows {
+            widths.resize(widths.len().max(row.len()), 0);
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
+        }
         let line = |row: &Vec<String>| {
-            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+            let cells = row.iter().zip(widths.iter()).map(|(cell, width)| format!("{cell:<width$}"));
             format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
         };
         self.rows.iter().map(line).collect()
     }
-
-    fn widths(&self) -> Vec<usize> {
-        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-        };
-        (0..columns).map(width).collect()
-    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use std::cell::RefCell;
+    use std::rc::Rc;
+
     use super::*;
+
+    #[derive(Clone, Default)]
+    struct SharedBuffer(Rc<RefCell<Vec<u8>>>);
+
+    impl Write for SharedBuffer {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.borrow_mut().write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// Returns the text that `print` writes to stdout and stderr.
+    pub(in crate::cli) fn capture(print: impl FnOnce(&mut Console)) -> String {
+        let buffer = SharedBuffer::default();
+        let (out, err) = (Box::new(buffer.clone()), Box::new(buffer.clone()));
+        print(&mut Console { out, err, default_hint: || "see --help".to_owned(), colours: Colours::default() });
+        String::from_utf8(buffer.0.take()).unwrap()
+    }
+
+    #[test]
+    fn a_json_error_has_its_hint_in_a_separate_field() {
+        let print = |error: &str, output| capture(|console| console.print_error(&error, output));
+        assert_eq!(print("bad\nhint: a\nhint: b", Output::Table), "error: bad\nhint: a\nhint: b\n");
+        assert_eq!(print("bad\nhint: a\nhint: b", Output::Json).trim(), r#"{"error":"bad","hint":"a\nb"}"#);
+        assert_eq!(print("bad", Output::Json).trim(), r#"{"error":"bad","hint":"see --help"}"#);
+    }
 
     #[test]
     fn pads_columns_to_the_widest_cell_without_trailing_spaces() {

@@ -4,7 +4,7 @@
 //! inconclusive lab run.
 //!
 //! Results go to stdout, as text or as JSON with `-o json`. Errors and logs go to stderr. With `-o json`, an error is
-//! printed as `{"error":"…"}`.
+//! printed as `{"error":"…","hint":"…"}`.
 
 mod admin;
 mod bench;
@@ -95,7 +95,8 @@ pub fn main() -> ExitCode {
     let cli = match Cli::try_parse_from(host::arguments()) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() => {
-            console.eprintln(error.to_string().replace("\nFor more information, try '--help'.", &help_hint()).trim());
+            let hint = format!("hint: {}", help_hint());
+            console.eprintln(error.to_string().replace("\nFor more information, try '--help'.", &hint).trim());
             return Exit::Usage.into();
         }
         Err(error) => {
@@ -128,5 +129,5 @@ fn help_hint() -> String {
         path.push(subcommand.get_name());
         command = subcommand;
     }
-    format!("hint: run `{} --help`", path.join(" "))
+    format!("run `{} --help`", path.join(" "))
 }

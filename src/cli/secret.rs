@@ -46,7 +46,7 @@ enum SecretCommand {
         /// Run the checks and show what would happen, without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask for confirmation before replacing the certificate authority
+        /// Skip the confirmation prompt before replacing the certificate authority
         #[arg(short, long)]
         yes: bool,
     },
@@ -57,7 +57,7 @@ enum SecretCommand {
         /// Run the checks and show what would happen, without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },

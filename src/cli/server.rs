@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 use super::console::{Console, Exit, Output, UNOPTIMISED_WARNING};
 use crate::base::World;
-use crate::config::{ConfigFile, Level, NodeConfig, Origin, Problem, RawSetting, problem};
+use crate::config::{ConfigFile, Level, NodeConfig, Origin, Problem, RawSetting, problem, table};
 use crate::host;
 use crate::node::RunningNode;
 use crate::telemetry::{LogFormat, LogLevel, start_logging};
@@ -237,7 +237,10 @@ fn load_config(args: &ServerArgs, world: &World, console: &mut Console) -> Optio
             let prefix = if problem.level == Level::Error { "error: " } else { "" };
             console.eprintln(&format!("{prefix}{problem}"));
         }
-        console.eprintln("hint: run `dohle config explain KEY` to see the valid values of a key");
+        let errors = problems.iter().filter(|problem| problem.level == Level::Error);
+        let key = errors.flat_map(|error| table::split_key_names(&error.text)).find_map(table::server_key);
+        let key = key.map_or("KEY", |key| key.name);
+        console.eprintln(&format!("hint: run `dohle config explain {key}` to see the valid values of the key"));
         return None;
     }
     Some((config, problems))

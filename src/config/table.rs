@@ -58,6 +58,11 @@ pub fn server_key(name: &str) -> Option<&'static Key> {
     lookup(name).or_else(|| strip_listener_prefix(name).find_map(lookup).filter(|key| is_per_listener(key)))
 }
 
+/// Splits an error message into the words that could be the names of keys.
+pub(crate) fn split_key_names(message: &str) -> impl Iterator<Item = &str> {
+    message.split(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c)).map(|word| word.trim_end_matches('.'))
+}
+
 /// Yields `name` without its `listener.name.<listener>.` prefix, and then also without a SASL mechanism prefix.
 pub(super) fn strip_listener_prefix(name: &str) -> impl Iterator<Item = &str> {
     let key = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')).map(|(_, key)| key);

@@ -101,6 +101,10 @@ fn a_terminal_gets_questions_and_colour() {
         create();
         assert_eq!(dohle(&cluster, 1, &format!("{delete} orders")).0, Some(0), "a script should not be asked");
     }
+    json(&cluster, 1, "topic create orders");
+    assert!(on_terminal("", "topic delete orders", "y\n").1.contains("all of its records (size "));
+    let (code, text) = on_terminal("", "topic purge orders", "n\n");
+    assert!(code == Some(1) && text.contains("PARTITIONS") && text.contains("\norders  1 "), "{text}");
     json(&cluster, 1, "user create alice");
     for command in ["user set-password alice", "cluster secure", "stray purge BwcHBwcHBwcHBwcHBwcHBw"] {
         let (code, text) = on_terminal("", command, "n\n");

@@ -224,6 +224,13 @@ fn another_nodes_log_dir_is_rejected_before_the_bootstrap() {
 }
 
 #[test]
+fn the_hint_for_an_invalid_setting_names_its_key() {
+    let output = Command::new(DOHLE).args(["server", "--set", "num.partitions=many"]).output().unwrap();
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert!(text.contains("hint: run `dohle config explain num.partitions`"), "{text}");
+}
+
+#[test]
 fn an_error_without_its_own_hint_points_to_the_help_of_the_subcommand() {
     for (args, code, subcommand) in [
         ("topic creat", 2, "topic"),

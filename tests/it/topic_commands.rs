@@ -66,6 +66,8 @@ fn settings_are_shown_and_changed_at_each_level() {
         assert!(code == Some(0) && output.contains("ssl.key.password") && !output.contains("hunter2"), "{output}");
     }
     check(&cluster, "topic alter orders --config retention.ms=soon", 2, "Invalid value soon");
+    let two_keys = "topic alter orders --config cleanup.policy=delete --config retention.ms=soon";
+    check(&cluster, two_keys, 2, "hint: run `dohle config explain retention.ms`");
     check(&cluster, "topic alter orders --unset retention.m", 2, "did you mean retention.ms?");
     check(&cluster, "config set retention.ms=1", 2, "select a topic with --topic");
     check(&cluster, "config set --topic missing retention.ms=1", 4, "topic missing does not exist");
@@ -99,6 +101,11 @@ fn topics_are_measured_grown_and_trimmed() {
     assert_eq!([column(&listed, "name"), column(&listed, "records")], [json!(["orders", "compacted"]), json!([13, 0])]);
     let segment = cluster.partition_dir(1, "orders-0").join("00000000000000000000.log");
     assert_eq!(partitions("size_bytes")[0], segment.metadata().unwrap().len());
+    let size = format!("(size {}B, id ", listed[0]["size_bytes"]);
+    check(&cluster, "topic delete orders --dry-run", 0, &size);
+    check(&cluster, "topic consume orders --offset 4", 0, "beyond the end of orders-1 (valid range 0 to 3)\n");
+    check(&cluster, "topic consume orders --offset 11", 0, "orders-0 (valid range 0 to 10), and of 1 other");
+    assert_eq!(dohle(&cluster, 1, "topic consume orders --offset 10 --partition 0"), (Some(0), String::new()));
 
     check(&cluster, "topic trim orders --all --dry-run", 0, "would delete up to 13 records");
     check(&cluster, "topic trim orders --before-offset 4", 2, "beyond the end of orders-1");

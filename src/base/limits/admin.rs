@@ -124,6 +124,9 @@ pub(crate) const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keys in one request of the `Configs` service. Each is looked up on the thread that also runs Raft.
 pub(crate) const MAX_ADMIN_CONFIG_KEYS: usize = 100;
 
+/// Rows of a listing that a command holds before it prints them. A table of up to this many rows is fully aligned.
+pub(crate) const PRINTED_ROWS_PER_BATCH: usize = 1_000;
+
 /// How long a command waits for settings that it can do without. `dohle config explain` must work without a cluster.
 pub(crate) const CONFIG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -249,7 +252,7 @@ pub(crate) const MAX_EXPLANATIONS: usize = 8;
 pub(crate) const MAX_EXPLANATIONS_PER_USER: usize = 4;
 
 /// How long an explanation searches the metadata history, when after the request the search ends at the latest, and how
-/// long the request waits for it. Operators ask when nodes are frozen, so a partial answer must come within seconds.
+/// long the request waits for it. Nodes may be frozen, so a partial result must arrive within seconds.
 pub(crate) const EXPLAIN_SEARCH_TIME: Duration = Duration::from_secs(3);
 pub(crate) const EXPLAIN_SEARCH_DEADLINE: Duration = Duration::from_millis(4_500);
 pub(crate) const EXPLAIN_HISTORY_TIMEOUT: Duration = Duration::from_secs(5);

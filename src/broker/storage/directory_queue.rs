@@ -18,7 +18,7 @@ pub(crate) type PartitionKey = (TopicId, PartitionIndex);
 /// Maximum number of logs opened per batch, so that a large new topic becomes available gradually.
 const OPENS_PER_BATCH: usize = 256;
 
-/// What happens to the files of a replica that is removed.
+/// The action to take on the files of a removed replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Disposal {
     Delete,

@@ -1,7 +1,7 @@
 //! Ends the grace period of deleted topics when a disk runs low, so that their files do not make producers fail.
 //!
-//! The broker never deletes those files by its own decision. It asks the controller to purge the topics, which deletes
-//! their replicas on all brokers. Without an active controller, the files therefore stay.
+//! The broker never deletes those files by its own decision. It requests a purge from the controller, which deletes
+//! the topics' replicas on all brokers. Without an active controller, the files therefore stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -62,7 +62,7 @@ pub(in crate::cli) enum AclCommand {
         /// Delete the ACLs that `deny` creates instead
         #[arg(long)]
         deny: bool,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },

@@ -186,7 +186,7 @@ Examples:
     Finalize {
         #[command(flatten)]
         dry_run: DryRun,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },

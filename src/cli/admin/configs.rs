@@ -247,7 +247,7 @@ fn block_on<T>(task: impl Future<Output = Result<T, CliError>>) -> Result<T, Cli
 pub(in crate::cli) struct RunningConfig {
     owner: Owner,
     configuration: Configuration,
-    /// Who set each dynamic value that is in effect and when, by level and key.
+    /// The author and time of each dynamic value that is in effect, by level and key.
     changes: BTreeMap<(String, String), String>,
 }
 

@@ -8,6 +8,11 @@ use super::target::CliError;
 use crate::cli::{Console, Exit};
 use crate::host;
 
+/// Returns whether [`Console::confirm`] would prompt. A command checks this before it fetches details for the prompt.
+pub(super) fn will_prompt(yes: bool) -> bool {
+    !yes && host::is_stdin_terminal()
+}
+
 impl Console {
     /// Prompts with `question`, such as "Delete topic orders?", unless `yes` is set or stdin is not a terminal.
     ///
@@ -15,7 +20,7 @@ impl Console {
     ///
     /// Fails if the operator enters anything other than `y` or `yes`.
     pub(in crate::cli) fn confirm(&mut self, question: &str, yes: bool) -> Result<(), CliError> {
-        if yes || !host::is_stdin_terminal() {
+        if !will_prompt(yes) {
             return Ok(());
         }
         drop(write!(self.err, "{question} [y/N] ").and_then(|()| self.err.flush()));

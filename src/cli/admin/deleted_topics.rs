@@ -3,6 +3,7 @@
 use clap::Args;
 
 use super::calendar::format_utc;
+use super::confirm::will_prompt;
 use super::dry_run::DryRun;
 use super::target::{AdminClient, CliError, join_ids, render};
 use crate::cli::console::{TextTable, printable};
@@ -29,15 +30,20 @@ impl DeletedTopicArgs {
 }
 
 pub(super) async fn list(admin: &AdminClient, output: Output) -> Result<String, CliError> {
-    let all = admin.call(DeletedTopicsClient::new(admin.channel()).list(ListDeletedTopicsRequest {})).await?;
-    Ok(render(&all.topics, output, |topics| {
-        let mut table = TextTable::new(["NAME", "PARTITIONS", "DELETED", "RESTORABLE-UNTIL", "ID"]);
-        for RestorableTopic { name, topic_id, partitions, deleted_ms, restorable_until_ms } in topics {
-            let (deleted, until) = (format_utc(*deleted_ms), format_utc(*restorable_until_ms));
-            table.push([printable(name), partitions.to_string(), deleted, until, topic_id.clone()]);
-        }
-        table.render()
-    }))
+    Ok(render(&fetch_all(admin).await?, output, |topics| format_list(topics)))
+}
+
+async fn fetch_all(admin: &AdminClient) -> Result<Vec<RestorableTopic>, CliError> {
+    Ok(admin.call(DeletedTopicsClient::new(admin.channel()).list(ListDeletedTopicsRequest {})).await?.topics)
+}
+
+fn format_list(topics: &[RestorableTopic]) -> String {
+    let mut table = TextTable::new(["NAME", "PARTITIONS", "DELETED", "RESTORABLE-UNTIL", "ID"]);
+    for RestorableTopic { name, topic_id, partitions, deleted_ms, restorable_until_ms } in topics {
+        let (deleted, until) = (format_utc(*deleted_ms), format_utc(*restorable_until_ms));
+        table.push([printable(name), partitions.to_string(), deleted, until, topic_id.clone()]);
+    }
+    table.render()
 }
 
 pub(super) async fn restore(args: DeletedTopicArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
@@ -73,11 +79,17 @@ pub(super) async fn purge(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let request = args.into_request(admin).await?;
-    let question = format!("Permanently erase the records of deleted topic {}?", printable(&request.name));
-    console.confirm(&question, yes || request.validate_only)?;
+    if will_prompt(yes || request.validate_only) {
+        let mut selected = fetch_all(admin).await?;
+        selected.retain(|it| it.name == request.name && request.topic_id.as_ref().is_none_or(|id| *id == it.topic_id));
+        let (table, name) = (format_list(&selected), printable(&request.name));
+        console.confirm(&format!("{table}Permanently erase the records of deleted topic {name}?"), false)?;
+    }
     let verb = if request.validate_only { "would purge" } else { "purged" };
     let purged = admin.call(DeletedTopicsClient::new(admin.channel()).purge(request)).await?;
-    let line = |it: &RestorableTopic| format!("{verb} deleted topic {} (id {})\n", it.name, it.topic_id);
+    let line = |RestorableTopic { name, topic_id, partitions, .. }: &RestorableTopic| {
+        format!("{verb} deleted topic {name} (partitions {partitions}, id {topic_id})\n")
+    };
     Ok(render(&purged.topics, output, |topics| topics.iter().map(line).collect()))
 }
 
@@ -103,7 +115,7 @@ pub(super) async fn purge_deleted(deleted: &DeletedTopic, admin: &AdminClient) -
     Ok(())
 }
 
-/// Returns the line that says how to undo a deletion, or nothing if it cannot be undone.
+/// Returns the line that explains how to undo a deletion, or nothing if it cannot be undone.
 pub(super) fn format_undo(deleted: &DeletedTopic, is_dry_run: bool) -> String {
     let undo = |until| {
         let (name, until) = (&deleted.name, format_utc(until));

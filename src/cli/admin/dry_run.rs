@@ -1,6 +1,6 @@
 //! The `--dry-run` flag of the commands whose requests an older release knows without `validate_only`.
 //!
-//! Such a release would ignore the field and make the change. The command therefore first asks the node for its
+//! Such a release would ignore the field and make the change. The command therefore first requests the node's
 //! capabilities. An `AdminClient` never reconnects, so the request that follows reaches the same process.
 
 use clap::Args;

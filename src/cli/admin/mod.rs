@@ -7,6 +7,7 @@ mod confirm;
 mod deleted_topics;
 mod dry_run;
 mod failover;
+mod listing;
 mod login;
 mod origin;
 mod target;

@@ -78,7 +78,7 @@ Examples:
         pace: MoveLimit,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -101,7 +101,7 @@ pub(in crate::cli) struct RemoveArgs {
     /// Run the checks and show what would happen, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation, and remove the node even if replicas are still assigned to it
+    /// Skip the confirmation prompt, and remove the node even if replicas are still assigned to it
     #[arg(short, long)]
     yes: bool,
 }

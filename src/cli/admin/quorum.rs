@@ -49,7 +49,7 @@ Examples:
         node: i32,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -62,7 +62,7 @@ Examples:
         new: i32,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },

@@ -16,6 +16,7 @@ use super::record_format::{Field, format_json, format_text, parse_json};
 use super::target::{AdminClient, CliError};
 use super::to_json;
 use super::topics::parse_key_value;
+use super::usage::Sample;
 use crate::base::World;
 use crate::base::limits::{
     ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
@@ -27,7 +28,7 @@ use crate::host;
 use crate::rpc::admin::consume_records_request::Start;
 use crate::rpc::admin::records_client::RecordsClient;
 use crate::rpc::admin::{
-    CommitRecordsRequest, ConsumeRecordsRequest, ProduceRecordsRequest, RecordHeader, TopicRecord,
+    CommitRecordsRequest, ConsumeRecordsRequest, LogStats, ProduceRecordsRequest, RecordHeader, TopicRecord,
 };
 
 /// The size of the records in one Produce call. The remainder is for the topic's name and the framing of each record.
@@ -265,6 +266,9 @@ async fn consume(
     output: Output,
     console: &mut Console,
 ) -> Result<(), CliError> {
+    if let Some(note) = check_offset(&args, admin).await {
+        console.eprintln(&note);
+    }
     let since = args.since.map(|since| match since {
         Since::MillisAgo(ms) => Start::TimestampMs(world.clock.now().0.saturating_sub(ms)),
         Since::Timestamp(time) => Start::TimestampMs(time),
@@ -311,6 +315,21 @@ async fn consume(
             console.eprintln(&format!("warning: group {group} has rebalanced, and may receive some records again"));
         }
     }
+}
+
+/// Returns a note if `--offset` is beyond the end of a selected partition.
+async fn check_offset(args: &ConsumeArgs, admin: &AdminClient) -> Option<String> {
+    let Some(Start::Offset(offset @ 1..)) = args.offset else { return None };
+    let logs = Sample::take_topic(admin, &args.topic).await?.logs;
+    let selected = logs.iter().filter(|log| args.partition.is_empty() || args.partition.contains(&log.partition));
+    let mut too_short = selected.filter(|log| log.end_offset < offset);
+    let LogStats { partition, start_offset, end_offset, .. } = too_short.next()?;
+    let others = match too_short.count() {
+        0 => String::new(),
+        count => format!(", and of {count} other partition(s)"),
+    };
+    let (topic, range) = (&args.topic, format!("valid range {start_offset} to {end_offset}"));
+    Some(format!("note: offset {offset} is beyond the end of {topic}-{partition} ({range}){others}"))
 }
 
 /// Explains an error that follows a long pause of the output, as in a pager. The node's timer may start a little before

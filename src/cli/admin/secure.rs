@@ -46,7 +46,7 @@ pub(in crate::cli) struct SecureArgs {
     force: bool,
     #[command(flatten)]
     dry_run: DryRun,
-    /// Skip the confirmation, which is asked for only on a terminal
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
     /// Maximum time to wait for the nodes, in seconds

@@ -45,7 +45,7 @@ Examples:
         topic_id: TopicId,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Do not ask for confirmation; a script must pass this flag
+        /// Skip the confirmation prompt; a script must pass this flag
         #[arg(short, long)]
         yes: bool,
     },

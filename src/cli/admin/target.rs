@@ -147,13 +147,16 @@ impl AdminClient {
     ) -> Result<Vec<T>, CliError> {
         let mut stream = self.call(request).await?;
         let mut messages = Vec::new();
-        loop {
-            let next = timeout(ADMIN_REQUEST_TIMEOUT, stream.message()).await;
-            match next.map_err(|_| self.timeout_error())?.map_err(|status| self.status_error(&status))? {
-                Some(message) => messages.push(message),
-                None => return Ok(messages),
-            }
+        while let Some(message) = self.next_message(&mut stream).await? {
+            messages.push(message);
         }
+        Ok(messages)
+    }
+
+    /// Awaits the next message of a stream with a timeout. Returns `None` if the stream has ended without an error.
+    pub(super) async fn next_message<T>(&self, stream: &mut Streaming<T>) -> Result<Option<T>, CliError> {
+        let next = timeout(ADMIN_REQUEST_TIMEOUT, stream.message()).await;
+        next.map_err(|_| self.timeout_error())?.map_err(|status| self.status_error(&status))
     }
 
     fn timeout_error(&self) -> CliError {

@@ -91,7 +91,7 @@ pub(in crate::cli) struct TrimArgs {
     /// Show what would be deleted without deleting it
     #[arg(long)]
     dry_run: bool,
-    /// Skip the confirmation, which is asked for only on a terminal
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 }

@@ -7,12 +7,13 @@ use clap::{Args, ValueEnum};
 use futures_util::future::try_join;
 use serde::Serialize;
 
+use super::listing::Listing;
 use super::login::AdminChannel;
 use super::target::{AdminClient, CliError, id_or_none, join_ids, render};
-use super::usage::{Measurement, RATE_COLUMNS, Usage, or_unknown};
+use super::usage::{Measurement, MeasurementStream, RATE_COLUMNS, Usage, or_unknown};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
-use crate::cli::Output;
 use crate::cli::console::{TextTable, printable};
+use crate::cli::{Console, Output};
 use crate::metadata::topics::check_name;
 use crate::rpc::admin::topics_client::TopicsClient;
 use crate::rpc::admin::{DescribeLogsRequest, DescribeTopicRequest, ListTopicsRequest, Partition, Topic, TopicSummary};
@@ -53,9 +54,9 @@ enum Order {
 
 /// A message of the admin API together with its figures.
 #[derive(Serialize)]
-struct Measured<'a, T> {
+struct Measured<T> {
     #[serde(flatten)]
-    message: &'a T,
+    message: T,
     #[serde(flatten)]
     usage: Usage,
 }
@@ -63,14 +64,14 @@ struct Measured<'a, T> {
 #[derive(Serialize)]
 struct PartitionView<'a> {
     #[serde(flatten)]
-    measured: Measured<'a, Partition>,
+    measured: Measured<&'a Partition>,
     start_offset: Option<i64>,
     end_offset: Option<i64>,
 }
 
 #[derive(Serialize)]
 struct TopicView<'a> {
-    summary: Measured<'a, TopicSummary>,
+    summary: Measured<&'a TopicSummary>,
     partitions: Vec<PartitionView<'a>>,
     configs: &'a BTreeMap<String, String>,
 }
@@ -85,25 +86,38 @@ pub(super) fn new_client(admin: &AdminClient) -> TopicsClient<AdminChannel> {
     TopicsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-pub(super) async fn list(args: ListArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+pub(super) async fn list(
+    args: ListArgs,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
     if args.deleted {
         return super::deleted_topics::list(admin, output).await;
     }
-    let include_internal = args.internal;
-    let (mut client, request) = (new_client(admin), DescribeLogsRequest { topic: None, include_internal });
-    let topics = admin.call_stream(client.list(ListTopicsRequest { include_internal }));
-    let measurement = async { Ok(Measurement::take(admin, &request, args.rates || args.sort == Order::Rate).await) };
-    let (topics, measurement) = try_join(topics, measurement).await?;
-    let mut topics: Vec<_> =
-        topics.iter().map(|it| Measured { message: it, usage: measurement.topic(&it.topic_id) }).collect();
+    let (include_internal, with_rates) = (args.internal, args.rates || args.sort == Order::Rate);
+    let request = DescribeLogsRequest { topic: None, include_internal };
+    let mut measurement = MeasurementStream::open(admin, request, with_rates).await;
+    let mut topics = admin.call(new_client(admin).list(ListTopicsRequest { include_internal })).await?;
+    let mut listing = Listing::new(|rows: &[Measured<TopicSummary>]| format_list(rows, with_rates), output, console);
+    let mut held = Vec::new();
+    while let Some(message) = admin.next_message(&mut topics).await? {
+        let row = Measured { usage: measurement.topic(&message, admin).await?, message };
+        // The node sends the topics in the order of their names. Any other order needs all of them first.
+        if args.sort == Order::Name { listing.push(row) } else { held.push(row) }
+    }
     // Topics with unknown figures come last.
     match args.sort {
         Order::Name => {}
-        Order::Size => topics.sort_by_key(|topic| Reverse(topic.usage.size_bytes)),
-        Order::Records => topics.sort_by_key(|topic| Reverse(topic.usage.records)),
-        Order::Rate => topics.sort_by(|a, b| b.usage.traffic().total_cmp(&a.usage.traffic())),
+        Order::Size => held.sort_by_key(|topic| Reverse(topic.usage.size_bytes)),
+        Order::Records => held.sort_by_key(|topic| Reverse(topic.usage.records)),
+        Order::Rate => held.sort_by(|a, b| b.usage.traffic().total_cmp(&a.usage.traffic())),
     }
-    Ok(render(&topics, output, |topics| format_list(topics, measurement.has_rates())))
+    for row in held {
+        listing.push(row);
+    }
+    listing.finish();
+    Ok(String::new())
 }
 
 pub(super) async fn describe(
@@ -146,7 +160,7 @@ fn new_table(columns: &[&str], has_rates: bool) -> TextTable {
     table
 }
 
-fn format_list(topics: &[Measured<'_, TopicSummary>], has_rates: bool) -> String {
+fn format_list(topics: &[Measured<TopicSummary>], has_rates: bool) -> TextTable {
     let columns =
         ["TOPIC", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "UNDER-MIN-ISR", "OFFLINE", "SIZE", "RECORDS"];
     let mut table = new_table(&columns, has_rates);
@@ -164,7 +178,7 @@ fn format_list(topics: &[Measured<'_, TopicSummary>], has_rates: bool) -> String
         ];
         table.push_cells(cells.into_iter().chain(has_rates.then(|| usage.rate_cells()).into_iter().flatten()));
     }
-    table.render()
+    table
 }
 
 /// Formats the replica list, marking the replicas that a reassignment adds or removes: `2,3,4,1 +4 -1`.
@@ -214,13 +228,14 @@ mod tests {
     #[test]
     fn list_shows_known_and_unknown_figures() {
         let partitions = Some(PartitionCounts { total: 2, under_replicated: 1, under_min_isr: 1, offline: 1 });
-        let message = &TopicSummary { name: "orders".into(), replication_factor: 3, partitions, ..Default::default() };
+        let message = TopicSummary { name: "orders".into(), replication_factor: 3, partitions, ..Default::default() };
         let known = Usage { size_bytes: Some(3 << 20), records: Some(7), rates: None };
         let expected = "\
 TOPIC   PARTITIONS  REPLICAS  UNDER-REPLICATED  UNDER-MIN-ISR  OFFLINE  SIZE    RECORDS
 orders  2           3         1                 1              1        3.0MiB  7
 orders  2           3         1                 1              1        ?       ?
 ";
-        assert_eq!(format_list(&[known, Usage::default()].map(|usage| Measured { message, usage }), false), expected);
+        let rows = [known, Usage::default()].map(|usage| Measured { message: message.clone(), usage });
+        assert_eq!(format_list(&rows, false).render(), expected);
     }
 }

@@ -5,11 +5,12 @@ use tonic::Code;
 
 use super::configs;
 pub(super) use super::configs::parse_key_value;
+use super::confirm::will_prompt;
 use super::deleted_topics::{self, DeletedTopicArgs};
 use super::dry_run::DryRun;
 use super::target::{AdminClient, CliError};
 use super::topic_views::{self, new_client, parse_topic_name};
-use super::{render, topic_changes};
+use super::{render, topic_changes, usage};
 use crate::base::World;
 use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::cli::console::printable;
@@ -67,7 +68,7 @@ Examples:
     Purge {
         #[command(flatten)]
         args: DeletedTopicArgs,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -82,7 +83,7 @@ Examples:
         purge: bool,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -125,7 +126,7 @@ pub(super) async fn run(
     let mut client = new_client(admin);
     match command {
         TopicCommand::Create(args) => create(args, admin, output, console).await,
-        TopicCommand::List(args) => topic_views::list(args, admin, output).await,
+        TopicCommand::List(args) => topic_views::list(args, admin, output, console).await,
         TopicCommand::Describe { topic, rates } => topic_views::describe(topic, rates, admin, output).await,
         TopicCommand::Records(command) => {
             super::records::run(command, admin, world, output, console).await.map(|()| String::new())
@@ -138,7 +139,9 @@ pub(super) async fn run(
         TopicCommand::Delete { topic, purge, dry_run, yes } => {
             let validate_only = dry_run.validate_only(admin).await?;
             let action = if purge { "Permanently erase" } else { "Delete" };
-            let question = format!("{action} topic {} and all of its records?", printable(&topic));
+            let shows_size = validate_only || will_prompt(yes);
+            let size = if shows_size { usage::fetch_size(admin, &topic).await } else { String::new() };
+            let question = format!("{action} topic {} and all of its records (size {size})?", printable(&topic));
             console.confirm(&question, yes || validate_only)?;
             let mut deleted = admin.call(client.delete(DeleteTopicRequest { name: topic, validate_only })).await?;
             if purge && !validate_only {
@@ -146,10 +149,13 @@ pub(super) async fn run(
             }
             deleted.restorable_until_ms = deleted.restorable_until_ms.filter(|_| !purge);
             let undo = deleted_topics::format_undo(&deleted, validate_only);
-            let verb = if validate_only { "would delete" } else { "deleted" };
-            let format =
-                |deleted: &DeletedTopic| format!("{verb} topic {} (id {})\n{undo}", deleted.name, deleted.topic_id);
-            Ok(render(&deleted, output, format))
+            Ok(render(&deleted, output, |DeletedTopic { name, topic_id, .. }| {
+                if validate_only {
+                    format!("would delete topic {name} (size {size}, id {topic_id})\n{undo}")
+                } else {
+                    format!("deleted topic {name} (id {topic_id})\n{undo}")
+                }
+            }))
         }
     }
 }

@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 
+use super::listing::print_stream;
 use super::render;
 use super::target::{AdminClient, CliError};
 use crate::cli::console::{TextTable, printable};
@@ -53,7 +54,7 @@ Examples:
         /// Run the checks without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(long, short)]
         yes: bool,
     },
@@ -68,8 +69,8 @@ pub(super) async fn run(
     let mut client = TransactionsClient::new(admin.channel());
     match command {
         TransactionCommand::List => {
-            let all = admin.call_stream(client.list(ListTransactionsRequest {})).await?;
-            Ok(render(&all, output, |all| format_list(all)))
+            print_stream(client.list(ListTransactionsRequest {}), format_list, admin, output, console).await?;
+            Ok(String::new())
         }
         TransactionCommand::Describe { id } => {
             let transaction = admin.call(client.describe(DescribeTransactionRequest { transactional_id: id })).await?;
@@ -85,14 +86,14 @@ pub(super) async fn run(
     }
 }
 
-fn format_list(all: &[TransactionSummary]) -> String {
+fn format_list(all: &[TransactionSummary]) -> TextTable {
     let mut table = TextTable::new(["TRANSACTIONAL-ID", "STATE", "PRODUCER-ID", "EPOCH", "DURATION", "PARTITIONS"]);
     for TransactionSummary { transactional_id, state, producer_id, producer_epoch, duration_ms, partitions } in all {
         let [producer, epoch] = [producer_id.to_string(), producer_epoch.to_string()];
         let duration = format_seconds(*duration_ms);
         table.push([printable(transactional_id), state.clone(), producer, epoch, duration, partitions.to_string()]);
     }
-    table.render()
+    table
 }
 
 fn format_seconds(ms: Option<i64>) -> String {
@@ -149,7 +150,7 @@ TRANSACTIONAL-ID  STATE           PRODUCER-ID  EPOCH  DURATION  PARTITIONS
 payments-1        Ongoing         4000         3      12s       2
 payments-1        CompleteCommit  4000         3      -         2
 ";
-        assert_eq!(format_list(&all), expected);
+        assert_eq!(format_list(&all).render(), expected);
     }
 
     #[test]

@@ -129,11 +129,11 @@ pub(super) async fn render_past(state: &MetadataState, path: Option<&str>, outpu
 }
 
 fn format_overview(state: &MetadataState) -> String {
-    let mut facts = TextTable::default();
-    facts.push(["index".to_owned(), state.index.to_string()]);
-    facts.push(["controller".to_owned(), state.controller.map(|it| it.node_id.to_string()).unwrap_or_default()]);
+    let mut info = TextTable::default();
+    info.push(["index".to_owned(), state.index.to_string()]);
+    info.push(["controller".to_owned(), state.controller.map(|it| it.node_id.to_string()).unwrap_or_default()]);
     for node in &state.nodes {
-        facts.push([format!("node {}", node.node_id), crate::rpc::words::node_state(node.state)]);
+        info.push([format!("node {}", node.node_id), crate::rpc::words::node_state(node.state)]);
     }
     let mut topics = TextTable::new(["TOPIC", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE"]);
     for topic in &state.topics {
@@ -141,7 +141,7 @@ fn format_overview(state: &MetadataState) -> String {
         let [total, under, offline] = [counts.total, counts.under_replicated, counts.offline].map(|it| it.to_string());
         topics.push([printable(&topic.name), total, under, offline]);
     }
-    format!("{}\n{}", facts.render(), topics.render())
+    format!("{}\n{}", info.render(), topics.render())
 }
 
 /// Returns the entry at a path, or `None` if the path does not exist.

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until, timeout};
+use tonic::Streaming;
 
 use super::target::{AdminClient, CliError};
 use crate::base::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES};
 use crate::rpc::admin::logs_client::LogsClient;
-use crate::rpc::admin::{DescribeLogsRequest, LogStats, TopicLogs};
+use crate::rpc::admin::{DescribeLogsRequest, LogStats, TopicLogs, TopicSummary};
 
 /// The time between the two samples of `--rates`.
 const RATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +39,12 @@ impl Sample {
     async fn take_or_empty(admin: &AdminClient, request: &DescribeLogsRequest) -> Self {
         let sample = timeout(2 * LOG_STATS_TIMEOUT, Self::take(admin, request)).await.ok().and_then(Result::ok);
         sample.unwrap_or_else(|| Self { taken_at: Instant::now(), topics: BTreeMap::new() })
+    }
+
+    /// Returns the figures of one topic, or `None` if they are unavailable.
+    pub(super) async fn take_topic(admin: &AdminClient, name: &str) -> Option<TopicLogs> {
+        let request = DescribeLogsRequest { topic: Some(name.to_owned()), include_internal: true };
+        Self::take_or_empty(admin, &request).await.topics.into_values().next()
     }
 
     fn log(&self, topic_id: &str, partition: i32) -> Option<&LogStats> {
@@ -139,6 +146,53 @@ impl Measurement {
         let count = self.latest.topics.get(topic_id).map_or(0, |topic| topic.partition_count as i32);
         (0..count).map(|partition| self.partition(topic_id, partition)).reduce(Usage::plus).unwrap_or_default()
     }
+}
+
+/// A measurement of all topics whose latest sample is read one topic at a time, in the order of their names.
+pub(super) struct MeasurementStream {
+    /// The rest of the latest sample. `None` after its end, or if the node is slow, busy or runs an older release.
+    unread: Option<Streaming<TopicLogs>>,
+    /// The name of the last topic that was read, which is the only topic in `measurement.latest`.
+    name: String,
+    measurement: Measurement,
+}
+
+impl MeasurementStream {
+    /// Starts the measurement. Rates need an earlier sample, which is held in memory.
+    pub(super) async fn open(admin: &AdminClient, request: DescribeLogsRequest, with_rates: bool) -> Self {
+        let earlier = if with_rates { Some(Sample::take_or_empty(admin, &request).await) } else { None };
+        if let Some(earlier) = &earlier {
+            sleep_until(earlier.taken_at + RATE_INTERVAL).await;
+        }
+        let mut client = LogsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
+        let latest = Sample { taken_at: Instant::now(), topics: BTreeMap::new() };
+        let unread = timeout(2 * LOG_STATS_TIMEOUT, admin.call(client.describe(request))).await;
+        Self {
+            unread: unread.ok().and_then(Result::ok),
+            name: String::new(),
+            measurement: Measurement { earlier, latest },
+        }
+    }
+
+    /// Returns the figures of `topic`, whose name must not sort before that of the previous call.
+    pub(super) async fn topic(&mut self, topic: &TopicSummary, admin: &AdminClient) -> Result<Usage, CliError> {
+        while let Some(unread) = self.unread.as_mut().filter(|_| self.name < topic.name) {
+            let Some(logs) = admin.next_message(unread).await? else {
+                self.unread = None;
+                break;
+            };
+            self.name.clone_from(&logs.name);
+            self.measurement.latest.topics = [(logs.topic_id.clone(), logs)].into();
+        }
+        Ok(self.measurement.topic(&topic.topic_id))
+    }
+}
+
+/// Formats the size of one replica of each of a topic's partitions, for a confirmation prompt or a dry run.
+pub(super) async fn fetch_size(admin: &AdminClient, name: &str) -> String {
+    let topic = Sample::take_topic(admin, name).await.filter(|it| it.logs.len() == it.partition_count as usize);
+    let bytes = topic.map(|topic| topic.logs.iter().map(|log| log.size_bytes).sum::<u64>());
+    bytes.map_or_else(|| "unknown".to_owned(), |bytes| format_bytes(bytes as f64))
 }
 
 pub(super) fn or_unknown(figure: Option<impl ToString>) -> String {

@@ -35,7 +35,7 @@ pub(in crate::cli) enum UserCommand {
     SetPassword {
         #[command(flatten)]
         args: PasswordArgs,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -47,7 +47,7 @@ pub(in crate::cli) enum UserCommand {
         name: String,
         #[command(flatten)]
         dry_run: DryRun,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },

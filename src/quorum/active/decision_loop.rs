@@ -106,7 +106,7 @@ pub(crate) fn internal_origin(api: &str) -> RecordOrigin {
     let reason = match api {
         "CreateCluster" => "the cluster was bootstrapped",
         "Activate" => "the node was elected leader of the controller quorum",
-        "ReserveNodeId" => "a controller asked to join the quorum",
+        "ReserveNodeId" => "a controller requested to join the quorum",
         "RebalanceLeaders" => "the preferred replica was in sync again",
         "AutoRebalance" => "the set of brokers changed, and dohle.auto.rebalance.enable is true",
         "GrowInternalTopic" => "the topic had fewer replicas than configured",

@@ -8,6 +8,7 @@ mod tests;
 
 use clap::Subcommand;
 
+use super::listing::print_stream;
 use super::render;
 use super::target::{AdminClient, CliError};
 use crate::base::World;
@@ -61,7 +62,7 @@ Examples:
         /// Run the checks without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Skip the confirmation, which is asked for only on a terminal
+        /// Skip the confirmation prompt
         #[arg(long, short)]
         yes: bool,
     },
@@ -77,8 +78,8 @@ pub(super) async fn run(
     let mut client = GroupsClient::new(admin.channel()).max_decoding_message_size(MAX_CLIENT_RESPONSE_BYTES);
     match command {
         GroupCommand::List => {
-            let groups = admin.call_stream(client.list(ListGroupsRequest {})).await?;
-            Ok(render(&groups, output, |groups| lag::format_list(groups)))
+            print_stream(client.list(ListGroupsRequest {}), lag::format_list, admin, output, console).await?;
+            Ok(String::new())
         }
         GroupCommand::Describe { group } => {
             let group = admin.call(client.describe(DescribeGroupRequest { group })).await?;

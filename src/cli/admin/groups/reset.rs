@@ -35,7 +35,7 @@ pub(in crate::cli) struct ResetArgs {
     /// Preview the new offsets, which is the default
     #[arg(long, conflicts_with = "execute")]
     dry_run: bool,
-    /// Skip the confirmation, which is asked for only on a terminal
+    /// Skip the confirmation prompt
     #[arg(long, short)]
     pub(super) yes: bool,
 }

@@ -53,7 +53,7 @@ orders  1          -               -               -    -            -          
 GROUP    TYPE     STATE   MEMBERS  LAG
 billing  classic  Stable  2        10
 ";
-    assert_eq!(lag::format_list(&[summary]), expected);
+    assert_eq!(lag::format_list(&[summary]).render(), expected);
 }
 
 fn parse_reset(line: &str) -> reset::ResetArgs {

@@ -1,7 +1,7 @@
-//! The `Clients` service, which asks all brokers at once for their busiest clients and adds up their rates.
+//! The `Clients` service, which queries all brokers at once for their busiest clients and adds up their rates.
 //!
 //! Each broker measures for the requested time (`grpc/client_traffic.rs`). From counters alone, a broker
-//! could not tell which clients are busy now, and would have to return all of them.
+//! could not determine which clients are busy now, and would have to return all of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

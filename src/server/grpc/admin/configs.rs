@@ -86,8 +86,8 @@ impl<'a> Resource<'a> {
         Err(Status::invalid_argument(format!("{name:?} is not a {kind} key\nhint: {hint}")))
     }
 
-    /// Converts the result of a Kafka request about this resource.
-    fn check_result(self, code: ErrorCode, message: Option<Text>) -> Result<(), Status> {
+    /// Converts the result of a Kafka request about the given `keys` of this resource.
+    fn check_result(self, code: ErrorCode, message: Option<Text>, keys: &[&String]) -> Result<(), Status> {
         let message = message.map_or_else(|| code.message().to_owned(), |message| message.to_string());
         match (code, self) {
             (ErrorCode::None, _) => Ok(()),
@@ -96,7 +96,13 @@ impl<'a> Resource<'a> {
             }
             (ErrorCode::BrokerIdNotRegistered, Self::Node(node)) => Err(unknown_node(node)),
             (ErrorCode::InvalidConfig | ErrorCode::InvalidRequest | ErrorCode::InvalidTopicException, _) => {
-                Err(Status::invalid_argument(format!("{message}\nhint: run `dohle config explain KEY`")))
+                let key = match keys {
+                    [key] => key.as_str(),
+                    _ => table::split_key_names(&message)
+                        .find(|word| keys.iter().any(|key| key == word))
+                        .unwrap_or("KEY"),
+                };
+                Err(Status::invalid_argument(format!("{message}\nhint: run `dohle config explain {key}`")))
             }
             _ => Err(ClientError::Rejected { resource: "configuration".to_owned(), code, message }.into()),
         }
@@ -169,7 +175,7 @@ async fn describe(session: RelaySession, request: DescribeConfigRequest, own: No
         vec![DescribeConfigsResource { resource_type, resource_name, configuration_keys, ..Default::default() }];
     let query = DescribeConfigsRequest { resources, include_synonyms: true, ..Default::default() };
     let result = connection.call(&query, COMMAND_TIMEOUT).await?.results.pop().ok_or(ClientError::NoResponse)?;
-    resource.check_result(result.error_code, result.error_message)?;
+    resource.check_result(result.error_code, result.error_message, &keys.iter().collect::<Vec<_>>())?;
     let mut entries: Vec<_> = result.configs.iter().map(|it| to_entry(it, resource)).collect();
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Configuration { responder_id: broker.0, entries })
@@ -198,7 +204,7 @@ async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) 
     let mut response = connection.call(&alter, 2 * COMMAND_TIMEOUT).await.map_err(in_doubt)?;
     session.end_change();
     let result = response.responses.pop().ok_or(ClientError::NoResponse)?;
-    resource.check_result(result.error_code, result.error_message)?;
+    resource.check_result(result.error_code, result.error_message, &set.keys().chain(unset).collect::<Vec<_>>())?;
     let (set, unset) = (set.keys().cloned().collect(), unset.clone());
     Ok(AlteredConfig { set, unset, validate_only, capped_min_isr: None })
 }

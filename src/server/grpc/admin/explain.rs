@@ -112,12 +112,12 @@ impl Explain for AdminServices {
         let (id, address) = (coordinator.id, coordinator.registration.peer_address.clone());
         let network = Arc::clone(network);
         // The handshake runs on the relay's thread, so that it cannot delay Raft.
-        let ask = move || async move {
+        let query = move || async move {
             let call = |channel| async move { DiagnosticsClient::new(channel).diagnose_group(request).await };
             let peer = Peer::new(network, address, Lane::Control);
             peer.call(PEER_REQUEST_TIMEOUT, call).await.map_err(|error| coordinator_error(id, &error))
         };
-        self.run_relayed(&caller.principal, ask).await.map(Response::new)
+        self.run_relayed(&caller.principal, query).await.map(Response::new)
     }
 }
 
@@ -168,7 +168,7 @@ fn coordinator_error(node: NodeId, error: &PeerError) -> Status {
             Status::new(status.code(), status.message())
         }
         _ => Status::unavailable(format!(
-            "failed to ask the group's coordinator, node {node}: {error}\nhint: run `dohle node list`"
+            "failed to query the group's coordinator, node {node}: {error}\nhint: run `dohle node list`"
         )),
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct RelaySession {
     pub caller: Caller,
     pub image: Arc<Image>,
     clock: Arc<dyn WallClock>,
-    /// What the request may have changed so far. It is added to any error, including a timeout.
+    /// A description of the changes that the request may have made so far. Any error includes it, even a timeout.
     change: watch::Sender<Option<String>>,
 }
 

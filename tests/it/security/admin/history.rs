@@ -19,8 +19,8 @@ fn each_permission_reveals_only_its_own_part_of_the_history() {
     let commands = ["metadata log --all --expand", "events", &diff, "metadata at now /config/topics/orders"];
     let visible = || {
         let text = commands.map(|command| node.as_user("alice", &format!("{command} -o json")).unwrap()).concat();
-        let facts = ["orders", "123456789", "User:bob", "127.0.0.", "555666777", "payroll", "987654321"];
-        facts.into_iter().filter(|fact| text.contains(fact)).collect::<Vec<_>>()
+        let details = ["orders", "123456789", "User:bob", "127.0.0.", "555666777", "payroll", "987654321"];
+        details.into_iter().filter(|detail| text.contains(detail)).collect::<Vec<_>>()
     };
     assert_eq!(visible(), ["orders"]);
     assert!(node.as_user("alice", "metadata log").unwrap().contains("by another user"));

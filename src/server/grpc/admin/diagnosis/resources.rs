@@ -221,7 +221,7 @@ fn explain_risks(inputs: &Inputs, topic: &Topic) -> Vec<Finding> {
     findings
 }
 
-/// Says who set a dynamic setting, and when.
+/// Reports who set a dynamic setting, and when.
 pub(super) fn explain_setting(inputs: &Inputs, watch: &Watch) -> Finding {
     let (event, timeline) = (inputs.events(watch).first(), &inputs.timeline);
     let limit = timeline.limit.as_deref().unwrap_or("the metadata history does not show the change");
