@@ -41,6 +41,11 @@ pub trait Executor: Send + Sync + 'static {
     /// Starts a reactor, which is a thread with its own async runtime.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor>;
 
+    /// Starts a reactor whose thread has a low priority, so that other threads get most of a busy CPU.
+    fn background_reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
+        self.reactor(name)
+    }
+
     /// Returns the signal that fires when any task panics, or when a task that the node depends on exits.
     fn failure(&self) -> &FailureSignal;
 }

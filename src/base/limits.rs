@@ -367,6 +367,10 @@ pub(crate) const PRODUCER_IDS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of tasks waiting to be started on one reactor.
 pub const MAX_QUEUED_REACTOR_TASKS: usize = 64;
 
+/// How much a background thread's nice value is raised. It then gets about a tenth of a busy core, so it still makes
+/// progress, and soon releases any lock that it shares with other threads.
+pub(crate) const BACKGROUND_NICE_INCREMENT: i32 = 10;
+
 /// In-flight requests per Kafka connection. The broker stops reading from a connection at this limit.
 pub(crate) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 

@@ -8,11 +8,38 @@ use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 
 use crate::base::executor::{BoxFuture, Executor, FailureSignal, Job, LocalTaskFactory, Reactor, Task, Worker};
-use crate::base::limits::{MAX_QUEUED_JOBS, MAX_QUEUED_REACTOR_TASKS};
+use crate::base::limits::{BACKGROUND_NICE_INCREMENT, MAX_QUEUED_JOBS, MAX_QUEUED_REACTOR_TASKS};
 
 #[derive(Default)]
 pub(super) struct ThreadExecutor {
     failure: FailureSignal,
+}
+
+impl ThreadExecutor {
+    /// Starts a reactor, whose thread first calls `prepare`.
+    fn start_reactor(&self, name: &'static str, prepare: fn()) -> Arc<dyn Reactor> {
+        let (tasks, mut queue) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
+        let failure = self.failure.clone();
+        let run = move || {
+            prepare();
+            let runtime = Builder::new_current_thread().enable_all().build().expect("failed to build a runtime");
+            LocalSet::new().block_on(&runtime, async move {
+                while let Some(make) = queue.recv().await {
+                    spawn_local(failure.catch_panic(name, async move { make().await }));
+                }
+            });
+        };
+        thread::Builder::new().name(name.to_owned()).spawn(run).expect("failed to spawn a thread");
+        Arc::new(ReactorHandle { tasks })
+    }
+}
+
+/// Raises the nice value of the calling thread. On systems other than Linux, that would affect the whole process.
+fn lower_thread_priority() {
+    if cfg!(target_os = "linux") {
+        // A sandbox may forbid the call. The thread then works at its normal priority.
+        let _ = rustix::process::nice(BACKGROUND_NICE_INCREMENT);
+    }
 }
 
 impl Executor for ThreadExecutor {
@@ -40,18 +67,11 @@ impl Executor for ThreadExecutor {
     }
 
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
-        let (tasks, mut queue) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
-        let failure = self.failure.clone();
-        let run = move || {
-            let runtime = Builder::new_current_thread().enable_all().build().expect("failed to build a runtime");
-            LocalSet::new().block_on(&runtime, async move {
-                while let Some(make) = queue.recv().await {
-                    spawn_local(failure.catch_panic(name, async move { make().await }));
-                }
-            });
-        };
-        thread::Builder::new().name(name.to_owned()).spawn(run).expect("failed to spawn a thread");
-        Arc::new(ReactorHandle { tasks })
+        self.start_reactor(name, || {})
+    }
+
+    fn background_reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
+        self.start_reactor(name, lower_thread_priority)
     }
 
     fn failure(&self) -> &FailureSignal {
@@ -126,6 +146,18 @@ mod tests {
             threads.failure().wait().await; // wait here, because dropping the reactor drops its tasks
         });
         assert_eq!(reactor_panic.await, "task reactor-0 panicked: lost");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn background_reactor_lowers_only_its_own_priority() {
+        let nice_value = || rustix::process::getpriority_process(None).unwrap();
+        let before = nice_value();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let reactor = ThreadExecutor::default().background_reactor("background");
+        reactor.run(Box::new(move || Box::pin(async move { sender.send(nice_value()).unwrap() }))).await;
+        assert_eq!(receiver.await.unwrap(), (before + BACKGROUND_NICE_INCREMENT).min(19));
+        assert_eq!(nice_value(), before);
     }
 
     #[tokio::test]

@@ -11,18 +11,27 @@ use crate::base::executor::{Executor, Reactor};
 /// A reactor that starts with its first task, so that a node has no threads for features that nobody uses.
 pub(crate) struct LazyReactor {
     name: &'static str,
+    is_background: bool,
     executor: Arc<dyn Executor>,
     reactor: OnceLock<Arc<dyn Reactor>>,
 }
 
 impl LazyReactor {
     pub fn new(world: &World, name: &'static str) -> Self {
-        Self { name, executor: Arc::clone(&world.executor), reactor: OnceLock::new() }
+        Self { name, is_background: false, executor: Arc::clone(&world.executor), reactor: OnceLock::new() }
+    }
+
+    /// Like `new`, for long computations. The thread has a low priority.
+    pub fn background(world: &World, name: &'static str) -> Self {
+        Self { is_background: true, ..Self::new(world, name) }
     }
 
     /// Starts the future that `make` returns as a detached task. The future need not be `Send`.
     pub async fn spawn<F: Future<Output = ()> + 'static>(&self, make: impl FnOnce() -> F + Send + 'static) {
-        let reactor = self.reactor.get_or_init(|| self.executor.reactor(self.name));
+        let reactor = self.reactor.get_or_init(|| match self.is_background {
+            true => self.executor.background_reactor(self.name),
+            false => self.executor.reactor(self.name),
+        });
         reactor.run(Box::new(|| Box::pin(make()))).await;
     }
 

@@ -155,7 +155,7 @@ impl AdminServices {
         let (relay, records) = (kafka::RelayState::new(&world), records_state::RecordsState::new(&world));
         let log_readers = Limiter::new("requests for log sizes", MAX_LOG_STATS_READERS, MAX_LOG_STATS_READERS_PER_USER);
         let state = AdminState {
-            replay_thread: LazyReactor::new(&world, "admin-history"),
+            replay_thread: LazyReactor::background(&world, "admin-history"),
             replays: Limiter::new("history queries", MAX_HISTORY_REPLAYS, MAX_HISTORY_REPLAYS_PER_USER),
             followers: Limiter::new("history followers", MAX_HISTORY_FOLLOWERS, MAX_HISTORY_FOLLOWERS_PER_USER),
             explanations: Limiter::new("explanations", MAX_EXPLANATIONS, MAX_EXPLANATIONS_PER_USER),
@@ -171,7 +171,7 @@ impl AdminServices {
             network,
             clock,
             worker,
-            listing_thread: LazyReactor::new(&world, "admin-events"),
+            listing_thread: LazyReactor::background(&world, "admin-events"),
             listings: Limiter::new("event readers", MAX_EVENT_READERS, MAX_EVENT_READERS_PER_USER),
             changes,
             world,
