@@ -49,5 +49,5 @@ pub(crate) const HISTORY_READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const MAX_HISTORY_REPLAYS: usize = 16;
 pub(crate) const MAX_HISTORY_REPLAYS_PER_USER: usize = 4;
 
-/// Results that a streamed query may produce ahead of its caller.
-pub(crate) const MAX_QUEUED_HISTORY_RESULTS: usize = 16;
+/// Results that a streamed query may produce ahead of its caller. Each can hold a copy of what one command changed.
+pub(crate) const MAX_QUEUED_HISTORY_RESULTS: usize = 4;

@@ -1,8 +1,7 @@
 //! Turns the bytes of one segment file into a snapshot and the changes that follow it.
 
-use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
+use std::{io, vec};
 
 use bytes::BytesMut;
 
@@ -46,8 +45,12 @@ pub struct SegmentDecoder {
     buffer: BytesMut,
     header: Option<proto::HistorySegment>,
     has_snapshot: bool,
-    image: Arc<Image>,
-    ready: VecDeque<Step>,
+    pub(super) image: Arc<Image>,
+    /// The current entry's index and time, and the commands of it that have not been applied yet.
+    index: MetadataIndex,
+    time: WallMillis,
+    origins: vec::IntoIter<RecordOrigin>,
+    records: vec::IntoIter<MetadataRecord>,
 }
 
 impl SegmentDecoder {
@@ -63,8 +66,8 @@ impl SegmentDecoder {
 
     /// Returns the next step, or `None` if it needs more bytes. After an error, the decoder must be discarded.
     pub fn next_step(&mut self) -> io::Result<Option<Step>> {
-        while self.ready.is_empty() {
-            let Some(content) = frame::decode(&mut self.buffer)? else { break };
+        while self.records.as_slice().is_empty() {
+            let Some(content) = frame::decode(&mut self.buffer)? else { return Ok(None) };
             match (content, &self.header, self.has_snapshot) {
                 (Content::Header(header), None, _) => self.header = Some(header),
                 (Content::Snapshot(part), Some(header), false) => {
@@ -74,30 +77,28 @@ impl SegmentDecoder {
                     self.has_snapshot = part.is_last;
                     if part.is_last {
                         let (time, image) = (WallMillis(header.start_ms), Arc::clone(&self.image));
-                        self.ready.push_back(Step::Snapshot { time, image, is_gap: header.is_gap });
+                        return Ok(Some(Step::Snapshot { time, image, is_gap: header.is_gap }));
                     }
                 }
-                (Content::Entry(entry), _, true) if entry.index > self.image.applied().0 => self.apply(entry)?,
+                (Content::Entry(entry), _, true) if entry.index > self.image.applied().0 => {
+                    self.index = MetadataIndex(entry.index);
+                    let batch = codec::decode(self.index, entry.batch).map_err(invalid_data)?;
+                    self.time = batch.header.wall;
+                    (self.origins, self.records) = (batch.header.origins.into_iter(), batch.records.into_iter());
+                }
                 _ => return Err(invalid_data("a frame is out of order")),
             }
         }
-        Ok(self.ready.pop_front())
+        Ok(Some(Step::Change(self.apply_command()?)))
     }
 
-    fn apply(&mut self, entry: proto::HistoryEntry) -> io::Result<()> {
-        let index = MetadataIndex(entry.index);
-        let batch = codec::decode(index, entry.batch).map_err(invalid_data)?;
-        let (time, mut origins) = (batch.header.wall, batch.header.origins.into_iter());
-        let mut remaining = batch.records.into_iter();
-        while !remaining.as_slice().is_empty() {
-            let origin =
-                origins.next().unwrap_or_else(|| RecordOrigin { record_count: u32::MAX, ..Default::default() });
-            let records: Vec<_> = remaining.by_ref().take(origin.record_count as usize).collect();
-            let before = Arc::clone(&self.image);
-            Arc::make_mut(&mut self.image).apply_without_hash(index, &records).map_err(invalid_data)?;
-            let after = Arc::clone(&self.image);
-            self.ready.push_back(Step::Change(Change { index, time, origin, records, before, after }));
-        }
-        Ok(())
+    /// Applies only the next command, because an entry can have hundreds, and each one needs an image of its own.
+    fn apply_command(&mut self) -> io::Result<Change> {
+        let origin =
+            self.origins.next().unwrap_or_else(|| RecordOrigin { record_count: u32::MAX, ..Default::default() });
+        let records: Vec<_> = self.records.by_ref().take(origin.record_count as usize).collect();
+        let before = Arc::clone(&self.image);
+        Arc::make_mut(&mut self.image).apply_without_hash(self.index, &records).map_err(invalid_data)?;
+        Ok(Change { index: self.index, time: self.time, origin, records, before, after: Arc::clone(&self.image) })
     }
 }

@@ -4,8 +4,9 @@
 //!  Raft log ─► Recorder ─► worker ─► segment files ─► HistoryStore ─peer port─► SegmentDecoder
 //! ```
 //!
-//! The recorder reads the Raft log at its own pace, as the metadata feed does, so Raft never waits for it. An error
-//! never stops the node: the recorder opens the files again, and continues from the last entry that they hold.
+//! The recorder reads the Raft log at its own pace, as the metadata feed does, so Raft never waits for its writes.
+//! Its reads of old entries share the Raft log's worker. An error never stops the node: the recorder opens the files
+//! again, and continues from the last entry that they hold.
 
 mod decoder;
 mod frame;

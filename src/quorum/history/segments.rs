@@ -48,10 +48,15 @@ impl Settings {
         Ok(bytes)
     }
 
+    fn length(&self, id: u64) -> io::Result<u64> {
+        self.disk.open(&self.path(id), OpenMode::Read)?.len()
+    }
+
     fn list(&self) -> io::Result<Vec<u64>> {
         let entries = self.disk.list(&self.dir)?;
-        let parse =
-            |name: &str| name.strip_suffix(".history")?.parse().ok().filter(|id| self.path(*id).ends_with(name));
+        // The bound leaves room for the ids of later segments.
+        let is_valid = |id: u64, name: &str| i64::try_from(id).is_ok() && self.path(id).ends_with(name);
+        let parse = |name: &str| name.strip_suffix(".history")?.parse().ok().filter(|id| is_valid(*id, name));
         Ok(entries.iter().filter_map(|it| parse(it.name.to_str()?)).collect())
     }
 }
@@ -110,7 +115,7 @@ impl Segments {
                 this.discard(id)?;
                 continue;
             };
-            let bytes = this.settings.disk.open(&this.settings.path(id), OpenMode::Read)?.len()?;
+            let bytes = this.settings.length(id)?;
             let is_gap = header.is_gap || this.segments.last().is_some_and(|previous| previous.id + 1 != id);
             this.segments.push(proto::HistorySegment { id, bytes, is_gap, ..header });
         }
@@ -137,11 +142,12 @@ impl Segments {
         let file = self.settings.disk.open(&self.settings.path(segment.id), OpenMode::Write)?;
         let (mut buffer, mut position, mut valid) = (BytesMut::new(), 0, 0);
         let mut tail: Option<Tail> = None;
-        while let Ok(content) = frame::decode(&mut buffer) {
+        let is_corrupt = loop {
+            let Ok(content) = frame::decode(&mut buffer) else { break true };
             let Some(content) = content else {
                 let bytes = self.settings.read(segment.id, position, HISTORY_READ_BYTES)?;
                 if bytes.is_empty() {
-                    break;
+                    break false;
                 }
                 position += bytes.len() as u64;
                 buffer.extend_from_slice(&bytes);
@@ -158,10 +164,14 @@ impl Segments {
                 }
                 _ => {}
             }
-        }
+        };
         if valid < segment.bytes {
             let bytes = segment.bytes - valid;
-            info!(event = "history.truncated", bytes, "cut an incomplete end off the metadata history");
+            if is_corrupt {
+                warn!(event = "history.corrupt_end", bytes, "cut the metadata history at a corrupt frame");
+            } else {
+                info!(event = "history.truncated", bytes, "cut an incomplete end off the metadata history");
+            }
             file.set_len(valid)?;
             segment.bytes = valid;
         }
@@ -171,6 +181,16 @@ impl Segments {
     /// Returns the newest segment's state, unless it belongs to another cluster or predates a disaster recovery.
     fn own_tail(&self) -> Option<&Tail> {
         self.tail.as_ref().filter(|_| self.segments.last().is_some_and(|it| it.cluster_id == self.settings.cluster))
+    }
+
+    /// Fails if the newest file has been truncated, or has been replaced by a copy that lacks later appends.
+    fn check_length(&self) -> io::Result<()> {
+        match self.segments.last() {
+            Some(newest) if self.settings.length(newest.id)? != newest.bytes => {
+                Err(io::Error::other("the newest segment file was changed by another process"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the last log index that the history includes, or zero.
@@ -192,6 +212,7 @@ impl Segments {
 
     /// Appends committed entries. `image` is the controller's current image, which includes all of them.
     pub fn append(&mut self, entries: Vec<proto::Entry>, image: &Arc<Image>, now: WallMillis) -> io::Result<()> {
+        self.check_length()?;
         for entry in entries {
             let entry = frame::redact_entry(entry)?;
             if self.own_tail().is_none() {
@@ -255,6 +276,7 @@ impl Segments {
     }
 
     fn start_segment(&mut self, image: &Image, start_ms: i64, is_gap: bool) -> io::Result<()> {
+        self.check_length()?;
         let mut header = proto::HistorySegment {
             id: self.segments.last().map_or(1, |it| it.id + 1),
             cluster_id: self.settings.cluster.clone(),
@@ -294,6 +316,16 @@ impl Segments {
             let (has_old, min_kept) =
                 (self.segments.len() > 1, HISTORY_MIN_KEPT_BYTES.min(limit / HISTORY_SEGMENTS_PER_RETENTION));
             if has_old && used + bytes > limit {
+                let (segment, end_ms) = (self.segments[0].id, self.segments[1].previous_end_ms);
+                let age_ms = self.tail.as_ref().map_or(0, |tail| tail.time_ms.saturating_sub(end_ms));
+                if age_ms < self.settings.retention_ms {
+                    warn!(
+                        event = "history.size_limit_reached",
+                        segment,
+                        age_ms,
+                        "the size limit removed a part of the metadata history before its retention time ended"
+                    );
+                }
                 self.delete_oldest("size")?;
             } else if !is_low {
                 return Ok(());
@@ -317,6 +349,7 @@ impl Segments {
         if !self.settings.list()?.into_iter().eq(self.segments.iter().map(|it| it.id)) {
             return Err(io::Error::other("segment files were added or removed by another process"));
         }
+        self.check_length()?;
         if let Some(tail) = &mut self.tail {
             tail.age_ms += elapsed_ms;
         }

@@ -13,7 +13,7 @@ use crate::base::ids::{ControllerEpoch, MetadataIndex};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::record::{FeatureLevel, MetadataHeader};
+use crate::metadata::record::{FeatureLevel, MetadataHeader, RecordOrigin};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, codec};
 use crate::rpc::controller as proto;
@@ -46,7 +46,7 @@ impl TestController {
             wall: WallMillis(self.now),
             state_hash: self.image.hash(),
             feature_level: FeatureLevel::MAX,
-            origins: Vec::new(),
+            origins: vec![RecordOrigin { record_count: 1, ..Default::default() }; records.len()],
         };
         let (index, batch) = (self.image.applied().0 + 1, MetadataBatch { header, records });
         Arc::make_mut(&mut self.image).apply_batch(MetadataIndex(index), &batch).expect("the batch should apply");
@@ -291,4 +291,54 @@ fn entries_and_snapshots_contain_no_credentials() {
         assert!(text.contains("alice") && text.contains("ssl.key.password"), "segment {id} is incomplete: {text}");
         assert!(!text.contains("secret"), "segment {id} contains a credential: {text}");
     }
+}
+
+#[test]
+fn the_decoder_keeps_no_images_for_later_commands_of_an_entry() {
+    let mut node = TestController::new(1 << 30);
+    node.commit(["a", "b", "c"].map(|value| set(KEY, value)).to_vec());
+    node.catch_up(&mut node.open()).expect("the append should succeed");
+    let mut decoder = SegmentDecoder::default();
+    decoder.push(&node.read(1));
+    let mut values = String::new();
+    while let Some(step) = decoder.next_step().expect("the segment should be valid") {
+        let Step::Change(change) = step else { continue };
+        values.extend(change.after.configs().value(&ConfigScope::Cluster, KEY));
+        assert!(Arc::ptr_eq(&change.after, &decoder.image), "the decoder should not be ahead of {values}");
+    }
+    assert_eq!(values, "abc");
+}
+
+#[test]
+fn a_newest_file_that_is_replaced_or_truncated_is_repaired() {
+    for is_replaced in [true, false] {
+        let mut node = TestController::new(1 << 30);
+        let mut segments = node.open();
+        node.record(&mut segments, 2);
+        if is_replaced {
+            node.settings.disk.replace(&node.settings.path(1), &node.read(1)).expect("the write should succeed");
+            node.record(&mut segments, 1);
+        } else {
+            node.record(&mut segments, 1);
+            node.overwrite(1, &[]);
+        }
+        node.commit_changes(1);
+        let now = WallMillis(node.now);
+        assert!(segments.maintain(&node.image, now, 1).is_err(), "the periodic check should fail");
+        assert!(segments.skip_to(&node.image, now).is_err(), "no segment should start");
+        assert!(node.catch_up(&mut segments).is_err(), "nothing should be appended");
+        let mut segments = node.open();
+        node.record(&mut segments, 1);
+        assert_eq!(node.replay(&segments), range(1, 5));
+    }
+}
+
+#[test]
+fn a_file_with_the_highest_id_is_ignored() {
+    let mut node = TestController::new(1 << 30);
+    node.record(&mut node.open(), 1);
+    node.overwrite(u64::MAX, &node.read(1));
+    let mut segments = node.open();
+    node.record_days(&mut segments, 2);
+    assert_eq!(node.replay(&segments), range(1, 3));
 }

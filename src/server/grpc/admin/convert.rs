@@ -346,12 +346,12 @@ impl From<&RecordOrigin> for proto::ChangeOrigin {
     }
 }
 
-/// Returns what `caller` may know about an origin. Identifying another user needs `Describe` on the cluster.
+/// Returns what `caller` may know about an origin. Other senders and their reasons need `Describe` on the cluster.
 pub(super) fn visible_origin(origin: &RecordOrigin, caller: &Caller, current: &Image) -> proto::ChangeOrigin {
     if origin.principal == caller.principal.as_str() || caller.may_on_cluster(current, Operation::Describe) {
         return origin.into();
     }
-    let RecordOrigin { principal, api, reason, .. } = origin.clone();
+    let RecordOrigin { principal, api, .. } = origin.clone();
     let is_hidden = !matches!(principal.as_str(), "" | "broker" | "node");
-    proto::ChangeOrigin { api, reason, is_hidden, ..Default::default() }
+    proto::ChangeOrigin { api, is_hidden, ..Default::default() }
 }

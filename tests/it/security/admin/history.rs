@@ -24,6 +24,8 @@ fn each_permission_reveals_only_its_own_part_of_the_history() {
     };
     assert_eq!(visible(), ["orders"]);
     assert!(node.as_user("alice", "metadata log").unwrap().contains("by another user"));
+    let shows_reason = || node.as_user("alice", "metadata log -o json").unwrap().contains("caught up");
+    assert!(!shows_reason(), "the cluster's own reasons should need Describe on the cluster");
     for command in [format!("{diff} --topic payroll").as_str(), "metadata at now /brokers/topics/payroll"] {
         assert_fails(node.as_user("alice", command), "lacks the Describe permission");
     }
@@ -31,6 +33,7 @@ fn each_permission_reveals_only_its_own_part_of_the_history() {
     assert_eq!(visible(), ["orders", "123456789"]);
     node.as_operator("acl grant alice --operation describe --cluster");
     assert_eq!(visible(), ["orders", "123456789", "User:bob", "127.0.0."]);
+    assert!(shows_reason());
     node.as_operator("acl grant alice --operation describe-configs --cluster");
     assert_eq!(visible(), ["orders", "123456789", "User:bob", "127.0.0.", "555666777"]);
 }

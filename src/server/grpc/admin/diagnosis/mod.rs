@@ -195,19 +195,25 @@ struct Search {
 }
 
 impl Search {
-    async fn run(&self, mut reader: Reader, now: WallMillis, deadline: Instant) -> Timeline {
+    async fn run(&self, reader: Reader, now: WallMillis, deadline: Instant) -> Timeline {
         let mut segments = reader.segments().to_vec();
         segments.retain(|segment| segment.index <= self.image.applied());
         let mut timeline = Timeline::default();
         let mut limit = "the metadata history is newer than this node's metadata".to_owned();
-        let has_all = |it: &Timeline| self.watches.iter().all(|watch| watch.is_list() || it.events.contains_key(watch));
+        let has_all =
+            |it: &Timeline| self.watches.iter().all(|watch| !watch.needs_event() || it.events.contains_key(watch));
+        let mut newer: Option<&Segment> = None;
         for segment in segments.iter().rev() {
             // A partly replayed segment is discarded, because its unread part may have later changes.
-            let Ok(Ok(Some((found, last)))) = timeout_at(deadline, self.replay(&mut reader, segment, deadline)).await
+            let Ok(Ok(Some((found, last)))) = timeout_at(deadline, self.replay(&reader, segment, deadline)).await
             else {
-                limit = "the search of the metadata history failed or ran out of time".to_owned();
-                break;
+                let limit = Some("the search of the metadata history failed or ran out of time".to_owned());
+                return Timeline { limit, ..timeline };
             };
+            if let Some(newer) = newer.replace(segment).filter(|newer| !newer.follows(last.applied())) {
+                limit = format!("the metadata history has a gap before {}", newer.start.to_rfc3339());
+                break;
+            }
             if timeline.horizon.is_none() {
                 let outdated = self.watches.iter().filter(|watch| watch.differs([&*last, &*self.image]));
                 timeline.outdated = outdated.cloned().collect();
@@ -227,7 +233,7 @@ impl Search {
         timeline
     }
 
-    /// Returns what the caller may know about an origin. The cluster's own reasons need `Describe` on the cluster.
+    /// Returns what the caller may know about an origin. The cluster's own origins need `Describe` on the cluster.
     fn visible_origin(&self, origin: &RecordOrigin) -> ChangeOrigin {
         let mut visible = convert::visible_origin(origin, &self.caller, &self.image);
         if !self.caller.may_on_cluster(&self.image, Operation::Describe) && words::origin(&visible).is_none() {
@@ -239,11 +245,11 @@ impl Search {
     /// Returns a segment's changes and its last image, or `None` if the deadline passes first.
     async fn replay(
         &self,
-        reader: &mut Reader,
+        reader: &Reader,
         segment: &Segment,
         deadline: Instant,
     ) -> Result<Option<(Timeline, Arc<Image>)>, Status> {
-        let (mut replay, mut found) = (reader.replay_segment(segment).await?, Timeline::default());
+        let (mut replay, mut found) = (reader.replay_segment(segment), Timeline::default());
         let mut last = None;
         while let Some(step) = replay.next().await? {
             match step {

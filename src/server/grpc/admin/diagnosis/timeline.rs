@@ -64,6 +64,11 @@ impl Watch {
         matches!(self, Self::Registration(_) | Self::Topic(_) | Self::TopicSettings(_))
     }
 
+    /// Returns whether an explanation is incomplete without the latest change of this value, however old that is.
+    pub fn needs_event(&self) -> bool {
+        !matches!(self, Self::Registration(_) | Self::TopicSettings(_))
+    }
+
     fn is_changed_by(&self, change: &Change) -> bool {
         match self {
             Self::Setting(wanted_scope, wanted) => change.records.iter().any(|record| {

@@ -69,13 +69,17 @@ impl LogQuery {
 
     /// Starts a replay that includes all changes from the time `since` on, or else all changes after the index `after`.
     fn open(&self, since: Option<i64>, after: Option<u64>, follow: bool) -> Items {
-        let query = move |mut reader: Reader, sender: mpsc::Sender<Item>| async move {
+        let caller = self.listing.view.caller.clone();
+        let query = move |reader: Reader, sender: mpsc::Sender<Item>| async move {
+            if !follow {
+                reader.wait_for_acls(&caller).await?;
+            }
             let segment = after.and_then(|after| reader.segments().iter().rfind(|segment| segment.index.0 <= after));
             // The previous segment can have changes of the millisecond in which a segment starts.
             let since = since.or(segment.map(|it| it.start.0)).map(|time| WallMillis(time.saturating_sub(1)));
             let closed = |_| Status::cancelled("the caller closed the stream");
             sender.send(Item::Start(range(&reader))).await.map_err(closed)?;
-            let mut replay = reader.replay(since, follow).await?;
+            let mut replay = reader.replay(since, follow)?;
             while let Some(step) = replay.next().await? {
                 if !matches!(&step, Step::Change(change) if follow && Some(change.index.0) <= after) {
                     sender.send(Item::Step(step)).await.map_err(closed)?;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use tonic::Status;
 
 use super::replay::{Reader, Step};
@@ -10,12 +9,12 @@ use crate::base::clock::WallMillis;
 use crate::metadata::Image;
 
 /// Returns the metadata at `time`, or the latest metadata. Fails if the history does not cover that time.
-pub(super) async fn image_at(reader: &mut Reader, time: Option<WallMillis>) -> Result<Arc<Image>, Status> {
-    let segments = reader.segments().to_vec();
+pub(super) async fn image_at(reader: &Reader, time: Option<WallMillis>) -> Result<Arc<Image>, Status> {
+    let segments = reader.segments();
     let Some(position) = segments.iter().rposition(|it| time.is_none_or(|time| it.start <= time)) else {
         return Err(before_start(segments.first().map(|it| it.start).unwrap_or_default()));
     };
-    let mut replay = reader.replay_segment(&segments[position]).await?;
+    let mut replay = reader.replay_segment(&segments[position]);
     let (mut state, mut known_until) = (None, segments[position].start);
     while let Some(step) = replay.next().await? {
         match step {
@@ -24,19 +23,17 @@ pub(super) async fn image_at(reader: &mut Reader, time: Option<WallMillis>) -> R
             Step::Change(change) => (state, known_until) = (Some(change.after), change.time),
         }
     }
-    if let Some(next) = segments.get(position + 1).filter(|next| next.is_gap && time > Some(known_until)) {
-        let (from, to) = (format_time(known_until), format_time(next.start));
+    let state = state.ok_or_else(|| Status::unavailable("the controller sent an empty history"))?;
+    if let Some(next) = segments.get(position + 1).filter(|it| !it.follows(state.applied()) && time > Some(known_until))
+    {
+        let (from, to) = (known_until.to_rfc3339(), next.start.to_rfc3339());
         return Err(Status::invalid_argument(format!(
             "the history has a gap from {from} to {to}\nhint: choose a time outside the gap"
         )));
     }
-    state.ok_or_else(|| Status::unavailable("the controller sent an empty history"))
+    Ok(state)
 }
 
 pub(super) fn before_start(start: WallMillis) -> Status {
-    Status::invalid_argument(format!("the history begins at {}\nhint: choose a later time", format_time(start)))
-}
-
-fn format_time(time: WallMillis) -> String {
-    Timestamp::from_millisecond(time.0).map_or_else(|_| time.0.to_string(), |time| format!("{time:.3}"))
+    Status::invalid_argument(format!("the history begins at {}\nhint: choose a later time", start.to_rfc3339()))
 }

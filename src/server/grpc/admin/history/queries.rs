@@ -81,10 +81,11 @@ impl AdminServices {
         }
         let (principal, now) = (caller.principal.clone(), self.state()?.clock.now());
         let view = self.view(caller, request.topic)?;
-        let query = move |mut reader: Reader, sender| async move {
+        let query = move |reader: Reader, sender| async move {
+            reader.wait_for_acls(&view.caller).await?;
             let start = WallMillis(range(&reader).start_ms);
             let from = from.map(|from| from.max(start));
-            let (old, new) = (image_at(&mut reader, from).await?, image_at(&mut reader, to).await?);
+            let (old, new) = (image_at(&reader, from).await?, image_at(&reader, to).await?);
             let mut listing = Listing { view, sender, expand: true, merge_expansions: false, run: None };
             listing.send(MetadataLogReply { range: Some(range(&reader)), ..Default::default() }).await?;
             listing.add_difference(&old, &new, to.unwrap_or(now).0, true).await
@@ -99,8 +100,9 @@ impl AdminServices {
     ) -> Result<Replies<MetadataState>, Status> {
         let (time, principal) = (self.past_time(request.timestamp_ms)?, caller.principal.clone());
         let view = self.view(caller, request.topic)?;
-        let query = move |mut reader: Reader, sender: mpsc::Sender<MetadataState>| async move {
-            let image = image_at(&mut reader, time).await?;
+        let query = move |reader: Reader, sender: mpsc::Sender<MetadataState>| async move {
+            reader.wait_for_acls(&view.caller).await?;
+            let image = image_at(&reader, time).await?;
             let first = MetadataState { range: Some(range(&reader)), ..cluster_state(&view, &image) };
             for part in std::iter::once(first).chain(topic_states(&view, &image)) {
                 sender.send(part).await.map_err(|_| Status::cancelled("the caller closed the stream"))?;
@@ -146,7 +148,7 @@ fn topic_states(view: &View, image: &Image) -> Vec<MetadataState> {
         let parts = topics.chunks(MAX_STATE_ITEMS);
         return parts.map(|part| MetadataState { topics: part.to_vec(), ..Default::default() }).collect();
     };
-    let Some(topic) = image.topics().named(name) else { return Vec::new() };
+    let Some(topic) = image.topics().named(name).filter(|_| may(Operation::Describe, name)) else { return Vec::new() };
     let mut topic = convert::topic(image, topic);
     if !may(Operation::DescribeConfigs, name) {
         topic.configs.clear();

@@ -1,6 +1,6 @@
 //! Replays the metadata history, which it fetches from the controller that has the most of it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
@@ -8,8 +8,9 @@ use futures_util::future::{BoxFuture, maybe_done};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
+use tracing::warn;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId};
@@ -20,7 +21,7 @@ pub(crate) use crate::quorum::{Change, Step};
 use crate::rpc::controller as proto;
 use crate::rpc::controller::history_store_client::HistoryStoreClient;
 use crate::security::Principal;
-use crate::server::admin_auth::Permit;
+use crate::server::admin_auth::{Caller, Permit};
 use crate::server::grpc::admin::AdminServices;
 
 /// A part of the history that starts with a snapshot, and can be replayed alone.
@@ -36,6 +37,13 @@ pub(crate) struct Segment {
     pub index: MetadataIndex,
     /// Whether changes are missing between the previous segment and this one.
     pub is_gap: bool,
+}
+
+impl Segment {
+    /// Returns whether this segment continues an older one whose last change has the index `last`.
+    pub fn follows(&self, last: MetadataIndex) -> bool {
+        !self.is_gap && self.index == last
+    }
 }
 
 impl From<&proto::HistorySegment> for Segment {
@@ -79,8 +87,8 @@ impl History {
         self.0.state()?.replays.try_acquire(principal)
     }
 
-    /// Asks the active controller for the quorum's commit index. The future must be polled on the admin port's thread,
-    /// because it may open a connection that the broker then shares.
+    /// Gets the quorum's commit index from the active controller. The future must be polled on the admin port's
+    /// thread, because it may open a connection that the broker then shares.
     pub(super) fn commit_index(&self) -> BoxFuture<'static, Option<u64>> {
         let admin = self.0.clone();
         async move { (admin.state().ok()?.services.quorum)().await.map(|quorum| quorum.committed) }.boxed()
@@ -137,11 +145,12 @@ pub(crate) struct Reader {
     node: NodeId,
     peer: Arc<Peer>,
     segments: Vec<Segment>,
+    last_index: MetadataIndex,
     is_complete: bool,
 }
 
 impl Reader {
-    /// Asks all voters for their segments. Prefers the most recent history, and then the one with the most entries.
+    /// Lists the segments of all voters. Prefers the most recent history, and then the one with the most entries.
     async fn open(admin: AdminServices, committed: Option<u64>) -> Result<Self, Status> {
         let state = admin.state()?;
         let min_index = admin.image()?.applied().0.max(committed.unwrap_or(0));
@@ -169,9 +178,7 @@ impl Reader {
         }
         let best = found.into_iter().max_by_key(|(node, _, listing)| {
             let last = listing.last_index.min(min_index);
-            let ends = listing.segments.iter().skip(1).map(|next| next.previous_index).chain([last]);
-            let entries: u64 = listing.segments.iter().zip(ends).map(|(it, end)| end.saturating_sub(it.index)).sum();
-            (last, entries, *node == state.services.node)
+            (last, count_entries(&listing.segments, last), *node == state.services.node)
         });
         let (node, peer, listing) = best.ok_or_else(|| {
             Status::unavailable(format!(
@@ -181,7 +188,18 @@ impl Reader {
         let mut segments: Vec<Segment> = listing.segments.iter().map(Segment::from).collect();
         segments[0].is_gap = false;
         let is_complete = committed.is_some() && listing.last_index >= min_index;
-        Ok(Self { admin: admin.clone(), node, peer: Arc::new(peer), segments, is_complete })
+        let last_index = MetadataIndex(listing.last_index);
+        Ok(Self { admin: admin.clone(), node, peer: Arc::new(peer), segments, last_index, is_complete })
+    }
+
+    /// Waits until this node's ACLs are as recent as the history, if ACLs apply to the caller.
+    pub(super) async fn wait_for_acls(&self, caller: &Caller) -> Result<(), Status> {
+        let mut images = self.admin.state()?.services.images.clone();
+        let current = images.wait_for(|image| caller.acl_version.is_none() || image.applied() >= self.last_index);
+        let is_current = timeout(HISTORY_READ_TIMEOUT, current).await.is_ok_and(|image| image.is_ok());
+        is_current.then_some(()).ok_or_else(|| {
+            Status::unavailable("this node's metadata is older than the history\nhint: use another node with --admin")
+        })
     }
 
     /// Returns the segments, oldest first. There is at least one.
@@ -196,15 +214,15 @@ impl Reader {
 
     /// Replays from the start of the segment that contains `since` (or the oldest one), and optionally follows new
     /// changes.
-    pub async fn replay(&mut self, since: Option<WallMillis>, follow: bool) -> Result<Replay, Status> {
+    pub fn replay(&self, since: Option<WallMillis>, follow: bool) -> Result<Replay, Status> {
         let now = self.admin.state()?.clock.now();
         let first = since.map_or(0, |since| find_first(&self.segments, since, now));
         Ok(self.start(&self.segments[first..], follow))
     }
 
     /// Replays one segment. Callers search backwards in time with it.
-    pub async fn replay_segment(&mut self, segment: &Segment) -> Result<Replay, Status> {
-        Ok(self.start(std::slice::from_ref(segment), false))
+    pub fn replay_segment(&self, segment: &Segment) -> Replay {
+        self.start(std::slice::from_ref(segment), false)
     }
 
     fn start(&self, segments: &[Segment], follow: bool) -> Replay {
@@ -223,6 +241,21 @@ impl Reader {
         let node = self.node;
         Status::unavailable(format!("failed to read the history of node {node}: {reason}\nhint: run the command again"))
     }
+}
+
+/// Returns how many different log entries the segments hold. Indexes can repeat after a metadata recovery, which
+/// changes the cluster identity.
+fn count_entries(segments: &[proto::HistorySegment], last: u64) -> u64 {
+    let ends = segments.iter().skip(1).map(|next| next.previous_index).chain([last]);
+    let mut ranges: Vec<_> = segments.iter().zip(ends).collect();
+    ranges.sort_by_key(|(segment, _)| segment.index);
+    let (mut counted_through, mut count) = (BTreeMap::new(), 0);
+    for (segment, end) in ranges {
+        let counted = counted_through.entry(&segment.cluster_id).or_insert(0);
+        count += end.saturating_sub(segment.index.max(*counted));
+        *counted = end.max(*counted);
+    }
+    count
 }
 
 /// Returns the position of the segment at which a replay of the changes after `since` starts.
@@ -260,7 +293,7 @@ impl Replay {
             if let Some(mut step) = step {
                 let index = match &mut step {
                     Step::Snapshot { image, is_gap, .. } => {
-                        *is_gap = segment.is_gap || self.last.is_some_and(|last| last != image.applied());
+                        *is_gap = !segment.follows(self.last.unwrap_or(segment.index));
                         image.applied()
                     }
                     Step::Change(Change { index, .. }) => *index,
@@ -302,6 +335,7 @@ impl Replay {
 
     fn corrupt(&self, segment: &Segment, reason: &str) -> Status {
         let (node, id) = (self.reader.node, segment.id);
+        warn!(event = "history.segment_corrupt", %node, segment = id, reason, "read a corrupt history segment");
         Status::data_loss(format!(
             "a segment of the metadata history on node {node} is corrupt: {reason}\nhint: delete \
              history/{id:020}.history in that node's data directory"
@@ -312,6 +346,22 @@ impl Replay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn duplicated_segments_count_once() {
+        let count = |segments: &[(u8, u64, u64)]| {
+            let segments = segments.iter().map(|&(cluster, index, previous_index)| proto::HistorySegment {
+                cluster_id: vec![cluster].into(),
+                index,
+                previous_index,
+                ..Default::default()
+            });
+            count_entries(&segments.collect::<Vec<_>>(), 30)
+        };
+        assert_eq!(count(&[(1, 0, 0), (1, 10, 10), (1, 20, 15)]), 25, "a gap should not count");
+        assert_eq!(count(&[(1, 0, 0), (1, 10, 10), (1, 0, 20), (1, 10, 10)]), 30, "copies should not count");
+        assert_eq!(count(&[(1, 0, 0), (2, 10, 20)]), 40, "entries from before a recovery should count");
+    }
 
     #[test]
     fn a_replay_starts_at_the_first_segment_that_can_have_later_changes() {
