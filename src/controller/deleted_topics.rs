@@ -104,7 +104,7 @@ pub(crate) fn restored(partition: &Partition) -> PartitionState {
     let mut state = without_leader(partition);
     // The stricter election rules after a metadata recovery apply only as long as the leader epoch is unchanged.
     if !partition.awaits_recovery() {
-        state.leader_epoch = state.leader_epoch.next();
+        state.leader_epoch = partition.state.leader_epoch.next();
     }
     state.restored_epoch = Some(state.leader_epoch);
     state
@@ -118,6 +118,8 @@ fn without_leader(partition: &Partition) -> PartitionState {
         elr: old.isr.with(old.elr),
         leader: None,
         last_known_leader: old.leader.or(old.last_known_leader),
+        // Rule R11. Without a new epoch, a partition whose leader was elected uncleanly would seem to await a recovery.
+        leader_epoch: if old.leader.is_some() { old.leader_epoch.next() } else { old.leader_epoch },
         partition_epoch: old.partition_epoch.next(),
         ..old
     }
