@@ -1,10 +1,11 @@
 //! Checks the controller's safety invariants after every batch of metadata records.
 
-use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::controller::{AlterPartition, Command, ElectionKind};
 use crate::metadata::nodes::{BootKind, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::FeatureLevel;
+use crate::metadata::topics::Topic;
 use crate::metadata::{Image, snapshot};
 use std::collections::BTreeMap;
 
@@ -27,26 +28,33 @@ pub(crate) struct InvariantChecker {
     pub unclean_elections: usize,
     /// The number of completed reassignments, excluding cancelled ones.
     pub reassignments: usize,
+    /// The number of elections that gave a restored partition its first leader.
+    pub elections_after_restore: usize,
+    pub purges: usize,
 }
 
 impl InvariantChecker {
     pub fn check(&mut self, before: &Image, after: &Image, command: &Command) {
         let rebuilt = snapshot::rebuild(after.applied(), after.hash(), snapshot::records(after));
         assert!(rebuilt.as_ref() == Ok(after), "rebuilding the image from a snapshot changed it");
+        self.check_deleted(before, after, command);
         for topic in after.topics().iter() {
             let min_insync_replicas = after.configs().min_insync_replicas(topic.id);
             for (index, partition) in topic.partitions() {
                 let key = (topic.id, index);
                 let min_isr = partition.effective_min_isr(min_insync_replicas);
                 check_state(after, partition, min_isr);
-                let Some(old) = before.topics().get(topic.id).and_then(|topic| topic.partition(index)) else {
-                    // A restored partition starts with an ELR, and a new one with an ISR.
-                    self.complete.insert(key, partition.state.isr.with(partition.state.elr));
+                let Some(old) = find_topic(before, topic.id).and_then(|topic| topic.partition(index)) else {
+                    self.complete.insert(key, partition.state.isr);
                     self.on_disk.insert(key, partition.state.isr); // a new partition has nothing to flush
                     self.clear_flushed(after, key, partition, partition);
                     continue;
                 };
                 check_epochs(old, partition);
+                if before.restorable().get(topic.id).is_some() {
+                    let has_new_epoch = partition.state.leader_epoch > old.state.leader_epoch;
+                    assert!(has_new_epoch && partition.awaits_restore(), "{key:?} was restored as {partition:?}");
+                }
                 self.reassign(key, old, partition);
                 let old = &old.with_replicas(&partition.replicas);
                 let lost = self.track_loss(before, after, key, old, command);
@@ -54,6 +62,31 @@ impl InvariantChecker {
                 self.commit(key, partition, min_isr);
                 self.track_flush(key, old, partition, command);
                 self.clear_flushed(after, key, old, partition);
+            }
+        }
+    }
+
+    /// Checks that topics are purged only on request, and tracks the records that the replicas of deleted topics lose.
+    fn check_deleted(&mut self, before: &Image, after: &Image, command: &Command) {
+        let is_deletion = matches!(command, Command::DeleteTopics(_));
+        for topic in before.topics().iter().filter(|topic| after.topics().get(topic.id).is_none()) {
+            assert!(is_deletion, "topic {} was removed by {command:?}", topic.name);
+        }
+        for topic in before.restorable().iter().map(|it| &it.topic) {
+            if let Some(kept) = after.restorable().get(topic.id) {
+                for ((index, old), (_, new)) in topic.partitions().zip(kept.topic.partitions()) {
+                    check_epochs(old, new);
+                    self.track_loss(before, after, (topic.id, index), old, command);
+                }
+            } else if after.topics().get(topic.id).is_none() {
+                self.purges += 1;
+                let is_requested = match command {
+                    Command::PurgeTopics { topics } => topics.contains(&topic.id),
+                    Command::PurgeExpiredTopics => true,
+                    _ => is_deletion, // a deletion can exceed the limits on deleted topics
+                };
+                assert!(is_requested, "topic {} was purged by {command:?}", topic.name);
+                assert!(after.topics().was_deleted(topic.id), "purged topic {} has no tombstone", topic.name);
             }
         }
     }
@@ -139,10 +172,18 @@ impl InvariantChecker {
         }
         self.elections += 1;
         let replica = new.only(leader);
+        let requested = matches!(command, Command::ElectLeaders(request) if request.kind == ElectionKind::Unclean);
+        if old.awaits_restore() {
+            self.elections_after_restore += 1;
+            let report = image.nodes().get(leader).and_then(|node| node.log_ends.get(&key));
+            let has_log =
+                report.is_some_and(|(epoch, end)| *epoch == old.state.leader_epoch && *end != LogEnd::MISSING);
+            assert!(has_log || requested, "{key:?}: the leader has not reported a restored log: {new:?}");
+        }
         if !replica.is_subset_of(*complete) {
             self.unclean_elections += 1;
-            let requested = matches!(command, Command::ElectLeaders(request) if request.kind == ElectionKind::Unclean);
-            let allowed = requested || image.configs().unclean_leader_election(key.0) || new.replicas.len() == 1;
+            let is_enabled = image.configs().unclean_leader_election(key.0) && !old.awaits_restore();
+            let allowed = requested || is_enabled || new.replicas.len() == 1;
             let no_clean_candidate = old.state.isr.with(old.state.elr).is_subset_of(lost);
             let is_best_left = if image.cluster().feature_level < FeatureLevel::DATA_PROTECTION {
                 old.state.last_known_leader == Some(leader) && !replica.is_subset_of(*wiped)
@@ -195,6 +236,11 @@ impl InvariantChecker {
         let wiped = self.wiped.entry(key).or_default();
         *wiped = wiped.without(state.isr);
     }
+}
+
+/// Returns a topic that exists or can be restored.
+fn find_topic(image: &Image, id: TopicId) -> Option<&Topic> {
+    image.topics().get(id).or_else(|| image.restorable().get(id).map(|it| &*it.topic))
 }
 
 fn check_state(image: &Image, partition: &Partition, min_isr: usize) {

@@ -21,11 +21,13 @@ const STEPS: usize = 1_500;
 #[test]
 fn invariants_hold_for_random_commands() {
     let (mut elections, mut unclean, mut reassigned, mut isr_changes, mut rejected) = (0, 0, 0, 0, 0);
+    let (mut restored, mut purged) = (0, 0);
     for seed in 0..24 {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
         let mut world = World::at_level(NODES, [FeatureLevel::DISK_SIZES, FeatureLevel::MAX][seed as usize % 2]);
         world.step_ms = 3_000; // short enough that some leader candidates count as recently registered
+        world.defaults.delete_grace_ms = 30 * world.step_ms;
         let mut restarts = 0;
         for _ in 0..STEPS {
             let command = command(&mut rng, &world, &mut restarts);
@@ -36,11 +38,14 @@ fn invariants_hold_for_random_commands() {
         elections += world.invariants.elections;
         unclean += world.invariants.unclean_elections;
         reassigned += world.invariants.reassignments;
+        restored += world.invariants.elections_after_restore;
+        purged += world.invariants.purges;
     }
     println!("{elections} elections ({unclean} unclean), {isr_changes} ISR changes, {rejected} commands rejected");
-    println!("{reassigned} reassignments completed");
+    println!("{reassigned} reassignments completed, {restored} elections after a restore, {purged} topics purged");
     let has_coverage = elections > 2_000 && unclean > 20 && isr_changes > 1_000 && reassigned > 50;
     assert!(has_coverage, "too few elections, ISR changes or reassignments were tested");
+    assert!(restored > 30 && purged > 50, "too few restores or purges were tested");
 }
 
 /// The test world checks after each command that a snapshot reproduces the image and its hash.
@@ -66,7 +71,7 @@ fn snapshots_match_after_random_security_commands() {
 fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
     let node = NodeId(1 + rng.below(NODES as usize) as i32);
     let epoch = world.epoch(node);
-    match rng.below(100) {
+    match rng.below(105) {
         0..14 => Command::Fence(Fence { node, epoch }),
         14..28 => register(rng, world, node, restarts),
         28..44 => Command::Unfence(Unfence { node, epoch, applied: world.index }),
@@ -78,10 +83,7 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
             Command::ReportFull(ReportFull { node, epoch, log_dirs })
         }
         52..56 => create(rng),
-        56..57 => {
-            let topics = vec![TopicNameOrId::Name(name(rng))];
-            Command::DeleteTopics(DeleteTopics { topics, validate_only: rng.below(4) == 0 })
-        }
+        56..57 => delete(rng),
         57..58 => grow(rng),
         58..60 => elect(rng),
         60..64 => configure(rng),
@@ -91,14 +93,28 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         67..71 => take_offline(rng, world, node),
         74..80 => reassign(rng, world),
         80..85 => report_log_ends(rng, world, node),
+        85..88 => Command::RestoreTopic { topic: deleted_topic(rng, world), validate_only: rng.one_in(8) },
+        88..89 => Command::PurgeTopics { topics: (0..=rng.below(2)).map(|_| deleted_topic(rng, world)).collect() },
+        89..90 => Command::PurgeExpiredTopics,
+        90..92 if world.image.cluster().feature_level >= FeatureLevel::TOPIC_RESTORE => delete(rng),
         _ => alter(rng, world),
     }
+}
+
+/// Returns the id of a topic that can be restored, or sometimes that of an existing or unknown topic.
+fn deleted_topic(rng: &mut Rng, world: &World) -> TopicId {
+    let deleted: Vec<_> = world.image.restorable().iter().map(|it| it.topic.id).collect();
+    if !deleted.is_empty() && !rng.one_in(5) {
+        return rng.choose(&deleted);
+    }
+    world.image.topics().named(&name(rng)).map_or(TopicId(text_id("no-such-topic")), |topic| topic.id)
 }
 
 fn report_log_ends(rng: &mut Rng, world: &World, node: NodeId) -> Command {
     let leaderless = world.image.topics().hosted_by(node).filter(|(_, _, partition)| partition.state.leader.is_none());
     let log_ends = leaderless.map(|(topic, index, partition)| {
         let end = LogEnd { epoch: LeaderEpoch(rng.below(3) as i32), offset: Offset(rng.below(3) as i64) };
+        let end = if partition.awaits_restore() && rng.one_in(5) { LogEnd::MISSING } else { end };
         ((topic.id, index), (partition.state.leader_epoch, end))
     });
     Command::ReportLogEnds { node, epoch: world.epoch(node), log_ends: Arc::new(log_ends.collect()) }
@@ -140,6 +156,10 @@ fn create(rng: &mut Rng) -> Command {
     let topic =
         NewTopic { name, partitions, replication_factor: 1 + rng.below(4) as i16, assignments: vec![], configs };
     Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false })
+}
+
+fn delete(rng: &mut Rng) -> Command {
+    Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Name(name(rng))], validate_only: rng.one_in(4) })
 }
 
 fn grow(rng: &mut Rng) -> Command {
