@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::history::RecordId;
 use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
-use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, recreated_topic, security};
+use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, recreated_topic, restored_topic, security};
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
 
@@ -75,7 +75,8 @@ pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> t
     tokio::join!(
         writers,
         recreated_topic::create_and_delete(&cluster, &client, rng.fork()),
-        write_unclean_topic(&cluster, &client, rng.fork())
+        write_unclean_topic(&cluster, &client, rng.fork()),
+        restored_topic::delete_and_restore(&cluster, &client, rng.fork())
     );
     Ok(())
 }

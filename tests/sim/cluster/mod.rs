@@ -8,7 +8,8 @@
 //! Each node is the real `dohle::node::Node`, running on a simulated disk, network and clock. Clients connect to the
 //! Kafka port. The checks inspect the clients' history (`history.rs`), the nodes' in-memory state (`monitor.rs`) and
 //! the logs on disk (`replicas.rs`). A consumer group (`members.rs`) also reads the topic, and `groups.rs` checks its
-//! coordinator's responses. Another topic is repeatedly created and deleted (`recreated_topic.rs`).
+//! coordinator's responses. Another topic is repeatedly created and deleted (`recreated_topic.rs`), and a
+//! third is deleted and restored (`restored_topic.rs`).
 //!
 //! Other workloads replace the group with transactions (`transactions/`) or with restricted users (`security/`).
 
@@ -27,6 +28,7 @@ mod plan;
 mod propagation;
 mod recreated_topic;
 mod replicas;
+mod restored_topic;
 mod security;
 mod transactions;
 
@@ -53,6 +55,7 @@ pub use plan::{GroupProtocol, Plan, Workload};
 use propagation::PropagationChecker;
 use recreated_topic::RecreatedTopic;
 use replicas::LogChecker;
+use restored_topic::RestoreProgress;
 pub use security::COVERAGE as SECURITY_COVERAGE;
 use security::Security;
 use transactions::{CommitOrder, TxnChecker};
@@ -114,6 +117,7 @@ pub struct Cluster {
     phase: Mutex<(Phase, Duration)>,
     history: Mutex<History>,
     recreated: Mutex<RecreatedTopic>,
+    restores: Mutex<RestoreProgress>,
     group: Mutex<GroupChecker>,
     outcomes: Mutex<TxnChecker>,
     /// The end offset of each partition of `TOPIC`, taken after producers have stopped and replicas have caught up.
@@ -137,6 +141,7 @@ impl Cluster {
             phase: Mutex::new((Phase::Bootstrap, Duration::ZERO)),
             history: Mutex::default(),
             recreated: Mutex::default(),
+            restores: Mutex::default(),
             outcomes: Mutex::default(),
             ends: Mutex::default(),
             output_ends: Mutex::default(),
@@ -168,6 +173,10 @@ impl Cluster {
 
     pub fn recreated(&self) -> MutexGuard<'_, RecreatedTopic> {
         self.recreated.lock().expect("lock poisoned")
+    }
+
+    pub fn restores(&self) -> MutexGuard<'_, RestoreProgress> {
+        self.restores.lock().expect("lock poisoned")
     }
 
     pub fn group(&self) -> MutexGuard<'_, GroupChecker> {
@@ -247,6 +256,7 @@ pub const COVERAGE: Coverage = Coverage {
         "full disks",
         "compacted logs",
         "deleted topics",
+        "restored topics",
         "unclean elections",
     ],
 };
@@ -488,6 +498,10 @@ impl Driver {
         if !self.cluster.recreated().is_done {
             return Some("a topic is still being created or deleted".to_owned());
         }
+        if self.cluster.restores().is_running {
+            let partition = self.monitor.restored().next();
+            return Some(format!("the records of the restored topic have not been read: {partition:?}"));
+        }
         if !faults::all_nodes_vote(&self.cluster, &self.monitor) {
             return Some("not every node is a quorum voter".to_owned());
         }
@@ -600,6 +614,7 @@ impl Driver {
 
     fn counters(&self, sim: &Sim<'_>) -> Stats {
         let (history, group, outcomes) = (self.cluster.history(), self.cluster.group(), self.cluster.outcomes());
+        let restores = self.cluster.restores();
         let counters = [
             ("simulated seconds", sim.elapsed().as_secs()),
             ("acknowledged", history.acknowledged() as u64),
@@ -609,6 +624,8 @@ impl Driver {
             ("segment rolls", replicas::count_rolls(&self.cluster.hosts) as u64),
             ("compacted logs", replicas::count_compacted(&self.cluster.hosts) as u64),
             ("deleted topics", self.cluster.recreated().deleted),
+            ("restored topics", restores.restored),
+            ("rejected restores", restores.rejected),
             ("unclean elections", self.monitor.unclean_elections as u64),
             ("offset commits", group.commits),
             ("group generations", group.generations() as u64),

@@ -27,7 +27,7 @@ use dohle::quorum::{RaftId, VoterSets};
 
 use super::node::{NAMES, NodeHandle, NodeHost};
 use super::transactions::OUTPUT;
-use super::{MIN_INSYNC, PARTITIONS, STEP, TOPIC, UNCLEAN};
+use super::{MIN_INSYNC, PARTITIONS, STEP, TOPIC, UNCLEAN, restored_topic};
 use crate::world::trace::Trace;
 
 /// How often a broker may be fenced within `FENCING_WINDOW` before the monitor reports it as flapping.
@@ -109,11 +109,17 @@ impl Monitor {
     }
 
     /// Returns the partitions that must not lose committed records. These belong to the test topics `TOPIC` and
-    /// `OUTPUT`, to `__consumer_offsets` and to `__transaction_state`.
+    /// `OUTPUT`, to the topic that is deleted and restored, to `__consumer_offsets` and to `__transaction_state`.
     pub fn durable_partitions(&self) -> impl Iterator<Item = &PartitionInfo> {
         let names = [TOPIC, OUTPUT, CONSUMER_OFFSETS.name, TRANSACTION_STATE.name];
         let topics = names.into_iter().filter_map(|name| self.newest.topics().named(name));
-        topics.flat_map(Topic::partitions).map(|(_, partition)| partition)
+        topics.flat_map(Topic::partitions).map(|(_, partition)| partition).chain(self.restored())
+    }
+
+    /// Returns the partitions of the topic that is deleted and restored, even while it is deleted.
+    pub fn restored(&self) -> impl Iterator<Item = &PartitionInfo> {
+        let topics = self.newest.topics().iter().chain(self.newest.restorable().iter().map(|it| &*it.topic));
+        topics.filter(|it| &*it.name == restored_topic::NAME).flat_map(Topic::partitions).map(|(_, it)| it)
     }
 
     /// Returns the partition that allows unclean elections.
@@ -245,7 +251,7 @@ impl Monitor {
                 self.on_fenced(node.id);
             }
         }
-        for name in [TOPIC, UNCLEAN] {
+        for name in [TOPIC, UNCLEAN, restored_topic::NAME] {
             for (index, new) in newer.topics().named(name).into_iter().flat_map(Topic::partitions) {
                 if older.topics().named(name).and_then(|topic| topic.partition(index)) == Some(new) {
                     continue;

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use dohle::base::World;
 use dohle::base::ids::{NodeId, PartitionIndex};
-use dohle::broker::Broker;
+use dohle::broker::{Broker, SubmitError};
 use dohle::config::problem::has_errors;
 use dohle::config::{NodeConfig, RawSetting};
 use dohle::controller::{
     AlterConfigs, AlterReassignments, Command, ConfigAlteration, ConfigOperation, ConfigTarget, ElectLeaders,
-    ElectionKind, Reassignment,
+    ElectionKind, Reassignment, Reply,
 };
 use dohle::metadata::configs::QUORUM_MEMBER;
 use dohle::metadata::record::RecordOrigin;
 use dohle::node::RunningNode;
 use dohle::quorum::{Controller, SetOnce};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{Cluster, Plan, TOPIC, security};
 use crate::world::Machine;
@@ -46,8 +46,11 @@ pub struct ProcessState {
     /// Whether the process has exited without being killed, or failed to start.
     pub has_exited: bool,
     stop: Arc<Notify>,
-    admin_ops: Option<mpsc::Sender<AdminOp>>,
+    admin_ops: Option<mpsc::Sender<QueuedCommand>>,
 }
+
+/// A controller command, with the channel for its result.
+type QueuedCommand = (Command, oneshot::Sender<Result<Reply, SubmitError>>);
 
 /// A handle through which the simulation's invariant checks inspect a running node.
 #[derive(Clone)]
@@ -115,9 +118,18 @@ impl NodeHost {
 
     /// Queues an admin operation for this node's broker to submit to the controller.
     pub fn submit(&self, op: AdminOp) {
+        // Ignore failures. There may be no active controller now, and a later operation will find one.
+        op.commands().into_iter().for_each(|command| drop(self.submit_command(command)));
+    }
+
+    /// Queues a command for this node's broker to submit. The channel closes if the node is down or its queue is full.
+    pub fn submit_command(&self, command: Command) -> oneshot::Receiver<Result<Reply, SubmitError>> {
+        let (sender, result) = oneshot::channel();
         if let Some(admin_ops) = &self.process().admin_ops {
-            let _ = admin_ops.try_send(op); // the queue is only full while the broker waits for a controller
+            // The queue is only full while the broker waits for a controller.
+            drop(admin_ops.try_send((command, sender)));
         }
+        result
     }
 
     /// Signals the process to shut down gracefully, as a supervisor would.
@@ -190,17 +202,14 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
 }
 
 /// Submits the queued admin operations to the controller. Never returns.
-async fn submit_admin_ops(broker: &Broker, mut admin_ops: mpsc::Receiver<AdminOp>) {
-    while let Some(op) = admin_ops.recv().await {
-        for command in op.commands() {
-            // Ignore failures. There may be no active controller now, and a later operation will find one.
-            let _ = broker.submit(&command, &RecordOrigin::default(), ADMIN_TIMEOUT).await;
-        }
+async fn submit_admin_ops(broker: &Broker, mut admin_ops: mpsc::Receiver<QueuedCommand>) {
+    while let Some((command, result)) = admin_ops.recv().await {
+        drop(result.send(broker.submit(&command, &RecordOrigin::default(), ADMIN_TIMEOUT).await));
     }
     pending().await
 }
 
-const MAX_QUEUED_OPS: usize = 8;
+const MAX_QUEUED_OPS: usize = 16;
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds a node's configuration from the flags that the command line would pass.

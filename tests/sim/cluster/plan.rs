@@ -8,7 +8,7 @@ use crate::world::rng::SharedRng;
 /// The work that the simulated clients do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Workload {
-    /// Clients produce and consume records, run a consumer group, and create and delete topics.
+    /// Clients produce and consume records, run a consumer group, and create, delete and restore topics.
     Records,
     /// Clients produce records, process them in transactions, and read the results.
     Transactions,
