@@ -117,13 +117,26 @@ pub(crate) fn encode_origin(origin: &RecordOrigin) -> proto::Origin {
         reason: truncate(&origin.reason),
         records: origin.record_count,
         acl_version: origin.acl_version.map(|version| version.0),
+        detection_ms: origin.detection_ms,
+        election_ms: origin.election_ms,
     }
 }
 
 pub(crate) fn decode_origin(origin: proto::Origin) -> RecordOrigin {
-    let proto::Origin { principal, api, client_id, address, reason, records, acl_version } = origin;
+    let proto::Origin { principal, api, client_id, address, reason, records, acl_version, detection_ms, election_ms } =
+        origin;
     let acl_version = acl_version.map(AclVersion);
-    RecordOrigin { principal, api, client_id, address, reason, record_count: records, acl_version }
+    RecordOrigin {
+        principal,
+        api,
+        client_id,
+        address,
+        reason,
+        record_count: records,
+        acl_version,
+        detection_ms,
+        election_ms,
+    }
 }
 
 /// Encodes one chunk of a snapshot's records, for storage or transfer.

@@ -149,6 +149,10 @@ pub struct RecordOrigin {
     /// The ACLs with which a node authorized the request, or `None` if the request does not depend on ACLs. The
     /// controller rejects the command if they are no longer current.
     pub acl_version: Option<AclVersion>,
+    /// In a failover, the time from the controller's last contact with the failed node until it acted.
+    pub detection_ms: Option<u32>,
+    /// For a new active controller, the time from the start of its election until it proposed its first entry.
+    pub election_ms: Option<u32>,
 }
 
 /// The version of the metadata log format, which defines the records and fields that a node must understand. The

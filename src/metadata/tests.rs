@@ -177,6 +177,8 @@ fn batch(image: &Image, records: Vec<MetadataRecord>) -> MetadataBatch {
         reason: "a test".into(),
         record_count: 3,
         acl_version: Some(AclVersion(0)),
+        detection_ms: Some(0),
+        election_ms: Some(12),
     };
     let header = MetadataHeader {
         controller_epoch: ControllerEpoch(2),

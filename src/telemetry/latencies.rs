@@ -32,6 +32,16 @@ impl Latencies {
         self.total += other.total;
     }
 
+    /// Counts the samples in one bucket for each of the ascending upper bounds, and in one above the last bound.
+    pub fn count_by_bounds(&self, bounds_seconds: &[f64]) -> Vec<u64> {
+        let mut counts = vec![0; bounds_seconds.len() + 1];
+        for (bucket, count) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+            let seconds = Duration::from_nanos(upper_bound(bucket)).as_secs_f64();
+            counts[bounds_seconds.partition_point(|bound| *bound < seconds)] += count;
+        }
+        counts
+    }
+
     /// Returns a quantile, or `None` if there are no samples. For example, `thousandths` is 990 for p99.
     pub fn quantile(&self, thousandths: u64) -> Option<Duration> {
         let rank = (self.total * thousandths).div_ceil(1000).max(1);

@@ -5,6 +5,7 @@
 
 mod accidents;
 mod admin;
+mod admin_api;
 mod allocations;
 mod bench;
 mod clients;

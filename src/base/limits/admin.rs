@@ -7,6 +7,16 @@ use std::time::Duration;
 pub(crate) const MAX_RECORD_READERS: usize = 16;
 pub(crate) const MAX_RECORD_READERS_PER_USER: usize = 4;
 
+/// The length of the text that a search looks for.
+pub(crate) const MAX_SEARCH_TEXT_BYTES: usize = 1024;
+
+/// A search that does not follow stops at either of these, so that one request cannot read a whole disk.
+pub(crate) const MAX_SEARCH_BYTES: u64 = 1024 * 1024 * 1024;
+pub(crate) const MAX_SEARCH_TIME: Duration = Duration::from_secs(60);
+
+/// How often a search reports its progress.
+pub(crate) const SEARCH_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The size of one `Records/Produce` call. It leaves room for a record of twice the default `max.message.bytes`.
 pub(crate) const MAX_ADMIN_PRODUCE_BYTES: usize = 2 * 1024 * 1024;
 pub(crate) const MAX_ADMIN_PRODUCE_RECORDS: usize = 4_000;
@@ -114,6 +124,19 @@ pub(crate) const MAX_REPORTED_CLIENTS: usize = 200;
 /// and about 50 bytes there for each client.
 pub(crate) const MAX_CLIENT_MEASUREMENTS: usize = 16;
 pub(crate) const MAX_CLIENT_MEASUREMENTS_PER_USER: usize = 4;
+
+/// How long a node waits for a broker's traffic counters. It is shorter than the interval at which charts poll them.
+pub(crate) const BROKER_TRAFFIC_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Requests for traffic counters that an admin port serves at once. Each holds a connection to every broker.
+pub(crate) const MAX_TRAFFIC_READERS: usize = 16;
+pub(crate) const MAX_TRAFFIC_READERS_PER_USER: usize = 8;
+
+/// The upper bounds of the buckets in which brokers report produce latencies. All releases must use the same ones.
+pub(crate) const PRODUCE_LATENCY_BOUNDS_SECONDS: [f64; 31] = [
+    0.0001, 0.00015, 0.0002, 0.0003, 0.0005, 0.0007, 0.001, 0.0015, 0.002, 0.003, 0.005, 0.007, 0.01, 0.015, 0.02,
+    0.03, 0.05, 0.07, 0.1, 0.15, 0.2, 0.3, 0.5, 0.7, 1.0, 1.5, 2.0, 3.0, 5.0, 7.0, 10.0,
+];
 
 /// The time for each of the two steps of trimming a topic, planning and deleting. Both fit in one relayed operation.
 pub(crate) const TRIM_STEP_TIMEOUT: Duration = Duration::from_secs(5);

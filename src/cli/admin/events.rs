@@ -149,6 +149,7 @@ impl LogArgs {
             first_index: indexes.map(|it| it.0),
             last_index: indexes.map(|it| it.1),
             max_delay_ms: MAX_LOG_FOLLOW_DELAY.as_millis() as u32,
+            only_new: false,
         }
     }
 }
@@ -193,7 +194,7 @@ pub(super) async fn run_history(
         }
         HistoryCommand::At { time, path } => {
             let topic = path.as_deref().and_then(tree::topic_in);
-            let request = MetadataAtRequest { topic, timestamp_ms: time.resolve(world) };
+            let request = MetadataAtRequest { topic, timestamp_ms: time.resolve(world), include_partitions: false };
             let mut state = MetadataState::default();
             for part in admin.call_stream(client.at(request)).await? {
                 state.merge(part.encode_to_vec().as_slice()).expect("an encoded message should be valid");
@@ -258,7 +259,10 @@ fn format_entry(entry: &MetadataLogEntry) -> String {
     let origin = origin.map(|origin| format!(", by {origin}")).unwrap_or_default();
     let header = format!("{}  {indexes}  {}{origin}", format_utc(entry.timestamp_ms), printable(summary));
     let details = entry.changes.iter().map(format_change).filter(|line| *line != printable(summary));
-    let changes = details.map(|line| format!("    {line}"));
+    let times = entry.origin.iter().filter(|_| !entry.changes.is_empty() && !entry.is_continuation);
+    let times = times.flat_map(|origin| [("detection", origin.detection_ms), ("election", origin.election_ms)]);
+    let times = times.filter_map(|(phase, ms)| Some(format!("{phase} took {} ms", ms?)));
+    let changes = times.chain(details).map(|line| format!("    {line}"));
     (!entry.is_continuation).then_some(header).into_iter().chain(changes).collect::<Vec<_>>().join("\n")
 }
 

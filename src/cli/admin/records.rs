@@ -28,7 +28,8 @@ use crate::host;
 use crate::rpc::admin::consume_records_request::Start;
 use crate::rpc::admin::records_client::RecordsClient;
 use crate::rpc::admin::{
-    CommitRecordsRequest, ConsumeRecordsRequest, LogStats, ProduceRecordsRequest, RecordHeader, TopicRecord,
+    CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, LogStats, ProduceRecordsRequest, RecordHeader,
+    RecordSearch, TopicRecord,
 };
 
 /// The size of the records in one Produce call. The remainder is for the topic's name and the framing of each record.
@@ -93,6 +94,7 @@ Examples:
   dohle topic consume orders --since 10m -n 1           # Print one record from ten minutes ago
   dohle topic consume orders --offset end --follow      # Print new records until Ctrl-C
   dohle topic consume orders -p 3 --offset -5 -o json   # Print the last five records of partition 3
+  dohle topic consume orders --search alice             # Print the records that contain a text
   dohle topic consume orders --print timestamp,key,value
   dohle topic consume orders --group billing")]
 pub(in crate::cli) struct ConsumeArgs {
@@ -110,6 +112,9 @@ pub(in crate::cli) struct ConsumeArgs {
     /// Join this consumer group, and commit the printed records
     #[arg(short, long, conflicts_with = "partition", value_parser = NonEmptyStringValueParser::new())]
     group: Option<String>,
+    /// Print only the records whose key, value or headers contain this text (case-sensitive)
+    #[arg(long, value_name = "TEXT", conflicts_with = "group", value_parser = NonEmptyStringValueParser::new())]
+    search: Option<String>,
     /// Keep running and print new records as they arrive
     #[arg(short, long)]
     follow: bool,
@@ -281,6 +286,7 @@ async fn consume(
         max_records: args.limit,
         read_committed: args.read_committed,
         start: since.or(args.offset),
+        search: args.search.clone().map(|text| RecordSearch { text: text.into(), ..Default::default() }),
     };
     let (mut client, escapes) = (new_client(admin), host::is_interactive());
     let mut chunks = admin.call(client.consume(request)).await?;
@@ -294,6 +300,9 @@ async fn consume(
             chunk = chunks.message() => chunk.map_err(|it| explain_pause(admin.status_error(&it), longest_pause))?,
         };
         let Some(chunk) = chunk else { return Ok(()) };
+        if args.search.is_some() {
+            check_search(&chunk, console)?;
+        }
         let mut text = Vec::new();
         for record in &chunk.records {
             text.extend(match output {
@@ -315,6 +324,22 @@ async fn consume(
             console.eprintln(&format!("warning: group {group} has rebalanced, and may receive some records again"));
         }
     }
+}
+
+/// Prints a note if a search has reached its limit. Fails if the node has ignored the search.
+fn check_search(chunk: &ConsumedRecords, console: &mut Console) -> Result<(), CliError> {
+    let Some(progress) = chunk.progress else {
+        let message = "the node runs an older release that cannot search\nhint: use another node with --admin";
+        return Err(CliError { exit: Exit::Failed, message: message.to_owned() });
+    };
+    if progress.is_limit_reached {
+        console.eprintln(&format!(
+            "note: the search reached its limit of size or time after {} records; narrow it with --since, --offset or \
+             --partition",
+            progress.scanned_records
+        ));
+    }
+    Ok(())
 }
 
 /// Returns a note if `--offset` is beyond the end of a selected partition.

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 use tracing::{info, warn};
 
 use super::{dynamic_config, min_isr};
@@ -192,8 +192,7 @@ impl DecisionLoop {
 
     async fn run_term(&mut self, leader_term: LeaderTerm) -> Result<bool, ProposeError> {
         self.catch_up(leader_term).await?;
-        let activate = Command::Activate { node: self.controller_config.node };
-        let mut initial = VecDeque::from([PendingCommand::internal(activate, "Activate")]);
+        let mut initial = VecDeque::from([self.activation()]);
         if self.image.borrow().cluster().id.is_none() {
             // An initial voter that has not reported its feature level in time is assumed to run the oldest release.
             drop(timeout(MAX_VOTER_SILENCE, self.quorum.wait_for_all_levels()).await);
@@ -218,6 +217,18 @@ impl DecisionLoop {
             }
         }
         Ok(true)
+    }
+
+    /// Returns the first command of a term. It has the times of the failover if this node replaces another controller.
+    fn activation(&self) -> PendingCommand {
+        let node = self.controller_config.node;
+        let mut pending = PendingCommand::internal(Command::Activate { node }, "Activate");
+        let times = self.quorum.connections.timeouts.lock().take_failover_times(Instant::now());
+        let replaces_another = self.image.borrow().cluster().controller.is_some_and(|previous| previous.node != node);
+        if let Some(times) = times.filter(|_| replaces_another) {
+            [pending.origin.detection_ms, pending.origin.election_ms] = times.map(|it| it.as_millis().try_into().ok());
+        }
+        pending
     }
 
     /// Waits for a command, then moves the queued commands to `waiting`. Returns `false` if the term has ended or the

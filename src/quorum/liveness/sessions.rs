@@ -31,7 +31,7 @@ use crate::metadata::nodes::Node;
 use crate::net::LivenessResult;
 use crate::quorum::active::decision_loop::{PendingCommand, internal_origin};
 use crate::quorum::image::ImageReceiver;
-use crate::quorum::raft::handle::Quorum;
+use crate::quorum::raft::handle::{LeaderTerm, Quorum};
 use crate::rpc::controller as proto;
 use proto::session_request::Message;
 
@@ -78,6 +78,8 @@ struct MonitorState {
     liveness: Liveness,
     /// The stream that sent each node's latest heartbeat.
     streams: BTreeMap<NodeId, StreamInfo>,
+    /// When each node's latest heartbeat arrived, and the Raft term and leader at that time.
+    heartbeats: BTreeMap<NodeId, (Instant, LeaderTerm)>,
     /// The nodes with a `Fence` command in flight.
     fencing: BTreeSet<NodeId>,
     /// When a quorum last confirmed this node as Raft leader. Only a later Raft heartbeat can confirm it again.
@@ -90,6 +92,7 @@ impl SessionMonitor {
             started: Instant::now(),
             liveness: Liveness::new(self.detector_config),
             streams: BTreeMap::new(),
+            heartbeats: BTreeMap::new(),
             fencing: BTreeSet::new(),
             confirmed_at: Instant::now(),
         };
@@ -188,6 +191,7 @@ impl SessionMonitor {
         let node = info.node;
         self.contacts.record(node, info.epoch);
         state.streams.insert(node, info);
+        state.heartbeats.insert(node, (Instant::now(), self.quorum.leader_term()));
         if self.has_latest_epoch(state, node) {
             self.prober.on_heartbeat(node);
             state.liveness.on_heartbeat(node, now);
@@ -234,6 +238,14 @@ impl SessionMonitor {
         verdicts.into_iter().filter_map(|verdict| self.fence(state, verdict)).collect()
     }
 
+    /// Returns the time since the node's last heartbeat. Returns `None` if that arrived before this controller was
+    /// elected, because the time would then include the election.
+    fn detection_ms(&self, state: &MonitorState, node: NodeId) -> Option<u32> {
+        let (received_at, leader_term) = state.heartbeats.get(&node)?;
+        let is_current = *leader_term == self.quorum.leader_term() && self.has_latest_epoch(state, node);
+        received_at.elapsed().as_millis().try_into().ok().filter(|_| is_current)
+    }
+
     fn fence(&self, state: &mut MonitorState, verdict: FenceVerdict) -> Option<BoxFuture<'static, NodeId>> {
         let FenceVerdict { node, reason, silence: silent } = verdict;
         let epoch = self.image.borrow().nodes().get(node).filter(|known| !known.is_fenced())?.epoch;
@@ -250,6 +262,7 @@ impl SessionMonitor {
             FenceReason::SilenceCorroborated => "no heartbeat, and no response to probes".to_owned(),
             FenceReason::SessionTimeout => format!("session timed out after {:.1} s", silent.as_secs_f64()),
         };
+        origin.detection_ms = self.detection_ms(state, node).filter(|_| reason != FenceReason::Goodbye);
         let pending = PendingCommand { command, origin, responder: Some(responder) };
         if self.commands.try_send(pending).is_err() {
             state.fencing.remove(&node);

@@ -428,7 +428,7 @@ impl Quorum {
     ) -> Result<proto::TransferReply, tonic::Status> {
         check_recipient(self.cluster, self.me, &request.cluster_id, request.to)?;
         if request.target == self.me.0 {
-            self.connections.timeouts.lock().on_election(Instant::now());
+            self.connections.timeouts.lock().on_transfer(Instant::now());
         }
         let reply = self.raft.handle_transfer_leader(codec::decode_transfer(request).map_err(invalid_request)?).await;
         let reply = reply.map_err(|error| tonic::Status::unavailable(error.to_string()))?;

@@ -49,12 +49,23 @@ pub(crate) struct Timeouts {
     timer_start: Instant,
     /// The number of elections that this node has started or voted in since it last had a leader.
     elections: u32,
+    /// For the latest loss of a leader: the last contact with it, and the start of the first election after that.
+    leader_loss: Option<(Instant, Instant)>,
 }
 
 impl Timeouts {
     pub fn new(heartbeat_interval: Duration, min_election: Duration, min_request: Duration, now: Instant) -> Self {
         let (peak, timer_start) = ((Duration::ZERO, now), now);
-        Self { heartbeat_interval, min_election, min_request, peak, leader_contact: None, timer_start, elections: 0 }
+        Self {
+            heartbeat_interval,
+            min_election,
+            min_request,
+            peak,
+            leader_contact: None,
+            timer_start,
+            elections: 0,
+            leader_loss: None,
+        }
     }
 
     /// Returns the extra time to add to timeouts: twice the recent peak latency, which fades over time.
@@ -88,8 +99,20 @@ impl Timeouts {
 
     /// Records that this node has started an election or granted a vote.
     pub(crate) fn on_election(&mut self, now: Instant) {
+        self.leader_loss = self.leader_contact.map(|(_, contact)| (contact, now)).or(self.leader_loss);
         (self.leader_contact, self.timer_start) = (None, now);
         self.elections += 1;
+    }
+
+    /// Records that this node has started an election at the request of the leader.
+    pub(crate) fn on_transfer(&mut self, now: Instant) {
+        self.on_election(now);
+        self.leader_loss = Some((now, now));
+    }
+
+    /// Returns how long this node took to detect the loss of the last leader, and the time since then.
+    pub(crate) fn take_failover_times(&mut self, now: Instant) -> Option<[Duration; 2]> {
+        self.leader_loss.take().map(|(contact, election)| [election - contact, now - election])
     }
 
     /// Returns whether this node heard from a leader recently. If so, it must not vote for another candidate.
@@ -143,6 +166,21 @@ mod tests {
         let after_pause = timeouts.election_deadline(ms(1), 0.0, now) - now;
         assert!(after_pause <= ms(1_200), "one late heartbeat raised the 600 ms election timeout above 1200 ms");
         assert_eq!(timeouts.slack(now + LATENCY_MEMORY), Duration::ZERO);
+    }
+
+    #[test]
+    fn failover_times_include_failed_elections() {
+        let now = Instant::now();
+        let mut timeouts = Timeouts::new(ms(100), ms(600), ms(2_000), now);
+        timeouts.on_election(now);
+        assert_eq!(timeouts.take_failover_times(now), None, "no leader has been lost yet");
+        timeouts.on_leader_contact(1, now);
+        timeouts.on_election(now + ms(600));
+        timeouts.on_election(now + ms(900));
+        timeouts.on_leader_contact(3, now + ms(910));
+        assert_eq!(timeouts.take_failover_times(now + ms(920)), Some([ms(600), ms(320)]));
+        timeouts.on_transfer(now + ms(990));
+        assert_eq!(timeouts.take_failover_times(now + ms(995)), Some([ms(0), ms(5)]));
     }
 
     #[test]

@@ -33,6 +33,7 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", PerResource),
     ("dohle.admin.v1.Cluster/Status", Cluster(Describe)),
     ("dohle.admin.v1.Cluster/DescribeCapabilities", PerResource),
+    ("dohle.admin.v1.Cluster/DescribeTraffic", Cluster(Describe)),
     ("dohle.admin.v1.Cluster/DescribeUpgrade", Cluster(Describe)),
     ("dohle.admin.v1.Cluster/FinalizeUpgrade", Cluster(Alter)),
     ("dohle.admin.v1.Cluster/DescribeSecurity", Cluster(Describe)),

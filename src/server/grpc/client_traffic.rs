@@ -1,14 +1,19 @@
-//! The peer service through which a broker reports its busiest clients to an admin port (`admin/clients.rs`).
+//! The peer service through which a broker reports its busiest clients (`admin/clients.rs`) and its traffic counters
+//! (`admin/traffic.rs`) to an admin port.
 
 use std::time::Duration;
 
+use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use crate::base::limits::{CLIENT_MEASUREMENT_TIME, MAX_REPORTED_CLIENTS};
+use crate::base::limits::{
+    CLIENT_MEASUREMENT_TIME, LOG_STATS_PARTITIONS_PER_YIELD, MAX_REPORTED_CLIENTS, PRODUCE_LATENCY_BOUNDS_SECONDS,
+};
+use crate::partition::TrafficKind;
 use crate::quorum::SetOnce;
-use crate::rpc::admin::{BusiestClients, ClientRates};
-use crate::rpc::controller::MeasureTrafficRequest;
+use crate::rpc::admin::{BrokerTraffic, BusiestClients, ClientRates};
 use crate::rpc::controller::client_traffic_server::{ClientTraffic, ClientTrafficServer};
+use crate::rpc::controller::{BrokerTrafficRequest, MeasureTrafficRequest};
 use crate::server::kafka::PeerRequestHandler;
 
 struct ClientTrafficService(SetOnce<PeerRequestHandler>);
@@ -28,6 +33,28 @@ impl ClientTraffic for ClientTrafficService {
         let mut clients = handler.clients().measure(duration).await;
         keep_busiest(&mut clients, MAX_REPORTED_CLIENTS);
         Ok(Response::new(BusiestClients { clients, missing_brokers: Vec::new() }))
+    }
+
+    async fn describe(&self, request: Request<BrokerTrafficRequest>) -> Result<Response<BrokerTraffic>, Status> {
+        let handler = self.0.get()?;
+        let broker = handler.broker();
+        broker.cluster_identity().check_peer(&request.get_ref().cluster_id).map_err(Status::failed_precondition)?;
+        let epoch = broker.epoch().ok_or_else(|| Status::unavailable("this broker has not registered yet"))?;
+        // Only partitions have counters, because reactors would contend for those of a whole broker.
+        let (mut total, partitions) = (broker.traffic_of_deleted(), broker.partitions());
+        for chunk in partitions.chunks(LOG_STATS_PARTITIONS_PER_YIELD) {
+            chunk.iter().for_each(|partition| total += partition.traffic.counts());
+            yield_now().await;
+        }
+        Ok(Response::new(BrokerTraffic {
+            node_id: broker.node().0,
+            broker_epoch: epoch.0,
+            uptime_ms: handler.uptime().as_millis() as u64,
+            records_in: total.get(TrafficKind::MessagesIn),
+            bytes_in: total.get(TrafficKind::BytesIn),
+            bytes_out: total.get(TrafficKind::BytesOut),
+            produce_latency_counts: handler.times().count_produce_latencies(&PRODUCE_LATENCY_BOUNDS_SECONDS),
+        }))
     }
 }
 

@@ -113,7 +113,7 @@ impl KafkaPort {
             });
         let acceptors = acceptors.collect();
         let relay = Arc::new(RelayAcceptor::new(&shared, reactors, config, closing));
-        let peer_handler = create_peer_handler(broker, &relay, metrics.clients.clone());
+        let peer_handler = create_peer_handler(broker, &relay, &metrics);
         let limits_task = watch_limits(broker.clone(), metrics.clone(), names);
         let limits_task = world.executor.spawn_essential("kafka.limits", Box::pin(limits_task));
         let stage_task = world.executor.spawn("kafka.stage", Box::pin(close_plaintext_when_required(shared)));
@@ -139,13 +139,13 @@ impl KafkaPort {
 }
 
 /// Creates the handler for the peer port. It outlives the Kafka port, so it holds only a weak reference to `relay`.
-fn create_peer_handler(broker: &Broker, relay: &Arc<RelayAcceptor>, clients: ClientTable) -> PeerRequestHandler {
+fn create_peer_handler(broker: &Broker, relay: &Arc<RelayAcceptor>, metrics: &PortMetrics) -> PeerRequestHandler {
     let relay = Arc::downgrade(relay);
     let accept = move |connection: Connection| -> BoxFuture<'static, io::Result<()>> {
         let relay = relay.upgrade();
         Box::pin(async move { relay.ok_or(io::ErrorKind::NotConnected)?.accept(connection).await })
     };
-    PeerRequestHandler::new(broker.clone()).with_kafka_port(Arc::new(accept), clients)
+    PeerRequestHandler::new(broker.clone()).with_kafka_port(Arc::new(accept), metrics)
 }
 
 /// Updates the connection limits and the client quotas whenever the metadata changes.

@@ -137,6 +137,8 @@ pub(crate) struct ApiTimes {
     /// The latencies of each `Phase`.
     current: [Latencies; 3],
     previous: [Latencies; 3],
+    /// The total latencies of all windows before the current one.
+    earlier: Latencies,
 }
 
 /// A part of the time between reading a request and passing its response to the write buffer.
@@ -172,6 +174,18 @@ impl RequestTimes {
             }
         }
         sums
+    }
+
+    /// Counts all Produce requests so far by their total latency, in one bucket for each bound and one above the last.
+    pub(crate) fn count_produce_latencies(&self, bounds_seconds: &[f64]) -> Vec<u64> {
+        let mut all = Latencies::default();
+        for reactor in &*self.0 {
+            if let Some(times) = reactor.lock().unwrap_or_else(PoisonError::into_inner).get(&ApiKey::Produce.number()) {
+                all.merge(&times.earlier);
+                all.merge(&times.current[Phase::Total as usize]);
+            }
+        }
+        all.count_by_bounds(bounds_seconds)
     }
 }
 
@@ -212,6 +226,7 @@ impl ApiTimes {
         let age = now.saturating_duration_since(*self.window_start.get_or_insert(now));
         if age >= WINDOW {
             let current = std::mem::take(&mut self.current);
+            self.earlier.merge(&current[Phase::Total as usize]);
             self.previous = if age < 2 * WINDOW { current } else { Default::default() };
             self.window_start = Some(now);
         }
@@ -252,5 +267,19 @@ mod tests {
         assert_eq!(snapshot(), (3, Some(7)));
         tokio::time::advance(2 * WINDOW).await;
         assert_eq!(snapshot(), (3, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn produce_latency_counts_include_expired_windows() {
+        let times = RequestTimes::new(2);
+        let (produce, fetch) = (ApiKey::Produce, ApiKey::Fetch);
+        let requests = [(0, produce, 5), (0, produce, 6), (0, produce, 500), (1, produce, 50), (1, fetch, 5)];
+        for (reactor, api, latency) in requests {
+            tokio::time::advance(3 * WINDOW).await;
+            let arrived_at = Instant::now() - Duration::from_millis(latency);
+            let request = CompletedRequest { api: api.number(), arrived_at, waiting_since: None };
+            times.for_reactor(reactor).record_completed([request].into_iter(), Instant::now());
+        }
+        assert_eq!(times.count_produce_latencies(&[0.001, 0.01, 0.1]), [0, 2, 1, 1]);
     }
 }

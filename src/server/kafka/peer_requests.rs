@@ -3,11 +3,14 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::client_traffic::ClientTable;
+use super::metrics::{PortMetrics, RequestTimes};
 use crate::base::executor::BoxFuture;
 use crate::base::network::Connection;
 use crate::broker::Broker;
@@ -22,11 +25,14 @@ pub struct PeerRequestHandler {
     broker: Broker,
     relay: Option<AcceptRelayed>,
     clients: ClientTable,
+    times: RequestTimes,
+    started_at: Instant,
 }
 
 impl PeerRequestHandler {
     pub fn new(broker: Broker) -> Self {
-        Self { broker, relay: None, clients: ClientTable::default() }
+        let (clients, times) = (ClientTable::default(), RequestTimes::new(0));
+        Self { broker, relay: None, clients, times, started_at: Instant::now() }
     }
 
     pub(crate) fn broker(&self) -> &Broker {
@@ -37,8 +43,16 @@ impl PeerRequestHandler {
         &self.clients
     }
 
-    pub(super) fn with_kafka_port(self, relay: AcceptRelayed, clients: ClientTable) -> Self {
-        Self { relay: Some(relay), clients, ..self }
+    pub(crate) fn times(&self) -> &RequestTimes {
+        &self.times
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
+    pub(super) fn with_kafka_port(self, relay: AcceptRelayed, metrics: &PortMetrics) -> Self {
+        Self { relay: Some(relay), clients: metrics.clients.clone(), times: metrics.times.clone(), ..self }
     }
 
     /// Accepts a relayed connection. Closes it if the broker has no Kafka port.

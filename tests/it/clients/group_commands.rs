@@ -33,7 +33,9 @@ fn check_group_commands(protocol: &str) {
     let member = consume(&mut cluster, protocol, 20);
     produce(&client, &[(0, 5)]);
 
-    let listed = json!([{"group": "billing", "type": protocol, "state": "Stable", "members": 1, "lag": 5}]);
+    let listed = json!([{
+        "group": "billing", "type": protocol, "state": "Stable", "members": 1, "lag": 5, "topic_lags": {TOPIC: 5},
+    }]);
     (1..=3).for_each(|node| assert_eq!(json(&cluster, node, "group list"), listed, "as reported by node {node}"));
     let described = json(&cluster, 1, "group describe billing");
     let partitions = described["partitions"].as_array().unwrap();

@@ -5,7 +5,7 @@ use crate::rpc::admin::{GroupDetails, GroupSummary, MemberSummary, PartitionLag}
 
 pub(super) fn format_list(groups: &[GroupSummary]) -> TextTable {
     let mut table = TextTable::new(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"]);
-    for GroupSummary { group, r#type, state, members, lag } in groups {
+    for GroupSummary { group, r#type, state, members, lag, .. } in groups {
         table.push([printable(group), r#type.clone(), state.clone(), members.to_string(), number(*lag)]);
     }
     table

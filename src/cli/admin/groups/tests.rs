@@ -36,7 +36,7 @@ orders  1          -               -               -    -            -          
 -       -          -               -               -    -            till-2     10.0.0.2  till-2-77
 ";
     let (group, r#type, state) = ("billing".into(), "classic".into(), "Stable".into());
-    let summary = GroupSummary { group, r#type, state, members: 2, lag: Some(10) };
+    let summary = GroupSummary { group, r#type, state, members: 2, lag: Some(10), ..Default::default() };
     let unknown = PartitionLag { topic: "orders".into(), partition: 1, ..PartitionLag::default() };
     let (committed, end_offset, lag, lag_seconds) = (Some(90), Some(100), Some(10), Some(75));
     let (topic, owner) = ("orders".into(), Some(member(1)));

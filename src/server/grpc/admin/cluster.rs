@@ -15,10 +15,10 @@ use crate::metadata::nodes::Node as MetadataNode;
 use crate::rpc::admin::cluster_server::Cluster;
 use crate::rpc::admin::nodes_server::Nodes;
 use crate::rpc::admin::{
-    CanStopReply, CanStopRequest, Capabilities, ClusterStatus, ClusterStatusRequest, DescribeCapabilitiesRequest,
-    DescribeNodeRequest, DescribeSecurityRequest, DescribeUpgradeRequest, DrainNodeRequest, FinalizeUpgradeRequest,
-    ListNodesReply, ListNodesRequest, Node, NodeState, RemoveNodeRequest, RemovedNode, SecureRequest, SecurityStatus,
-    UpgradeStatus,
+    CanStopReply, CanStopRequest, Capabilities, ClusterStatus, ClusterStatusRequest, ClusterTraffic,
+    DescribeCapabilitiesRequest, DescribeNodeRequest, DescribeSecurityRequest, DescribeTrafficRequest,
+    DescribeUpgradeRequest, DrainNodeRequest, FinalizeUpgradeRequest, ListNodesReply, ListNodesRequest, Node,
+    NodeState, RemoveNodeRequest, RemovedNode, SecureRequest, SecurityStatus, UpgradeStatus,
 };
 use crate::server::admin_auth::Caller;
 
@@ -37,9 +37,21 @@ impl Cluster for AdminServices {
 
     async fn describe_capabilities(
         &self,
-        _: Request<DescribeCapabilitiesRequest>,
+        request: Request<DescribeCapabilitiesRequest>,
     ) -> Result<Response<Capabilities>, Status> {
-        Ok(Response::new(Capabilities { has_dry_runs: true }))
+        Ok(Response::new(Capabilities {
+            has_dry_runs: true,
+            principal: Caller::of(&request)?.principal.as_str().to_owned(),
+            is_locked: self.security()?.is_admin_locked(),
+            node_id: self.state()?.services.node.0,
+        }))
+    }
+
+    async fn describe_traffic(
+        &self,
+        request: Request<DescribeTrafficRequest>,
+    ) -> Result<Response<ClusterTraffic>, Status> {
+        self.cluster_traffic(&Caller::of(&request)?).await.map(Response::new)
     }
 
     async fn describe_security(&self, _: Request<DescribeSecurityRequest>) -> Result<Response<SecurityStatus>, Status> {

@@ -341,8 +341,8 @@ pub(super) fn acl(acl: &Acl) -> proto::Acl {
 
 impl From<&RecordOrigin> for proto::ChangeOrigin {
     fn from(origin: &RecordOrigin) -> Self {
-        let RecordOrigin { principal, api, client_id, address, reason, .. } = origin.clone();
-        Self { principal, api, client_id, address, reason, is_hidden: false }
+        let RecordOrigin { principal, api, client_id, address, reason, detection_ms, election_ms, .. } = origin.clone();
+        Self { principal, api, client_id, address, reason, is_hidden: false, detection_ms, election_ms }
     }
 }
 

@@ -16,8 +16,8 @@ impl Events for AdminServices {
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (caller, follow) = (Caller::of(&request)?, request.get_ref().follow);
         let since_ms = Some(self.state()?.clock.now().0 - DEFAULT_EVENTS_AGE_MS);
-        let request = MetadataLogRequest { since_ms, follow, expand: true, ..Default::default() };
-        let replies = self.list_history(caller, request, follow).await?;
+        let request = MetadataLogRequest { since_ms, follow, only_new: follow, expand: true, ..Default::default() };
+        let replies = self.list_history(caller, request).await?;
         let events = replies.map_ok(|reply| stream::iter(reply.entry.unwrap_or_default().changes).map(Ok::<_, Status>));
         let mut sequence = 0;
         let number = move |event: Event| {

@@ -38,8 +38,10 @@ mod quorum;
 mod quotas;
 mod records;
 mod records_state;
+mod search;
 mod secure;
 mod topics;
+mod traffic;
 mod transactions;
 mod users;
 
@@ -61,6 +63,7 @@ use crate::base::limits::{
     MAX_CLIENT_MEASUREMENTS, MAX_CLIENT_MEASUREMENTS_PER_USER, MAX_EVENT_READERS, MAX_EVENT_READERS_PER_USER,
     MAX_EXPLANATIONS, MAX_EXPLANATIONS_PER_USER, MAX_HISTORY_FOLLOWERS, MAX_HISTORY_FOLLOWERS_PER_USER,
     MAX_HISTORY_REPLAYS, MAX_HISTORY_REPLAYS_PER_USER, MAX_LOG_STATS_READERS, MAX_LOG_STATS_READERS_PER_USER,
+    MAX_TRAFFIC_READERS, MAX_TRAFFIC_READERS_PER_USER,
 };
 use crate::base::network::Network;
 use crate::broker::Broker;
@@ -124,6 +127,7 @@ struct AdminState {
     /// One permit for each request for log sizes that may be in progress.
     log_readers: Limiter,
     client_measurements: Limiter,
+    traffic_readers: Limiter,
     explanations: Limiter,
     relay: kafka::RelayState,
     /// The thread that replays the metadata history, and the limit on its queries.
@@ -165,6 +169,7 @@ impl AdminServices {
                 MAX_CLIENT_MEASUREMENTS,
                 MAX_CLIENT_MEASUREMENTS_PER_USER,
             ),
+            traffic_readers: Limiter::new("requests for traffic", MAX_TRAFFIC_READERS, MAX_TRAFFIC_READERS_PER_USER),
             relay,
             records,
             services,

@@ -91,7 +91,7 @@ impl Metadata for AdminServices {
     type LogStream = BoxStream<'static, Result<MetadataLogReply, Status>>;
 
     async fn log(&self, request: Request<MetadataLogRequest>) -> Result<Response<Self::LogStream>, Status> {
-        self.list_history(Caller::of(&request)?, request.into_inner(), false).await.map(Response::new)
+        self.list_history(Caller::of(&request)?, request.into_inner()).await.map(Response::new)
     }
 
     type DiffStream = BoxStream<'static, Result<MetadataLogReply, Status>>;

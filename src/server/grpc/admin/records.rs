@@ -17,11 +17,13 @@ use axum::extract::State;
 use axum::middleware::Next;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::AdminServices;
 use super::records_state::{CachedWriter, CallerKey, PendingCommits};
+use super::search::Search;
 use super::topics::find_topic;
 use crate::base::clock::WallMillis;
 use crate::base::entropy::Entropy;
@@ -29,6 +31,7 @@ use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::limits::{
     ADMIN_PRODUCE_TIMEOUT, ADMIN_PRODUCER_LIFETIME, ADMIN_REQUEST_TIMEOUT, ADMIN_STALL_TIMEOUT,
     MAX_ADMIN_PRODUCE_CALLS, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS, MAX_READER_BATCH_BYTES,
+    SEARCH_PROGRESS_INTERVAL,
 };
 use crate::client::{
     ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions, RecordWriter,
@@ -39,7 +42,7 @@ use crate::rpc::admin::consume_records_request::Start;
 use crate::rpc::admin::records_server::Records;
 use crate::rpc::admin::{
     CommitRecordsRequest, CommitRecordsResponse, ConsumeRecordsRequest, ConsumedRecords, ProduceRecordsRequest,
-    ProducedRecord, ProducedRecords, RecordHeader, TopicRecord,
+    ProducedRecord, ProducedRecords, RecordHeader, SearchProgress, TopicRecord,
 };
 use crate::security::Principal;
 use crate::server::admin_auth::{Caller, Permit};
@@ -109,7 +112,8 @@ impl Records for AdminServices {
         if !message.group.is_empty() {
             caller.require(&*self.image()?, Operation::Read, ResourceType::Group, &message.group)?;
         }
-        let (options, cluster) = (read_options(message)?, self.kafka(&request)?);
+        let (options, search, cluster) =
+            (read_options(message)?, Search::from_request(message)?, self.kafka(&request)?);
         let (chunks, mut receiver) = mpsc::channel(1);
         let permit = Arc::new(self.state()?.records.readers.try_acquire(&caller.principal)?);
         let task = ReaderTask {
@@ -119,7 +123,7 @@ impl Records for AdminServices {
             entropy: Arc::clone(&self.state()?.world.entropy),
             _permit: Arc::clone(&permit),
         };
-        self.state()?.records.reactor.spawn(move || task.run(cluster, options)).await;
+        self.state()?.records.reactor.spawn(move || task.run(cluster, options, search)).await;
         let poll = move |context: &mut Context<'_>| {
             let _permit = &permit; // the last chunk can wait here after the task has ended
             receiver.poll_recv(context)
@@ -240,7 +244,7 @@ fn read_options(request: &ConsumeRecordsRequest) -> Result<ReadOptions, Status> 
         commits_start: false,
         follow: request.follow,
         is_read_committed: request.read_committed,
-        max_records: request.max_records,
+        max_records: request.max_records.filter(|_| request.search.is_none()), // a search counts its matches
         auto_create: false,
     })
 }
@@ -256,9 +260,15 @@ struct ReaderTask {
 
 impl ReaderTask {
     /// Reads until the end, an error or the caller's disconnection, and then leaves the group.
-    async fn run(self, cluster: KafkaCluster, options: ReadOptions) {
+    async fn run(self, cluster: KafkaCluster, options: ReadOptions, search: Option<Search>) {
         let (has_group, mut reader) = (options.group.is_some(), None);
-        let read = async { self.read(reader.insert(TopicReader::open(&cluster, options).await?), has_group).await };
+        let read = async {
+            let reader = reader.insert(TopicReader::open(&cluster, options).await?);
+            match search {
+                Some(search) => self.search(reader, search).await,
+                None => self.read(reader, has_group).await,
+            }
+        };
         let result = tokio::select! {
             biased;
             () = self.chunks.closed() => Ok(()),
@@ -282,9 +292,7 @@ impl ReaderTask {
                 message.commit_token = self.entropy.uuid().to_string();
                 lock(&self.commits).insert(message.commit_token.clone(), (self.principal.clone(), sender));
             }
-            let disconnected = || Status::cancelled("the caller has disconnected");
-            // This wait is bounded, because the admin port closes a connection that is not being read.
-            self.chunks.send(Ok(message)).await.map_err(|_| disconnected())?;
+            self.send(message).await?;
             if has_group {
                 let reply = wait_for_commit(commit).await?;
                 let result = reader.commit().await.map_err(Status::from);
@@ -293,6 +301,42 @@ impl ReaderTask {
             }
         }
         Ok(())
+    }
+
+    async fn search(&self, reader: &mut TopicReader, mut search: Search) -> Result<(), Status> {
+        let report = |records, progress| ConsumedRecords { records, progress: Some(progress), ..Default::default() };
+        let mut report_at = Instant::now() + SEARCH_PROGRESS_INTERVAL;
+        'search: while !search.is_finished() {
+            // The reader cannot continue after a cancelled call, so the same call is awaited again after each report.
+            let mut next = Box::pin(reader.next());
+            let chunk = loop {
+                let now = Instant::now();
+                if search.deadline.is_some_and(|deadline| now >= deadline) {
+                    search.progress.is_limit_reached = true;
+                    break 'search;
+                }
+                if now >= report_at {
+                    drop(self.chunks.try_send(Ok(report(Vec::new(), search.progress)))); // a slow caller gets fewer
+                    report_at = now + SEARCH_PROGRESS_INTERVAL;
+                }
+                if let Ok(chunk) = timeout_at(report_at, &mut next).await {
+                    break chunk?;
+                }
+            };
+            let Some(chunk) = chunk else { break };
+            let matches = search.filter(chunk.records).into_iter().map(|record| to_message(chunk.partition, record));
+            let records: Vec<_> = matches.collect::<Result<_, _>>()?;
+            if !records.is_empty() {
+                self.send(report(records, SearchProgress { is_limit_reached: false, ..search.progress })).await?;
+            }
+            yield_now().await; // lets other readers run, and lets `run` detect a disconnection
+        }
+        self.send(report(Vec::new(), search.progress)).await
+    }
+
+    /// Waits until the caller has room. The wait is bounded, because the admin port closes an unread connection.
+    async fn send(&self, message: ConsumedRecords) -> Result<(), Status> {
+        self.chunks.send(Ok(message)).await.map_err(|_| Status::cancelled("the caller has disconnected"))
     }
 }
 

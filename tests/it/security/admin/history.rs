@@ -1,6 +1,45 @@
 //! Tests of what the metadata history shows to a restricted user.
 
-use super::{SECURE, TestNode, assert_fails};
+use dohle::rpc::admin::cluster_client::ClusterClient;
+use dohle::rpc::admin::event::Kind;
+use dohle::rpc::admin::metadata_client::MetadataClient;
+use dohle::rpc::admin::{DescribeCapabilitiesRequest, DescribeTrafficRequest, MetadataAtRequest, MetadataLogRequest};
+use tonic::Code;
+
+use super::{SECURE, TestNode, assert_fails, request};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restricted_user_gets_only_the_new_changes_and_the_partitions_of_its_topics() {
+    let node = TestNode::start(&[SECURE]);
+    let alice = node.create_user("alice");
+    node.as_operator("acl grant alice --operation describe --topic orders");
+    node.as_operator("topic create orders --partitions 1");
+    let mut cluster = ClusterClient::new(node.channel().await);
+    let me = cluster.describe_capabilities(request(DescribeCapabilitiesRequest {}, &alice)).await.unwrap().into_inner();
+    assert_eq!((me.principal.as_str(), me.is_locked), ("User:alice", true));
+    let denied = cluster.describe_traffic(request(DescribeTrafficRequest {}, &alice)).await.unwrap_err();
+    assert_eq!(denied.code(), Code::PermissionDenied);
+
+    let mut client = MetadataClient::new(node.channel().await);
+    let log =
+        |follow| request(MetadataLogRequest { follow, only_new: true, expand: true, ..Default::default() }, &alice);
+    assert_eq!(client.log(log(false)).await.unwrap_err().code(), Code::InvalidArgument);
+    let mut replies = client.log(log(true)).await.unwrap().into_inner();
+    node.as_operator("topic create payroll --partitions 1");
+    node.as_operator("topic add-partitions orders --total 2");
+    let changes = replies.message().await.unwrap().unwrap().entry.unwrap().changes;
+    let is_growth = |kind: &Kind| matches!(kind, Kind::TopicChanged(it) if it.topic == "orders" && it.partitions == 2);
+    assert!(changes.len() == 1 && changes[0].kind.as_ref().is_some_and(is_growth), "{changes:?}");
+
+    for (include_partitions, expected) in [(false, vec![]), (true, vec!["orders-0", "orders-1"])] {
+        let at = MetadataAtRequest { include_partitions, ..Default::default() };
+        let (mut parts, mut names) = (client.at(request(at, &alice)).await.unwrap().into_inner(), Vec::new());
+        while let Some(part) = parts.message().await.unwrap() {
+            names.extend(part.partitions.iter().map(|it| format!("{}-{}", it.topic, it.partition)));
+        }
+        assert_eq!(names, expected);
+    }
+}
 
 #[test]
 fn each_permission_reveals_only_its_own_part_of_the_history() {

@@ -88,13 +88,20 @@ async fn list_partitions(cluster: &KafkaCluster, topics: Vec<Text>) -> Result<Ve
 }
 
 fn to_summary(group: &GroupView, ends: &EndOffsets) -> GroupSummary {
-    let lags = group.committed.iter().map(|(partition, offset)| lag(*offset, *ends.get(partition)?));
+    let mut topic_lags = BTreeMap::<String, i64>::new();
+    for (partition, offset) in &group.committed {
+        if let Some(records) = lag(*offset, ends.get(partition).copied().flatten()) {
+            let sum = topic_lags.entry(partition.topic.to_string()).or_default();
+            *sum = sum.saturating_add(records);
+        }
+    }
     GroupSummary {
         group: group.id.to_string(),
         r#type: group.group_type.to_owned(),
         state: group.state.to_string(),
         members: group.members.len() as u32,
-        lag: lags.flatten().reduce(i64::saturating_add),
+        lag: topic_lags.values().copied().reduce(i64::saturating_add),
+        topic_lags,
     }
 }
 

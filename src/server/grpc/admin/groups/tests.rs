@@ -66,6 +66,17 @@ fn group_json_includes_each_partitions_member() {
 }
 
 #[test]
+fn lag_is_added_up_for_each_topic_with_known_end_offsets() {
+    let (mut group, mut ends) = (billing(), ends());
+    let first = |topic| TopicPartition::new(&Text::from_static(topic), PartitionIndex(0));
+    group.committed.extend([(first("audit"), Offset(1)), (first("unknown"), Offset(1))]);
+    ends.insert(first("audit"), Some(Offset(4)));
+    let summary = to_details(&group, &ends, &LagSeconds::new()).summary.expect("the group should have a summary");
+    assert_eq!(summary.lag, Some(15));
+    assert_eq!(Vec::from_iter(summary.topic_lags), [("audit".to_owned(), 3), ("orders".to_owned(), 12)]);
+}
+
+#[test]
 fn unknown_group_error_suggests_a_similar_name() {
     let existing = [Text::from_static("billing"), Text::from_static("audit")];
     let expected = "group biling does not exist\nhint: did you mean billing?";

@@ -53,8 +53,8 @@ pub(super) struct LogQuery {
 }
 
 impl LogQuery {
-    pub async fn run(mut self, skip_past: bool) -> Result<(), Status> {
-        let listed = if skip_past { Ok(()) } else { self.list().await };
+    pub async fn run(mut self) -> Result<(), Status> {
+        let listed = if self.request.only_new { Ok(()) } else { self.list().await };
         self.listing.flush().await?;
         if !self.request.follow {
             return listed;
@@ -211,6 +211,7 @@ fn stopping() -> Status {
 
 async fn wait_until(deadline: Option<Instant>) {
     match deadline {
+        Some(deadline) if deadline <= Instant::now() => {} // a timer would round up to the next millisecond
         Some(deadline) => sleep_until(deadline).await,
         None => pending().await,
     }

@@ -24,15 +24,17 @@ use crate::server::grpc::admin::{AdminServices, convert};
 type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
 impl AdminServices {
-    /// Lists the history. With `skip_past`, only changes from now on are listed.
+    /// Lists the history. A follower's first state is taken before this returns, so it misses no later change.
     pub(in crate::server::grpc::admin) async fn list_history(
         &self,
         caller: Caller,
         request: MetadataLogRequest,
-        skip_past: bool,
     ) -> Result<Replies<MetadataLogReply>, Status> {
         if request.follow && (request.until_ms.is_some() || request.last_index.is_some()) {
             return Err(Status::invalid_argument("a listing that follows new changes cannot have an end"));
+        }
+        if request.only_new && !request.follow {
+            return Err(Status::invalid_argument("a listing that skips the past must follow new changes"));
         }
         if request.since_ms.zip(request.until_ms).is_some_and(|(since, until)| since > until) {
             return Err(Status::invalid_argument("the start is later than the end\nhint: swap --since and --until"));
@@ -47,7 +49,7 @@ impl AdminServices {
         let view = View { node: request.node_id, include_routine: request.include_routine, ..view };
         let permit = state.listings.try_acquire(&view.caller.principal)?;
         let (history, followers) = (self.history()?, state.followers.clone());
-        let committed = if skip_past { None } else { history.commit_index().await };
+        let committed = if request.only_new { None } else { history.commit_index().await };
         let (sender, mut receiver) = mpsc::channel(2);
         let (expand, merge_expansions) = (request.expand, request.merge_isr_expansions);
         let listing = Listing { view, sender: sender.clone(), expand, merge_expansions, run: None };
@@ -60,7 +62,7 @@ impl AdminServices {
             let result = tokio::select! {
                 biased;
                 () = sender.closed() => return,
-                result = Box::pin(query.run(skip_past)) => result,
+                result = Box::pin(query.run()) => result,
             };
             if let Err(status) = result {
                 drop(sender.send(Err(status)).await); // the caller may have closed the stream
@@ -104,7 +106,9 @@ impl AdminServices {
             reader.wait_for_acls(&view.caller).await?;
             let image = image_at(&reader, time).await?;
             let first = MetadataState { range: Some(range(&reader)), ..cluster_state(&view, &image) };
-            for part in std::iter::once(first).chain(topic_states(&view, &image)) {
+            let has_partitions = request.include_partitions && view.topic.is_none();
+            let partitions = has_partitions.then(|| partition_states(&view, &image)).into_iter().flatten();
+            for part in std::iter::once(first).chain(topic_states(&view, &image)).chain(partitions) {
                 sender.send(part).await.map_err(|_| Status::cancelled("the caller closed the stream"))?;
             }
             Ok::<(), Status>(())
@@ -136,6 +140,18 @@ fn cluster_state(view: &View, image: &Image) -> MetadataState {
     let controller = cluster.controller.map(|it| proto::Controller { node_id: it.node.0, epoch: it.epoch.0 });
     let cluster_id = cluster.id.unwrap_or_default().to_string();
     MetadataState { index, nodes, cluster_id, controller, ..Default::default() }
+}
+
+/// Returns the partitions of all visible topics. Each message has a bounded size, and is built when it is needed.
+fn partition_states<'a>(view: &'a View, image: &'a Image) -> impl Iterator<Item = MetadataState> + 'a {
+    let (topics, current) = (image.topics().iter_by_name(), view.current());
+    let visible =
+        topics.filter(move |it| view.caller.may(&current, Operation::Describe, ResourceType::Topic, &it.name));
+    let mut all = visible.flat_map(move |topic| convert::matching_partitions(image, topic, proto::Condition::Any));
+    std::iter::from_fn(move || {
+        let partitions: Vec<_> = all.by_ref().take(MAX_STATE_ITEMS).collect();
+        (!partitions.is_empty()).then(|| MetadataState { partitions, ..Default::default() })
+    })
 }
 
 /// Returns the requested topic, or else the summaries of all visible topics, split into messages of a bounded size.
