@@ -93,11 +93,13 @@ fn with_admin_json(builder: Builder) -> Builder {
         .field_attribute(".dohle.admin.v1.TopicChanged.change", CHANGE)
 }
 
-/// Writes the descriptors for gRPC reflection, including comments. Only the admin services are exposed.
+/// Writes the descriptors of the admin services: with comments for gRPC reflection, and without for the web console.
 fn write_admin_descriptors(all: &FileDescriptorSet) -> Result<(), Box<dyn Error>> {
     let file = all.file.iter().filter(|file| file.name() == "admin.proto").cloned().collect();
-    let path = PathBuf::from(env::var("OUT_DIR")?).join("admin.descriptors");
-    fs::write(path, FileDescriptorSet { file }.encode_to_vec())?;
+    let (mut admin, out) = (FileDescriptorSet { file }, PathBuf::from(env::var("OUT_DIR")?));
+    fs::write(out.join("admin.descriptors"), admin.encode_to_vec())?;
+    admin.file.iter_mut().for_each(|file| file.source_code_info = None);
+    fs::write(out.join("admin.schema"), admin.encode_to_vec())?;
     Ok(())
 }
 

@@ -15,7 +15,7 @@
 //! | 1 | `telemetry`, `config`, `wire`, `record`, `rpc` | Logs and metrics, settings, and message and record formats |
 //! | 2 | `metadata` | The metadata image and the records that change it |
 //! | 3 | `controller`, `replica`, `coordinator` | Pure state machines |
-//! | 4 | `host`, `log`, `net` | The real operating system, partition logs and peer connections |
+//! | 4 | `host`, `log`, `net`, `web` | The real operating system, partition logs, peer connections, the console |
 //! | 5 | `partition`, `quorum`, `client` | One replica, the Raft quorum, and a Kafka client for tools and admin RPCs |
 //! | 6 | `replication` | Record streams between leaders and followers |
 //! | 7 | `broker` | Registration, the partition table, log directories and coordinator shards |
@@ -44,6 +44,7 @@ pub mod replica;
 pub mod host;
 pub mod log;
 pub mod net;
+mod web;
 
 // Layers 5 to 7: the services that run the state machines.
 pub mod broker;

@@ -124,6 +124,11 @@ pub(super) const STATIC: &[Key] = &scoped(
             "Address for the admin gRPC API and health probes. Defaults to port 9094, or the next free port, on the \
              host of the first listener (on all interfaces if any listener binds all interfaces).",
         ),
+        boolean("dohle.console.enable", true).doc("Whether the admin port serves the web console and gRPC-Web."),
+        list("dohle.console.allowed.hosts", "").doc(
+            "Host names under which browsers may open the web console. IP addresses, localhost, the machine's host \
+             name and the node's advertised names are always allowed.",
+        ),
         // Directories.
         unset("dohle.data.dir", ValueType::Text).allow(Constraint::NotEmpty).flag("--data-dir").doc(
             "Directory for the node's identity and the cluster metadata. Defaults to metadata.log.dir, then to the \

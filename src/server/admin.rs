@@ -1,4 +1,4 @@
-//! The admin port, which serves the gRPC admin API, HTTP health probes and metrics on one listener.
+//! The admin port, which serves the gRPC admin API, health probes, metrics and the web console on one listener.
 //! `admin_auth` accepts its connections and checks its callers.
 //!
 //! The port opens first, so that probes can report what a starting node is waiting for. The admin services become
@@ -16,6 +16,7 @@ use crate::base::network::Listener;
 use crate::rpc::controller::diagnostics_server::{Diagnostics, DiagnosticsServer};
 use crate::rpc::controller::security_server::{Security, SecurityServer};
 use crate::telemetry::Health;
+use crate::web;
 
 pub use super::admin_auth::AdminGate;
 pub use super::grpc::admin::{NodeServices, QuorumQuery};
@@ -35,6 +36,7 @@ impl AdminPort {
         let routes = routes.merge(http::metrics::routes(admin.clone(), Arc::clone(&gate), world));
         // A layer covers only the routes that exist already, so this must come last.
         let routes = routes.layer(from_fn_with_state(Arc::clone(&gate), admin_auth::authorize));
+        let routes = web::with_console(routes, gate.console_hosts.clone());
         let serve = admin_auth::serve(listener, Arc::clone(&gate), routes);
         let server = world.executor.spawn_essential("admin.serve", Box::pin(serve));
         Self { admin, gate, _server: server, _recorder: None }

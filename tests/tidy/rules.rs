@@ -26,14 +26,15 @@ const MODULES: &str = "
     4      host         world   base
     4      log          async   base telemetry config record
     4      net          async   base telemetry config security
+    4      web          async   base telemetry config
     5      partition    async   base config wire record metadata replica log
     5      quorum       async   base telemetry config wire rpc metadata controller net
     5      client       async   base wire record metadata security net
     6      replication  async   base wire record rpc metadata replica log net partition
-    7      broker       async   ..6 -host -client -quorum
+    7      broker       async   ..6 -host -web -client -quorum
     8      server       async   ..7 -host
     9      node         async   ..8 -host -client
-    9      cli          async   base telemetry config wire record rpc metadata security host log net client node
+    9      cli          async   base telemetry config wire record rpc metadata security host log net web client node
     10     main         async   cli
 ";
 

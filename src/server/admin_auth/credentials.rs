@@ -92,7 +92,8 @@ impl Claim {
         let transport = connection.transport.get();
         let is_private = matches!(transport, Some(Transport::Tls(_))) || connection.address.ip().is_loopback();
         let credentials = match (headers.get(AUTHORIZATION), transport) {
-            // A browser adds the credentials that it remembers even to a request from a hostile web page.
+            // A browser adds the credentials that it remembers even to a request from a hostile web page. The
+            // console's own requests arrive without the header, because `web` has verified and removed it.
             _ if headers.contains_key(ORIGIN) => Credentials::Unusable("requests from web pages are not accepted"),
             (Some(_), _) if !is_private => Credentials::Unusable("credentials from another machine require TLS"),
             (Some(header), _) => header.to_str().ok().and_then(parse).unwrap_or(Credentials::Unusable(

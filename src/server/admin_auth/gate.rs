@@ -38,12 +38,14 @@ use crate::net::token_tls::{self, TOKEN_FILE};
 use crate::security::Principal;
 use crate::server::security::NodeSecurity;
 use crate::telemetry::Exposition;
+use crate::web::AllowedHosts;
 
 /// The credentials and certificates with which the admin port checks its callers.
 pub struct AdminGate {
     pub(super) world: World,
     pub(super) security: NodeSecurity,
     pub(super) tls: ServerTls,
+    pub(in crate::server) console_hosts: AllowedHosts,
     token: String,
     token_tls: OnceLock<Arc<ServerConfig>>,
     /// The node's metadata and broker, once it has joined its cluster.
@@ -86,6 +88,7 @@ impl AdminGate {
             world: world.clone(),
             security,
             tls,
+            console_hosts: AllowedHosts::from_config(config),
             token: URL_SAFE_NO_PAD.encode(token),
             token_tls: OnceLock::new(),
             metadata: OnceLock::new(),
@@ -292,6 +295,7 @@ impl AdminGate {
             "Admin connections closed for not authenticating in time.",
         )
         .value(self.dropped_connections.load(Ordering::Relaxed));
+        self.console_hosts.write_metrics(out);
     }
 }
 

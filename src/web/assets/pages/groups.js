@@ -1,0 +1,212 @@
+// Consumer groups: the list, one group with its lag and explanation, and offset resets.
+
+import { useState } from 'preact/hooks';
+import { call, list } from '../lib/api.js';
+import { UNKNOWN, capitalize, formatCount, formatDuration, formatTime, pluralize } from '../lib/format.js';
+import { linkTo, useQuery } from '../lib/hooks.js';
+import { useGroups } from '../lib/queries.js';
+import { Table, numberColumn, textColumn } from '../lib/table.js';
+import {
+  Badge, Card, Dialog, DialogButton, Empty, Field, Filter, Notice, Page, Result, Stats, html, matches, toast,
+} from '../lib/ui.js';
+
+const POLL_INTERVAL_MS = 2_000;
+
+const TARGETS = [['toEarliest', 'Earliest offset'], ['toLatest', 'Latest offset'], ['toOffset', 'Exact offset'],
+  ['shiftBy', 'Shift by'], ['toTimestampMs', 'Time']];
+
+const partitionColumn = {
+  ...textColumn('Partition', (it) => `${it.topic}-${it.partition}`, { link: (it) => linkTo(['topics', it.topic]) }),
+  sortBy: (it) => `${it.topic} ${String(it.partition).padStart(10)}`,
+};
+
+export function GroupStateBadge({ state }) {
+  const tone = state === 'Stable' ? 'good' : ['Empty', 'Dead'].includes(state) ? '' : 'warning';
+  return html`<${Badge} tone=${tone}>${capitalize(state.replace(/\B[A-Z]/g, ' $&').toLowerCase())}<//>`;
+}
+
+export function GroupsPage({ path: [group], params }) {
+  return group ? html`<${GroupPage} group=${group} />` : html`<${GroupList} ...${params} />`;
+}
+
+function GroupList({ filter }) {
+  const query = useGroups();
+  const columns = [
+    textColumn('Group', (it) => it.group, { link: (it) => linkTo(['groups', it.group]) }),
+    { title: 'State', width: 12, sortBy: (it) => it.state, cell: (it) => html`<${GroupStateBadge} state=${it.state} />` },
+    textColumn('Topics', (it) => [...it.topicLags.keys()].join(', '), { isMinor: true }),
+    textColumn('Protocol', (it) => it.type, { width: 7, isMinor: true }),
+    numberColumn('Members', (it) => it.members, formatCount, { isMinor: true }),
+    numberColumn('Lag', (it) => it.lag, formatCount),
+  ];
+  const empty = filter
+    ? html`<${Empty} title="No group matches the filter">Try a shorter part of its id.<//>`
+    : html`<${Empty} title="No consumer groups yet">A group appears here when a consumer joins it.<//>`;
+  const table = (groups) => html`
+    <${Table} label="Groups" columns=${columns} rows=${groups.filter((it) => matches(filter, it.group))} empty=${empty} />`;
+  return html`
+    <${Page} title="Consumer groups" subtitle=${query.data && pluralize(query.data.length, 'group')}>
+      <${Card} actions=${html`<${Filter} label="Filter groups" value=${filter} />`}><${Result} query=${query}>${table}<//><//>
+    <//>`;
+}
+
+function GroupPage({ group }) {
+  const useMethod = (name) => useQuery((signal) => call(name, { group }, { signal }), [group], { intervalMs: POLL_INTERVAL_MS });
+  const [details, explanation] = [useMethod('Groups/Describe'), useMethod('Explain/Group')];
+  const summary = details.data?.summary;
+  const actions = summary && html`
+    <${DialogButton} label="Delete" dialog=${DeleteGroup} group=${group} />
+    <${DialogButton} label="Reset offsets" kind="primary" dialog=${ResetOffsets} group=${group}
+      partitions=${details.data.partitions} onChanged=${details.reload} />`;
+  return html`
+    <${Page} title=${group} parent="groups" actions=${actions} badge=${summary && html`<${GroupStateBadge} state=${summary.state} />`}>
+      ${explanation.data && html`<${Rebalance} ...${explanation.data} />`}
+      <${Result} query=${details}>${(data) => html`<${GroupDetails} ...${data} />`}<//>
+      ${summary && html`
+        <${Card} title="Recent events" note="The coordinator keeps these in memory.">
+          <${Result} query=${explanation}>${(data) => html`<${GroupEvents} events=${data.events} />`}<//>
+        <//>`}
+    <//>`;
+}
+
+function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers }) {
+  const lagMs = (it) => (it.lagSeconds === undefined ? undefined : Number(it.lagSeconds) * 1_000);
+  const formatAge = (ms) => (ms === 0 ? '0 s' : formatDuration(ms));
+  const oldest = partitions.map(lagMs).reduce((a, b) => (a === undefined || b > a ? b : a), undefined);
+  const members = new Map(idleMembers.map((member) => [member.memberId, { ...member, assigned: [] }]));
+  for (const { member, topic, partition } of partitions.filter((it) => it.member)) {
+    if (!members.has(member.memberId)) members.set(member.memberId, { ...member, assigned: [] });
+    members.get(member.memberId).assigned.push(`${topic}-${partition}`);
+  }
+  const memberColumns = [
+    textColumn('Client', (it) => it.clientId),
+    textColumn('Member', (it) => it.instanceId ?? it.memberId, { isMinor: true }),
+    textColumn('Host', (it) => it.host, { width: 10, isMinor: true }),
+    textColumn('Assignment', (it) => it.assigned.join(', ') || 'None'),
+  ];
+  const lagColumns = [
+    partitionColumn,
+    textColumn('Client', (it) => it.member?.clientId ?? UNKNOWN, { isMinor: true }),
+    numberColumn('Committed', (it) => it.committed, formatCount, { width: 11, isMinor: true }),
+    numberColumn('End offset', (it) => it.endOffset, formatCount, { width: 11, isMinor: true }),
+    numberColumn('Lag', (it) => it.lag, formatCount),
+    numberColumn('Behind by', lagMs, formatAge),
+  ];
+  return html`
+    <${Stats} items=${[
+      ['Members', formatCount(summary.members)],
+      ['Lag in records', formatCount(summary.lag)],
+      ['Behind by', formatAge(oldest)],
+      ['Protocol', [summary.type, assignor].filter(Boolean).join(' · '), 'text'],
+      ['Coordinator', coordinator, 'text'],
+    ]} />
+    <${Card} title="Members">
+      <${Table} label="Members" columns=${memberColumns} rows=${[...members.values()]}
+        empty=${html`<${Empty} title="No members">The group's offsets can be reset while no consumer runs.<//>`} />
+    <//>
+    <${Card} title="Offsets">
+      <${Table} label="Offsets" columns=${lagColumns} rows=${partitions}
+        empty=${html`<${Empty} title="No offsets">The group has no assignment, and has committed nothing.<//>`} />
+    <//>`;
+}
+
+const describeMember = ({ clientId, instanceId, host }) => `${instanceId ?? clientId} (${host.replace(/^\//, '')})`;
+
+function describeCause({ member, reasonText, clientReason }) {
+  const text = [member && `member ${describeMember(member)}`, reasonText, clientReason && `(client's reason: "${clientReason}")`];
+  return text.filter(Boolean).join(' ');
+}
+
+function describeWait({ member, actionText, silentMs, sessionExpiresInMs, actionDueInMs }) {
+  return [
+    `It is waiting for ${describeMember(member)} to ${actionText}.`,
+    silentMs !== undefined && `That member was last heard from ${formatDuration(silentMs)} ago.`,
+    sessionExpiresInMs !== undefined && !(sessionExpiresInMs >= actionDueInMs)
+      && `It will be removed in ${formatDuration(sessionExpiresInMs)} if it stays silent.`,
+    actionDueInMs !== undefined && `It must comply within ${formatDuration(actionDueInMs)}.`,
+  ].filter(Boolean).join(' ');
+}
+
+/** Explains what a rebalancing group is waiting for. Every sentence restates a field that the coordinator reported. */
+function Rebalance({ rebalancingMs, rebalanceCause, initialDelayEndsInMs, awaited, awaitedCount, isCommitted }) {
+  if (rebalancingMs === undefined) return null;
+  const isResumed = rebalanceCause?.reason === 'resumed';
+  const lines = [
+    rebalanceCause && !isResumed && `The rebalance started because ${describeCause(rebalanceCause)}.`,
+    initialDelayEndsInMs !== undefined && `It waits at least ${formatDuration(initialDelayEndsInMs)} longer for more members.`,
+    ...awaited.map(describeWait),
+    awaitedCount > awaited.length && `It is also waiting for ${pluralize(awaitedCount - awaited.length, 'other member')}.`,
+    !isCommitted && 'Its latest change is not committed to __consumer_offsets yet.',
+  ];
+  return html`
+    <${Notice} tone="warning" title="The group has been rebalancing for ${isResumed ? 'at least ' : ''}${formatDuration(rebalancingMs)}">
+      ${lines.filter(Boolean).map((line) => html`<p>${line}</p>`)}
+    <//>`;
+}
+
+function GroupEvents({ events }) {
+  if (!events.length) return html`<${Empty} title="No recent events">Joins, departures and rebalances appear here.<//>`;
+  const item = ({ timestampMs, event, cause, durationMs }) => html`
+    <li>
+      <time>${formatTime(timestampMs)}</time>
+      <span>
+        <b>${capitalize(event.replace('_', ' '))}${durationMs !== undefined && ` after ${formatDuration(durationMs)}`}</b>
+        ${cause && ` · ${describeCause(cause)}`}
+      </span>
+    </li>`;
+  return html`<ol class="timeline">${events.toReversed().map(item)}</ol>`;
+}
+
+/** Offsets change only after a preview of exactly the same selection. */
+function ResetOffsets({ group, partitions, onChanged, onClose }) {
+  const [[target, setTarget], [preview, setPreview]] = [useState('toEarliest'), useState()];
+  const submit = async (values) => {
+    const { topic, partition, number, time } = values;
+    if (partition && !topic) throw new Error('choose a topic to reset a single partition');
+    const selection = topic ? { topics: [{ topic, partitions: partition ? [partition] : [] }] } : { allTopics: true };
+    const request = { group, ...selection, [target]: time ? new Date(time).getTime() : number ?? true };
+    const key = JSON.stringify(values);
+    const reply = await call('Groups/Reset', { ...request, validateOnly: preview?.key !== key });
+    if (!reply.executed) {
+      setPreview({ ...reply, key });
+      return false;
+    }
+    toast(`Reset ${pluralize(reply.partitions.length, 'offset')} of ${group}`);
+    onChanged();
+  };
+  const topics = [['', 'All topics'], ...[...new Set(partitions.map((it) => it.topic))].map((name) => [name, name])];
+  const columns = [
+    partitionColumn,
+    numberColumn('Now', (it) => it.before, formatCount),
+    numberColumn('New', (it) => it.after, formatCount),
+    numberColumn('New lag', (it) => it.lag, formatCount, { isMinor: true }),
+  ];
+  return html`
+    <${Dialog} title="Reset the offsets of ${group}" submit=${preview ? 'Reset' : 'Preview'} isDangerous=${preview}
+      onSubmit=${submit} onInput=${() => setPreview()} onClose=${onClose}>
+      <div class="fields">
+        <${Field} label="Topic" name="topic" options=${topics} />
+        <${Field} label="Partition" name="partition" type="number" min="0" placeholder="All" />
+        <${Field} label="Reset to" name="target" options=${TARGETS} onInput=${(event) => setTarget(event.target.value)} />
+        ${target === 'toTimestampMs' && html`<${Field} label="Time" name="time" type="datetime-local" step="1" required />`}
+        ${['toOffset', 'shiftBy'].includes(target) && html`
+          <${Field} label=${target === 'shiftBy' ? 'Records' : 'Offset'} name="number" pattern="-?[0-9]+" required />`}
+      </div>
+      ${preview && html`<${Table} label="New offsets" columns=${columns} rows=${preview.partitions} />`}
+    <//>`;
+}
+
+function DeleteGroup({ group, onClose }) {
+  const preview = useQuery((signal) => list('Groups/Delete', { groups: [group], validateOnly: true }, { signal }), [group]);
+  const remove = async () => {
+    await list('Groups/Delete', { groups: [group] });
+    toast(`Deleted group ${group}`);
+    location.hash = linkTo(['groups']);
+  };
+  const consequence = ([{ offsets }]) => html`
+    <${Notice} tone="warning" title="This deletes ${pluralize(offsets.length, 'committed offset')}">It cannot be undone.<//>`;
+  return html`
+    <${Dialog} title="Delete ${group}" submit="Delete" isDangerous isDisabled=${!preview.data} onSubmit=${remove} onClose=${onClose}>
+      <${Result} query=${preview}>${consequence}<//>
+    <//>`;
+}

@@ -1,0 +1,246 @@
+// Reads, searches, exports and produces the records of a topic.
+
+import { useEffect, useMemo, useState } from 'preact/hooks';
+import { call, open } from '../lib/api.js';
+import {
+  decodeUtf8, formatBytes, formatCount, formatDateTime, fromHex, hexDump, pluralize, toBase64, toHex, tokenizeJson,
+} from '../lib/format.js';
+import { setParams, useRedraw } from '../lib/hooks.js';
+import { Badge, Card, Dialog, Empty, ErrorNotice, Field, Loading, html, parsePairs, toast, withValues } from '../lib/ui.js';
+
+/** The most records and bytes that the page keeps. */
+const MAX_RECORDS = 500;
+const MAX_BYTES = 32 << 20;
+/** To show the newest records, up to this many are read from the ends of all partitions together. */
+const NEWEST_RECORDS = 1_200;
+const MAX_PREVIEW_BYTES = 300;
+const MAX_DISPLAYED_BYTES = 100_000;
+const REDRAW_INTERVAL_MS = 200;
+
+const STARTS = [['newest', 'Newest'], ['oldest', 'Oldest'], ['offset', 'Offset'], ['time', 'Time'], ['tail', 'Live tail']];
+const SCOPES = [['', 'Everywhere'], ['inKeys', 'Keys'], ['inValues', 'Values'], ['inHeaders', 'Headers']];
+const DECODERS = [['', 'Automatic'], ['text', 'Text'], ['hex', 'Hex'], ['int64', '64-bit integer']];
+
+const encodeText = (text) => new TextEncoder().encode(text);
+
+/** Estimates the bytes that a record occupies. */
+const sizeOf = (record) => [record.key, record.value, ...record.headers.flatMap(({ key, value }) => [key, value])]
+  .reduce((total, part) => total + 8 + (part?.length ?? 0), 0);
+
+/** Notifies the open list that a record was produced. */
+const produced = new EventTarget();
+
+function buildRequest(topic, partitionCount, { from, at, partition, search, scope, isolation }) {
+  const perPartition = Math.ceil(NEWEST_RECORDS / (partition ? 1 : partitionCount));
+  if (['offset', 'time'].includes(from) && !/^\d+$/.test(at)) throw new Error(`enter the ${from} at which to start`);
+  const start = {
+    newest: { beforeEnd: Math.min(MAX_RECORDS, perPartition) },
+    offset: { offset: at },
+    time: { timestampMs: at },
+    tail: { beforeEnd: 0, follow: true },
+  }[from];
+  return {
+    topic,
+    ...start,
+    partitions: partition ? [partition] : [],
+    readCommitted: isolation === 'committed',
+    search: search ? { text: encodeText(search), ...(scope && { [scope]: true }) } : undefined,
+  };
+}
+
+/** Reads records until the stream ends or the page is full. A list of the newest records drops its oldest instead. */
+async function read(result, request, signal) {
+  const keepsNewest = request.beforeEnd !== undefined;
+  const direction = keepsNewest ? -1 : 1;
+  const byTime = (a, b) => direction * Number((a.timestampMs ?? 0n) - (b.timestampMs ?? 0n) || a.offset - b.offset);
+  let bytes = 0;
+  for await (const { records, progress } of await open('Records/Consume', request, { signal })) {
+    const kept = result.records.concat(records);
+    records.forEach((record) => (bytes += sizeOf(record)));
+    if (keepsNewest) kept.sort(byTime);
+    while (kept.length > MAX_RECORDS || (bytes > MAX_BYTES && kept.length > 1)) {
+      bytes -= sizeOf(kept.pop());
+      result.isFull = true;
+    }
+    Object.assign(result, { records: kept, progress: progress ?? result.progress });
+    if (result.isFull && !keepsNewest) break;
+  }
+}
+
+function useRecords(topic, partitionCount, selection) {
+  const [redraw, [run, setRun]] = [useRedraw(), useState(0)];
+  const keys = [topic, JSON.stringify(selection), run];
+  const result = useMemo(() => ({ records: [], isRunning: true, controller: new AbortController() }), keys);
+  const restart = () => setRun((run) => run + 1);
+  useEffect(() => {
+    const { controller } = result;
+    const timer = setInterval(redraw, REDRAW_INTERVAL_MS);
+    (async () => read(result, buildRequest(topic, partitionCount, selection), controller.signal))()
+      .catch((error) => Object.assign(result, controller.signal.aborted ? { isStopped: true } : { error }))
+      .finally(() => {
+        result.isRunning = false;
+        clearInterval(timer);
+        redraw();
+      });
+    if (selection.from === 'newest') produced.addEventListener('record', restart);
+    return () => {
+      controller.abort();
+      produced.removeEventListener('record', restart);
+    };
+  }, [result]);
+  return { ...result, restart };
+}
+
+export function Records({ name, partitions, params }) {
+  const { from = 'newest', at, partition, search, scope, isolation, keys, values } = params;
+  const selection = { from, at, partition, search, scope, isolation };
+  const result = useRecords(name, partitions.length, selection);
+  const { records, error, isRunning, controller, restart } = result;
+  const decoder = (label, name) => html`
+    <${Field} label=${label} options=${DECODERS} value=${params[name] ?? ''} onChange=${(it) => setParams({ [name]: it.target.value })} />`;
+  const rows = useMemo(() => records.map((record) => html`
+    <${RecordRow} key=${`${record.partition}/${record.offset}`} record=${record} keys=${keys} values=${values} />`),
+  [records, keys, values]);
+  const empty = from === 'tail' && isRunning
+    ? html`<${Empty} title="Waiting for records">New records appear here as they are produced.<//>`
+    : isRunning ? html`<${Loading} />`
+      : !error && html`<${Empty} title="No records found">Change the selection, or produce a record.<//>`;
+  return html`
+    <${Card}>
+      <${Selection} key=${JSON.stringify(selection)} ...${selection} partitionCount=${partitions.length} onSame=${restart} />
+      <div class="summary">
+        <p class="muted">${describeResult(result, from)}</p>
+        ${decoder('Keys as', 'keys')}${decoder('Values as', 'values')}
+        ${isRunning && html`<button class="small" onClick=${() => controller.abort()}>Stop</button>`}
+        <button class="small" disabled=${!records.length} onClick=${() => download(name, records)}>Export</button>
+      </div>
+      <${ErrorNotice} error=${error} />
+      ${records.length ? html`
+        <div class="records">
+          <div class="heading" aria-hidden="true"><span>Time</span><span>Partition</span><span>Offset</span><span>Key</span><span>Value</span></div>
+          ${rows}
+        </div>` : empty}
+    <//>`;
+}
+
+function describeResult({ records, progress, isRunning, isStopped, isFull }, from) {
+  return [
+    `${isFull ? (['newest', 'tail'].includes(from) ? 'The newest ' : 'The first ') : ''}${pluralize(records.length, 'record')}`,
+    progress && `searched ${formatCount(progress.scannedRecords)} (${formatBytes(progress.scannedBytes)})`,
+    progress?.isLimitReached && html`<b class="warning">the search reached its limit; start later or choose a partition</b>`,
+    isRunning && (from === 'tail' ? 'following' : 'reading'),
+    isStopped && 'stopped',
+  ].filter(Boolean).flatMap((part) => [' · ', part]).slice(1);
+}
+
+function Selection({ partitionCount, onSame, ...initial }) {
+  const [from, setFrom] = useState(initial.from);
+  const [[current], start] = [useState(initial), from === initial.from ? initial.at : undefined];
+  const apply = ({ offset, time, ...values }) => {
+    // A search among only the newest records would miss most of the topic.
+    const from = values.search && values.from === 'newest' ? 'oldest' : values.from;
+    const changed = { ...values, from, at: offset ?? (time && String(new Date(time).getTime())) };
+    if (Object.keys(current).every((name) => (current[name] ?? '') === (changed[name] ?? ''))) onSame();
+    else setParams(changed);
+  };
+  const time = formatDateTime(start ?? Date.now() - 600_000).slice(0, 19);
+  return html`
+    <form class="toolbar" onSubmit=${withValues(apply)}>
+      <${Field} label="Start at" name="from" options=${STARTS} value=${from} onChange=${(event) => setFrom(event.target.value)} />
+      ${from === 'offset' && html`<${Field} label="Offset" name="offset" inputmode="numeric" pattern="[0-9]+" required defaultValue=${start} />`}
+      ${from === 'time' && html`<${Field} label="Time" name="time" type="datetime-local" step="1" required defaultValue=${time} />`}
+      <${Field} label="Partition" name="partition" type="number" min="0" max=${partitionCount - 1} placeholder="All"
+        defaultValue=${initial.partition} />
+      <${Field} label="Transactions" name="isolation" options=${[['', 'All records'], ['committed', 'Committed only']]}
+        defaultValue=${initial.isolation} />
+      <${Field} label="Search for" name="search" type="search" placeholder="Exact text" defaultValue=${initial.search} />
+      <${Field} label="Search in" name="scope" options=${SCOPES} defaultValue=${initial.scope} />
+      <button class="primary">Show</button>
+    </form>`;
+}
+
+/** Returns `{kind, text}`, where the kind is "null", "text" or "hex". */
+function interpret(bytes, decoder, maxBytes) {
+  if (!bytes) return { kind: 'null', text: 'null' };
+  if (decoder === 'int64' && bytes.length === 8) return { kind: 'text', text: String(new DataView(bytes.buffer).getBigInt64(0)) };
+  const text = decoder === 'text' ? new TextDecoder().decode(bytes) : !decoder ? decodeUtf8(bytes) : undefined;
+  const isBinary = text === undefined || (!decoder && /[\0-\b\x0e-\x1f]/.test(text));
+  return isBinary ? { kind: 'hex', text: toHex(bytes.subarray(0, maxBytes)) } : { kind: 'text', text: text.slice(0, maxBytes) };
+}
+
+function RecordRow({ record, keys, values }) {
+  const [isOpen, setOpen] = useState(false);
+  const preview = (bytes, decoder) => {
+    const { kind, text } = interpret(bytes, decoder, MAX_PREVIEW_BYTES);
+    return html`<code class=${kind}>${text}</code>`;
+  };
+  const summary = useMemo(() => html`
+    <summary>
+      <time>${formatDateTime(record.timestampMs)}</time><span>${record.partition}</span><span>${String(record.offset)}</span>
+      ${preview(record.key, keys)}${preview(record.value, values)}
+    </summary>`, [record, keys, values]);
+  const content = useMemo(() => isOpen && html`
+    <div class="content">
+      <${Payload} title="Key" bytes=${record.key} decoder=${keys} />
+      <${Payload} title="Value" bytes=${record.value} decoder=${values} />
+      ${record.headers.map(({ key, value }) => html`<${Payload} title="Header ${key}" bytes=${value} />`)}
+    </div>`, [summary, isOpen]);
+  return html`<details onToggle=${(event) => setOpen(event.target.open)}>${summary}${content}</details>`;
+}
+
+function Payload({ title, bytes, decoder }) {
+  const { kind, text } = interpret(bytes, decoder, MAX_DISPLAYED_BYTES);
+  const tokens = kind === 'text' && !decoder && tokenizeJson(text);
+  const content = kind === 'hex' ? hexDump(bytes.subarray(0, MAX_DISPLAYED_BYTES))
+    : tokens ? tokens.map(([kind, text]) => html`<span class=${kind}>${text}</span>`) : text;
+  return html`
+    <div class="row">
+      <b>${title}</b>
+      ${bytes && html`<span class="muted">${formatBytes(bytes.length)}</span>`}
+      ${(tokens || kind === 'hex') && html`<${Badge}>${tokens ? 'JSON' : 'Binary'}<//>`}
+      ${bytes?.length > MAX_DISPLAYED_BYTES && html`<${Badge} tone="warning">Shortened; export to see all<//>`}
+    </div>
+    <pre class=${kind} tabindex="0">${content}</pre>`;
+}
+
+/** Saves records as JSON lines, in the format of `dohle topic consume -o json`. */
+function download(topic, records) {
+  const field = (name, bytes) => {
+    const text = bytes && decodeUtf8(bytes);
+    return bytes && (text === undefined ? { [`${name}_base64`]: toBase64(bytes) } : { [name]: text });
+  };
+  const lines = records.map(({ partition, offset, timestampMs, key, value, headers }) => {
+    const list = headers.length ? headers.map((it) => ({ key: it.key, ...field('value', it.value) })) : undefined;
+    const rest = JSON.stringify({ partition, ...field('key', key), ...field('value', value), headers: list });
+    // JSON.stringify cannot write BigInts.
+    return `{"offset":${offset},"timestamp_ms":${timestampMs ?? null},${rest.slice(1)}\n`;
+  });
+  const href = URL.createObjectURL(new Blob(lines, { type: 'application/jsonl' }));
+  Object.assign(document.createElement('a'), { href, download: `${topic}.jsonl` }).click();
+  URL.revokeObjectURL(href);
+}
+
+export function ProduceRecord({ name, partitions, onClose }) {
+  const produce = async ({ key, value, format, headers, partition }) => {
+    const record = {
+      partition: partition || undefined,
+      key: key ? encodeText(key) : undefined,
+      value: { text: encodeText, hex: fromHex, tombstone: () => undefined }[format](value),
+      headers: parsePairs(headers).map(([key, value]) => ({ key, value: encodeText(value) })),
+    };
+    const { records: [result] } = await call('Records/Produce', { topic: name, records: [record] });
+    if (result.error !== undefined) throw new Error(result.error);
+    toast(`Produced offset ${result.offset} in partition ${result.partition}`);
+    produced.dispatchEvent(new Event('record'));
+  };
+  return html`
+    <${Dialog} title="Produce a record to ${name}" submit="Produce" onSubmit=${produce} onClose=${onClose}>
+      <${Field} label="Key" name="key" placeholder="None" />
+      <${Field} label="Value" name="value" rows="6" />
+      <div class="fields">
+        <${Field} label="Format" name="format" options=${[['text', 'Text'], ['hex', 'Hex'], ['tombstone', 'Tombstone (null)']]} />
+        <${Field} label="Partition" name="partition" type="number" min="0" max=${partitions.length - 1} placeholder="By key" />
+      </div>
+      <${Field} label="Headers" name="headers" rows="2" help="One key=value per line." />
+    <//>`;
+}
