@@ -24,6 +24,8 @@ run_quick() {
 run_all() {
     packages=(kcat default-jre-headless maven python3-venv) # unmodified clients: kcat, Kafka's tools, Python libraries
     packages+=(curl iproute2)                               # for tests/clients/course-notes.sh
+    packages+=(chromium)                                    # for the web console's tests
+    command -v node >/dev/null || packages+=(nodejs npm)    # runs Playwright and kafkajs
     command -v go >/dev/null || packages+=(golang-go) # builds grpcurl and the franz-go clients
     if can_run_containers; then
         packages+=(jq)
@@ -51,7 +53,7 @@ can_run_containers() {
 # Errors are ignored here. The test that needs a client tries to install it again, and reports the error.
 fetch_clients() {
     echo "Installing missing test clients in the background."
-    for client in kafka-tools python-client go-client grpcurl node-client; do
+    for client in kafka-tools python-client go-client grpcurl node-client browser; do
         "tests/clients/$client.sh" fetch &>/dev/null || true
     done
 }

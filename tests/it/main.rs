@@ -11,6 +11,7 @@ mod bench;
 mod clients;
 mod cluster;
 mod command_line;
+mod console;
 mod controller;
 mod controllers;
 mod docs;

@@ -7,11 +7,13 @@
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
 //! - `security.rs`: every client over TLS and SASL, and Kafka's tools for users, ACLs and quotas.
+//! - `console.rs`: the web console in a browser.
 //! - `tour.rs`: the commands shown in the README and the getting-started page.
 //! - `load.rs`, `checker.rs`: the load generator, and the check of acked records against consumed records.
 
 mod checker;
 mod connect;
+mod console;
 mod disks;
 mod exactly_once;
 mod failover;

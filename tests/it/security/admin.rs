@@ -133,7 +133,7 @@ impl TestNode {
     async fn start_deletion(&self, name: &str, authorization: &str) -> impl Future<Output = Code> + use<> {
         let (mut client, (release, released)) = (tonic::client::Grpc::new(self.channel().await), oneshot::channel());
         let (started, has_started) = oneshot::channel();
-        let message = DeleteTopicRequest { name: name.to_owned(), validate_only: false };
+        let message = DeleteTopicRequest { name: name.to_owned(), ..Default::default() };
         let body = stream::once(async move {
             started.send(()).unwrap();
             released.await.map(|()| message).unwrap()
@@ -192,11 +192,11 @@ async fn only_health_probes_are_open() {
 
     assert_eq!(http_text(&node.admin, "/metrics").unwrap().0, 401);
     assert_eq!(http_text(&node.admin, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo").unwrap().0, 401);
-    for path in ["/", "/metrics/", "/readyz/../metrics", "/dohle.admin.v1.Topics/Other"] {
+    for path in ["/metrics/", "/readyz/../metrics", "/dohle.admin.v1.Topics/Other"] {
         assert_eq!(http_text(&node.admin, path).unwrap().0, 404, "{path}");
     }
     let delete = TopicsClient::new(node.channel().await)
-        .delete(DeleteTopicRequest { name: "payroll".into(), validate_only: false })
+        .delete(DeleteTopicRequest { name: "payroll".into(), ..Default::default() })
         .await;
     assert_eq!(delete.unwrap_err().code(), Code::Unauthenticated);
     assert_fails(node.run(&[], "topic list"), "requires credentials\nhint: pass --command-config FILE");
@@ -424,7 +424,7 @@ async fn locking_a_running_node_applies_to_open_requests_and_ignores_the_audit()
         assert_eq!(deletion.await, Code::Unauthenticated);
     }
     let delete =
-        |authorization| request(DeleteTopicRequest { name: "earlier".into(), validate_only: false }, authorization);
+        |authorization| request(DeleteTopicRequest { name: "earlier".into(), ..Default::default() }, authorization);
     assert_eq!(client.delete(delete("")).await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(client.delete(delete(&alice)).await.unwrap_err().code(), Code::PermissionDenied);
     assert!(node.as_operator("topic list").contains("earlier"));
