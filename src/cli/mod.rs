@@ -57,8 +57,11 @@ Exit status:
 enum CliCommand {
     /// Run a node until it receives SIGTERM or Ctrl-C
     Server(Box<server::ServerArgs>),
-    /// Run a local three-node cluster under load, and kill and restart its nodes
+    /// Run a local three-node cluster under load, fail its nodes and watch it recover
     Lab(lab::LabArguments),
+    /// Run a node of a lab
+    #[command(hide = true)]
+    LabNode(Box<lab::NodeArguments>),
     /// Spin forever to generate CPU load for a lab
     #[command(hide = true)]
     Busy(lab::BusyArguments),
@@ -108,6 +111,7 @@ pub fn main() -> ExitCode {
     let exit = match cli.command {
         CliCommand::Server(args) => server::run(&args, &host::world(), &mut console),
         CliCommand::Lab(args) => lab::run(&args, &host::world(), &mut console),
+        CliCommand::LabNode(args) => lab::run_node(&args, &host::world(), &mut console),
         CliCommand::Busy(args) => lab::run_busy(&args, &mut console),
         CliCommand::Bench(args) => bench::run(&args, &host::world(), &mut console),
         CliCommand::Admin(command) => admin::run(command, &host::world(), &mut console),

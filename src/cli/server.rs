@@ -65,9 +65,6 @@ pub(super) struct ServerArgs {
     #[arg(long, value_enum, default_value_t = LogLevelArg::Info, value_name = "LEVEL")]
     #[arg(env = "DOHLE_LOG_LEVEL", ignore_case = true)]
     log_level: LogLevelArg,
-    /// Exit when this parent process exits, so that `dohle lab` leaves no orphaned nodes
-    #[arg(long, value_name = "PID", hide = true)]
-    die_with: Option<u32>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -130,12 +127,6 @@ impl ServerArgs {
 }
 
 pub(super) fn run(args: &ServerArgs, world: &World, console: &mut Console) -> Exit {
-    if let Some(parent) = args.die_with
-        && let Err(error) = host::die_with_parent(parent)
-    {
-        console.print_error(&format!("failed to watch parent process {parent}: {error}"), Output::Table);
-        return Exit::Failed;
-    }
     let Some((mut config, problems)) = load_config(args, world, console) else { return Exit::Usage };
     config.hostname = host::hostname();
     config.make_paths_absolute(host::absolute);

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// A running child process.
@@ -22,21 +23,21 @@ impl Child {
     /// lives as long as the program, such as inside `block_on` on the main thread.
     pub fn start(arguments: &[String], log: &Path) -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(arguments);
+        command.args(arguments).stdin(Stdio::piped());
         Self::spawn(command, log)
     }
 
     /// Runs a shell command as a child process. The child keeps running if this process is killed.
     pub fn shell(line: &str, log: &Path) -> io::Result<Self> {
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", line]);
+        command.args(["-c", line]).stdin(Stdio::null());
         Self::spawn(command, log)
     }
 
     fn spawn(mut command: Command, log: &Path) -> io::Result<Self> {
         let log = File::options().create(true).append(true).open(log)?;
         command.process_group(0).kill_on_drop(true);
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command.stdout(log.try_clone()?).stderr(log);
         Ok(Self(command.spawn()?))
     }
 
@@ -58,6 +59,12 @@ impl Child {
 
     pub fn resume(&self) -> io::Result<()> {
         self.signal(Signal::CONT)
+    }
+
+    /// Writes a line to the standard input of a child that [`Self::start`] has started.
+    pub async fn write_line(&mut self, line: &str) -> io::Result<()> {
+        let input = self.0.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
+        input.write_all(format!("{line}\n").as_bytes()).await
     }
 
     /// Sends a signal to the child, unless it has exited.

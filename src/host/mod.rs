@@ -11,6 +11,7 @@ mod links;
 mod network;
 mod process;
 mod reserve;
+mod screen;
 mod stdin;
 mod store;
 mod terminal;
@@ -27,11 +28,12 @@ pub(crate) use executor::control_runtime;
 pub(crate) use links::link_executable;
 pub(crate) use process::{
     absolute, arguments, cpu_count, environment, handle_sighup, hostname, is_interactive, is_running,
-    notify_supervisor, raise_open_files_limit, resident_bytes, temp_dir, terminate, wait_for_stop_signal,
-    write_back_times,
+    notify_supervisor, raise_open_files_limit, resident_bytes, temp_dir, terminate, wait_for_sighup,
+    wait_for_stop_signal, write_back_times,
 };
 pub use process::{cpu_time, id};
-pub(crate) use stdin::stdin_line_batches;
+pub(crate) use screen::{FullScreen, ScreenWriter, read_keys};
+pub(crate) use stdin::{for_each_stdin_line, stdin_line_batches};
 pub(crate) use terminal::{is_stdin_terminal, read_stdin_line, stderr_has_colour, stdout_has_colour};
 
 /// Returns a [`World`] backed by this machine's network, disk, threads, clock and randomness.

@@ -143,6 +143,12 @@ pub(crate) async fn wait_for_stop_signal() -> io::Result<&'static str> {
     }
 }
 
+/// Waits for SIGHUP, and returns the name of the signal.
+pub(crate) async fn wait_for_sighup() -> io::Result<&'static str> {
+    signal(SignalKind::hangup())?.recv().await;
+    Ok("SIGHUP")
+}
+
 /// Calls `on_signal` on each SIGHUP instead of exiting. Returns only if the signal handler cannot be installed.
 pub(crate) async fn handle_sighup(on_signal: impl Fn()) -> io::Error {
     let mut hangup = match signal(SignalKind::hangup()) {

@@ -23,6 +23,12 @@ pub(crate) fn stdin_line_batches(max_lines: usize) -> io::Result<mpsc::Receiver<
     Ok(batches)
 }
 
+/// Calls `on_line` on a new thread for each line on standard input.
+pub(crate) fn for_each_stdin_line(on_line: impl Fn(&str) + Send + 'static) -> io::Result<()> {
+    let read = move || io::stdin().lines().map_while(Result::ok).for_each(|line| on_line(&line));
+    thread::Builder::new().name("stdin".to_owned()).spawn(read).map(drop)
+}
+
 /// Waits for one line, and adds the lines that are already buffered. Returns `None` at the end of the input.
 fn read_batch(input: &mut BufReader<impl io::Read>, max_lines: usize) -> io::Result<Option<Vec<Vec<u8>>>> {
     let mut lines = Vec::new();

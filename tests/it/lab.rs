@@ -1,19 +1,20 @@
-//! Tests that run `dohle lab` scenarios. These inject pseudorandom faults and check that no acknowledged record is
-//! lost.
+//! Tests that run `dohle lab`, both interactively and with its scenarios. These inject faults and check that no
+//! acknowledged record is lost.
 //!
 //! For a longer run with a random seed, use `dohle lab --headless chaos --seconds 600`.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io::{BufRead, BufReader};
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::{self, print_log_line};
-use crate::process::{DOHLE, with_timeout};
+use crate::process::{DOHLE, TIMEOUT, poll_until, with_timeout};
 
 /// Runs a scenario to its end, and returns its report and exit code.
 fn lab(arguments: &[&str]) -> (Value, Option<i32>) {
@@ -66,18 +67,12 @@ fn a_scenario_without_faults_has_an_unknown_verdict() {
 }
 
 #[test]
-fn a_rolling_restart_restarts_every_node_and_waits_for_all_replicas() {
-    harness::acquire_process_permit();
-    let mut command = Command::new(DOHLE);
-    command.arg("lab").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut lab = KillOnDrop(command.spawn().unwrap());
-    let mut stderr = BufReader::new(lab.0.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let admin =
-        stderr.find_map(|line| Some(line.strip_prefix("admin")?.trim().to_owned())).expect("no admin addresses");
-    let admin: Vec<&str> = admin.split(',').collect();
+fn a_lab_survives_a_rolling_restart_and_cleans_up_after_sighup() {
+    let lab = InteractiveLab::start();
+    let admin: Vec<&str> = lab.admin.split(',').collect();
 
     let restart = ["lab", "restart", "--rolling", "-o", "json", "--admin", admin[0]];
-    let output = Command::new(DOHLE).args(restart).output().unwrap();
+    let output = Command::new(DOHLE).args(restart).env("TMPDIR", lab.directory.path()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8(output.stdout).unwrap();
     let restarts: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -90,14 +85,142 @@ fn a_rolling_restart_restarts_every_node_and_waits_for_all_replicas() {
     assert!(output.status.success(), "the cluster should be healthy: {}", String::from_utf8_lossy(&output.stderr));
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(status["partitions"]["under_replicated"], 0, "{status:#}");
+
+    // With one node cut off and another paused, no record can be read from their partitions.
+    assert_eq!((lab.act("cut", 1), lab.act("pause", 2)), (200, 200));
+    let summary = lab
+        .finish(|lab| assert!(Command::new("kill").args(["-HUP", &lab.process_ids()[0]]).status().unwrap().success()));
+    assert!(
+        summary.contains("3 nodes, 2 failures, longest pause at least ") && summary.contains(" unverified."),
+        "{summary}"
+    );
 }
 
-/// A child process that is killed when dropped.
-struct KillOnDrop(Child);
+#[test]
+fn keys_and_http_requests_fail_nodes_and_no_record_is_lost() {
+    let mut lab = InteractiveLab::start();
+    let is_ready = |it: &String| it.contains("grpc-status:0");
+    poll_until("an admin call is forwarded", || read_all(lab.call("Nodes/List")), is_ready);
+    let mut watch = lab.call("Events/Watch");
+    watch.read_exact(&mut [0]).unwrap();
 
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
+    lab.press("3c2c1c");
+    lab.wait_for_states(["cut_off"; 3]);
+    let (ended, refused) = (read_all(watch), read_all(lab.call("Nodes/List")));
+    assert!(!ended.ends_with("\r\n0\r\n\r\n"), "the stream should be aborted, not completed: {ended}");
+    assert!(refused.contains("grpc-status: 14") && refused.contains("dohle-lab: true"), "{refused}");
+    assert_eq!([1, 2, 3, 3].map(|node| lab.act("reconnect", node)), [200, 200, 200, 409]);
+
+    lab.press("2k");
+    lab.wait_for_states(["running", "killed", "running"]);
+    let acknowledged = || lab.state()["acknowledged"].as_u64().unwrap();
+    let before = acknowledged();
+    poll_until("writes resume", acknowledged, |count| *count > before + 200);
+    let groups = || Command::new(DOHLE).args(["group", "list", "--admin", &lab.admin]).output().unwrap().stdout;
+    poll_until("the group is listed", || String::from_utf8(groups()).unwrap(), |list| list.contains("lab-readers"));
+
+    let summary = lab.finish(|lab| lab.press("q"));
+    assert!(summary.contains("3 nodes, 4 failures, longest pause ") && summary.contains(" s, 0 of "), "{summary}");
+}
+
+/// A `dohle lab` on a pseudo-terminal, which `script` provides. Dropping it closes that terminal.
+struct InteractiveLab {
+    script: Child,
+    directory: TempDir,
+    admin: String,
+    console: String,
+}
+
+impl InteractiveLab {
+    fn start() -> Self {
+        harness::acquire_process_permit();
+        let directory = TempDir::new().unwrap();
+        let line = format!("stty cols 80 rows 24; exec '{DOHLE}' lab --free-ports --rate 200");
+        let mut command = Command::new("script");
+        command.args(["--quiet", "--return", "--command", &line, "/dev/null"]).env("SHELL", "/bin/sh");
+        command.env("TMPDIR", directory.path()).stdin(Stdio::piped());
+        let script = command.stdout(File::create(directory.path().join("screen")).unwrap()).spawn().unwrap();
+        let mut lab = Self { script, directory, admin: String::new(), console: String::new() };
+        let output = poll_until("the lab draws its screen", || lab.output(), |output| output.contains("Partitions"));
+        let value = |label: &str| output.lines().find_map(|line| line.strip_prefix(label)).unwrap().trim().to_owned();
+        (lab.admin, lab.console) = (value("admin"), value("console").replace("http://", ""));
+        lab
     }
+
+    fn output(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.directory.path().join("screen")).unwrap()).into_owned()
+    }
+
+    fn press(&mut self, keys: &str) {
+        self.script.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
+    }
+
+    fn send(&self, request_line: &str, content_type: &str, body: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(&self.console).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let headers =
+            format!("Host: {}\r\nContent-Type: {content_type}\r\nContent-Length: {}", self.console, body.len());
+        write!(stream, "{request_line} HTTP/1.1\r\nConnection: close\r\n{headers}\r\n\r\n{body}").unwrap();
+        stream
+    }
+
+    /// Starts a gRPC-Web call with an empty request message.
+    fn call(&self, method: &str) -> TcpStream {
+        self.send(&format!("POST /dohle.admin.v1.{method}"), "application/grpc-web+proto", "\0\0\0\0\0")
+    }
+
+    /// Requests an action, and returns the HTTP status.
+    fn act(&self, action: &str, node: i32) -> u16 {
+        let body = json!({ "action": action, "node_id": node }).to_string();
+        read_all(self.send("POST /lab/action", "application/json", &body)).split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
+    fn state(&self) -> Value {
+        let response = read_all(self.send("GET /lab/state", "application/json", ""));
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
+    fn wait_for_states(&self, expected: [&str; 3]) {
+        let matches = |state: &Value| (0..3).all(|index| state["nodes"][index]["state"] == expected[index]);
+        poll_until(&format!("the nodes are {expected:?}"), || self.state(), matches);
+    }
+
+    /// Returns the process ids of the lab and of its nodes, from its manifest.
+    fn process_ids(&self) -> Vec<String> {
+        let mut entries = fs::read_dir(self.directory.path()).unwrap();
+        let manifest = entries.find_map(|entry| fs::read(entry.unwrap().path().join("lab.json")).ok()).unwrap();
+        let manifest: Value = serde_json::from_slice(&manifest).unwrap();
+        [&manifest]
+            .into_iter()
+            .chain(manifest["nodes"].as_array().unwrap())
+            .map(|it| it["process"].to_string())
+            .collect()
+    }
+
+    /// Ends the lab with `stop`, and checks that it cleans up. Returns the output that follows the full-screen view.
+    fn finish(mut self, stop: impl FnOnce(&mut Self)) -> String {
+        let processes = self.process_ids();
+        stop(&mut self);
+        let status = poll_until("the lab exits", || self.script.try_wait().unwrap(), Option::is_some).unwrap();
+        let output = self.output();
+        let (_, summary) = output.split_once("\x1b[?1049l").expect("the lab should leave the alternate screen");
+        assert!(status.success(), "{status}: {summary}");
+        assert!(summary.contains(".\r\n"), "the terminal should have left raw mode: {summary:?}");
+        let remaining: Vec<_> = processes.iter().filter(|id| Path::new("/proc").join(id).exists()).collect();
+        assert!(remaining.is_empty(), "processes {remaining:?} outlived the lab");
+        summary.to_owned()
+    }
+}
+
+impl Drop for InteractiveLab {
+    fn drop(&mut self) {
+        drop(self.script.kill());
+        drop(self.script.wait());
+    }
+}
+
+fn read_all(mut stream: TcpStream) -> String {
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }

@@ -257,7 +257,12 @@ pub(super) async fn unregister(
     admin.call(NodesClient::new(admin.channel()).remove(request)).await
 }
 
-async fn drain(admin: &AdminClient, node_id: i32, draining: bool, validate_only: bool) -> Result<Node, CliError> {
+pub(super) async fn drain(
+    admin: &AdminClient,
+    node_id: i32,
+    draining: bool,
+    validate_only: bool,
+) -> Result<Node, CliError> {
     admin.call(NodesClient::new(admin.channel()).drain(DrainNodeRequest { node_id, draining, validate_only })).await
 }
 

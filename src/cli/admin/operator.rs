@@ -24,7 +24,7 @@ pub(in crate::cli) struct Operator {
 }
 
 impl Operator {
-    /// Creates a client for the admin port at `address`. That node must stay up while commands run.
+    /// Creates a client for the admin ports in the list `address`. One of those nodes must be up while commands run.
     pub(in crate::cli) fn new(address: String, world: &World, timeout: Duration) -> Self {
         Self { world: world.clone(), address: address.into(), timeout }
     }
@@ -42,10 +42,28 @@ impl Operator {
         let has_joined = |status: &ClusterStatus| status.nodes.iter().any(|n| n.node_id == node.0);
         self.wait_healthy(|status| (!has_joined(status)).then(|| format!("node {node} has not joined the cluster")))
             .await?;
+        self.rebalance(&[]).await
+    }
+
+    async fn rebalance(&self, brokers_to_empty: &[i32]) -> Result<(), CliError> {
         let rebalance = async |admin: &AdminClient| {
-            reassign(admin, &[], Vec::new(), MoveLimit::default(), &mut Progress::default()).await.map(drop)
+            reassign(admin, brokers_to_empty, Vec::new(), MoveLimit::default(), &mut Progress::default())
+                .await
+                .map(drop)
         };
         self.retry(rebalance).await
+    }
+
+    /// Moves the leaders off a node like `dohle node drain`, and also its replicas if `moves_replicas` is set.
+    pub(in crate::cli) async fn drain(&self, node: NodeId, moves_replicas: bool) -> Result<(), CliError> {
+        self.retry(async |admin: &AdminClient| nodes::drain(admin, node.0, true, false).await.map(drop)).await?;
+        if moves_replicas { self.rebalance(&[node.0]).await } else { Ok(()) }
+    }
+
+    /// Runs `dohle node undrain`, and then moves partitions back to the node.
+    pub(in crate::cli) async fn undrain(&self, node: NodeId) -> Result<(), CliError> {
+        self.retry(async |admin: &AdminClient| nodes::drain(admin, node.0, false, false).await.map(drop)).await?;
+        self.rebalance(&[]).await
     }
 
     /// Drains a node and removes it from the quorum, as `dohle node decommission` does before the node stops.

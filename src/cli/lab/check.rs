@@ -298,6 +298,22 @@ impl LiveChecker {
         let is_passed = |(partition, offset): &&(PartitionIndex, Offset)| *offset < self.reads.next_offset(*partition);
         self.unread.iter().filter(is_passed).count() as u64
     }
+
+    /// Counts the acknowledged records that a final, possibly incomplete read did not find. Returns the number of those
+    /// that either consumer has passed without finding them, and the number of the others.
+    pub(super) fn count_missing(&self, last: &ReadHistory) -> (u64, u64) {
+        let (mut lost, mut unverified) = (0, 0);
+        for (&(lane, seq), offset) in &self.writes.acked {
+            let skipped =
+                |reads: &ReadHistory| *offset < reads.next_offset(lane.partition) && !reads.contains(lane, seq);
+            if skipped(last) || skipped(&self.reads) {
+                lost += 1;
+            } else if !last.contains(lane, seq) {
+                unverified += 1;
+            }
+        }
+        (lost, unverified)
+    }
 }
 
 #[cfg(test)]

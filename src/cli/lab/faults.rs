@@ -37,12 +37,13 @@ pub(super) async fn inject_fault(
     Ok(())
 }
 
-/// Kills, stops or pauses a node, as `fault` specifies, without recording this for the lab's report.
+/// Applies `fault` to a node, without recording this for the lab's report.
 pub(super) async fn apply_fault(node: NodeId, fault: FaultReport, nodes: &mut LabNodes) -> Result<(), LabError> {
     match fault {
         FaultReport::Killed => nodes.kill(node).await,
         FaultReport::Stopped => nodes.stop(node).await,
         FaultReport::Paused => nodes.pause(node, true),
+        FaultReport::CutOff => nodes.cut_off(node, true).await,
     }
 }
 

@@ -1,229 +1,206 @@
-//! The interactive mode of `dohle lab`: redraws the live view and executes the commands that the user types.
+//! The interactive mode of `dohle lab`: a full-screen view in which single keys inject faults.
 //!
-//! Slow operations, such as moving partitions, run in the background so that the view keeps updating.
+//! ```text
+//!   keys ──────────────┐                       ┌──► view, drawn on its own thread
+//!                      ├──► Session ──► LabState
+//!   POST /lab/action ──┘       ▲               └──► GET /lab/state
+//!                           Observer ◄── clients, admin API, logs
+//! ```
+//!
+//! Drawing has its own thread, so that a slow terminal does not add to the latency that the clients measure.
 
+use std::io;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::LocalBoxFuture;
-use futures_util::stream::FuturesUnordered;
-use tokio::sync::mpsc;
-use tokio::time::interval;
+use ratatui::Terminal;
+use ratatui::backend::TermionBackend;
+use ratatui::termion::event::Key;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::LabError;
-use super::faults::{inject_fault, restart};
-use super::load::{Load, REPLICAS};
-use super::processes::LabNodes;
-use super::report::FaultReport;
-use super::view::{self, LiveView};
+use super::endpoints::{self, Endpoints, PendingAction};
+use super::gateway::Gateway;
+use super::group::run_group;
+use super::load::{Load, PARTITIONS, TOPIC};
+use super::observer::{AdminView, Observer, poll_admin};
+use super::processes::{LabError, LabNodes, io_error};
+use super::scenario::first_panic;
+use super::session::{Action, Session};
+use super::state::{LabState, NodeState, SAMPLE_INTERVAL, Tone};
+use super::summary::{Summary, format_count, read_back_briefly};
+use super::{LabArguments, view};
+use crate::base::World;
 use crate::base::ids::NodeId;
-use crate::cli::Console;
-use crate::cli::admin::{CliError, Operator};
+use crate::base::limits::{LAB_FLUSH_TIMEOUT, MAX_LAB_QUEUED_INPUTS};
+use crate::cli::{Console, Exit};
 use crate::client::KafkaCluster;
-use crate::host;
+use crate::host::{self, FullScreen, ScreenWriter};
 
-/// How often the live view is redrawn on a terminal. Without a terminal, it is printed every `PRINT_INTERVAL`.
-const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
-const PRINT_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between checks for exited nodes and new events.
+const OBSERVE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The interval between checks for nodes that have exited.
-const SUPERVISE_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Shows the live view and executes typed commands until the user quits.
+/// Runs the lab until the user quits or `stop` completes. Then prints the summary and returns the exit code.
 pub(super) async fn run_interactive(
-    nodes: &mut LabNodes,
+    arguments: &LabArguments,
+    world: &World,
+    mut nodes: LabNodes,
     cluster: &KafkaCluster,
+    stop: impl Future,
+    console: &mut Console,
+) -> Result<Exit, LabError> {
+    let load = Load::start(world, cluster, 1, arguments.rate);
+    tokio::select! {
+        biased;
+        _ = stop => {}
+        reason = world.executor.failure().wait() => return Err(LabError::Panicked(reason)),
+        never = run_group(cluster, load.recorder()) => match never {},
+        result = Box::pin(show(arguments, world, &mut nodes, &load, console)) => result?,
+    }
+    console.eprintln("reading all records back");
+    let recorder = load.recorder().clone();
+    let _ = timeout(LAB_FLUSH_TIMEOUT, load.finish()).await; // a record that is still in flight was not acknowledged
+    let (checker, timeline, end) = {
+        let observed = recorder.lock();
+        (observed.checker.clone(), observed.timeline.clone(), recorder.now())
+    };
+    let reads = read_back_briefly(cluster, &checker).await;
+    let summary = Summary::new(nodes.ids().len(), &timeline, end, &checker, &reads);
+    for node in nodes.ids() {
+        nodes.kill(node).await?;
+    }
+    console.print(&summary.to_string());
+    match first_panic(&nodes.read_logs()) {
+        Some(panic) => console.eprintln(&format!("error: {panic}")),
+        None if summary.has_anomalies() => {}
+        None => return Ok(Exit::Success),
+    }
+    nodes.keep_dir();
+    console.eprintln(&format!("kept the data and logs of the nodes in {}", nodes.dir().display()));
+    Ok(Exit::Failed)
+}
+
+/// Shows the full-screen view and serves the console until the user quits. Cancelling the call restores the terminal.
+async fn show(
+    arguments: &LabArguments,
+    world: &World,
+    nodes: &mut LabNodes,
     load: &Load,
     console: &mut Console,
 ) -> Result<(), LabError> {
-    let is_terminal = host::is_interactive();
-    let mut lines = open_input(is_terminal)?;
-    let mut view = LiveView::default();
-    let mut message = String::new();
-    let mut redraws = interval(if is_terminal { REDRAW_INTERVAL } else { PRINT_INTERVAL });
-    let mut checks = interval(SUPERVISE_INTERVAL);
-    let mut session = LiveSession { nodes, cluster, load, changes: FuturesUnordered::new() };
+    let listener =
+        endpoints::listen(world, !arguments.free_ports).await.map_err(io_error("open the console's port"))?;
+    let console_url = format!("http://{}", listener.local_addr().map_err(io_error("open the console's port"))?);
+    console.eprintln(&format!("console   {console_url}"));
+
+    let (gateway, (admin_sender, admin_view)) = (Gateway::default(), watch::channel(AdminView::default()));
+    let mut session = Session::new(world, nodes, load, gateway.clone(), Observer::new(world, admin_view));
+    session.state.console_url = console_url;
+    let rate = format_count(arguments.rate.into());
+    session.record(Tone::Neutral, format!("writing {rate} records/s to the {PARTITIONS} partitions of topic {TOPIC}"));
+    session.observe();
+    let (published, state) = watch::channel(session.state.clone());
+    let (action_sender, actions) = mpsc::channel(MAX_LAB_QUEUED_INPUTS);
+    let endpoints = Endpoints { state: state.clone(), actions: action_sender, gateway: gateway.clone() };
+
+    let screen = FullScreen::enter().map_err(io_error("switch the terminal to full-screen mode"))?;
+    let keys = host::read_keys().map_err(io_error("read from the terminal"))?;
+    let (painter, writer, has_colour) = (world.executor.reactor("lab.draw"), screen.writer(), console.colours.out);
+    let draw = async move {
+        // Drawing fails only if the terminal is gone. The input then ends too, which ends the lab.
+        let _ = draw_changes(writer, state, has_colour).await;
+    };
+    painter.run(Box::new(move || Box::pin(draw))).await;
+    tokio::select! {
+        biased;
+        result = handle_input(&mut session, keys, actions, published) => result,
+        never = endpoints::serve(listener, endpoints) => match never {},
+        never = poll_admin(gateway, admin_sender) => match never {},
+    }
+}
+
+/// Draws each published state. Drawing also adapts the view to the terminal's current size.
+async fn draw_changes(writer: ScreenWriter, mut states: watch::Receiver<LabState>, has_colour: bool) -> io::Result<()> {
+    let mut terminal = Terminal::new(TermionBackend::new(writer))?;
+    while states.changed().await.is_ok() {
+        let state = states.borrow_and_update().clone();
+        terminal.draw(|frame| view::draw(&state, has_colour, frame.buffer_mut()))?;
+    }
+    Ok(())
+}
+
+async fn handle_input(
+    session: &mut Session<'_>,
+    mut keys: mpsc::Receiver<Key>,
+    mut actions: mpsc::Receiver<PendingAction>,
+    published: watch::Sender<LabState>,
+) -> Result<(), LabError> {
+    let (mut checks, mut samples) = (interval(OBSERVE_INTERVAL), interval(SAMPLE_INTERVAL));
+    checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    samples.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         tokio::select! {
             biased;
-            Some(Ok(batch)) = lines.recv() => {
-                view.on_typed();
-                match String::from_utf8_lossy(&batch.concat()).trim() {
-                    "q" => return Ok(()),
-                    line => message = session.execute(line).await?,
+            key = keys.recv() => match key {
+                None | Some(Key::Char('q') | Key::Ctrl('c')) => return Ok(()),
+                Some(key) => {
+                    if let Some(action) = interpret_key(key, &mut session.state) {
+                        session.state.warning = session.act(action, session.state.selected).await.err();
+                    }
+                }
+            },
+            Some((request, reply)) = actions.recv() => {
+                let outcome = session.act(request.action, request.node_id.map(NodeId)).await;
+                let _ = reply.send(outcome); // fails only if the client has disconnected
+            }
+            () = session.finish_operation() => {}
+            _ = samples.tick() => {
+                session.observe();
+                session.sample();
+            }
+            _ = checks.tick() => {
+                let events = session.state.events.len();
+                session.supervise().await?;
+                session.observe();
+                if session.state.events.len() == events {
+                    continue;
                 }
             }
-            Some(result) = session.changes.next() => message = session.on_change_done(result).await?,
-            _ = checks.tick() => match session.nodes.supervise()? {
-                Some(node) => message = format!("node {node} was stopped from outside the lab and has been restarted"),
-                None => continue,
-            },
-            _ = redraws.tick() => {}
         }
-        let page = view::render_page(session.nodes, load, &message);
-        console.print(&if is_terminal { view.draw(&page) } else { page });
+        published.send_replace(session.state.clone());
     }
 }
 
-/// Returns a channel of the lines that the user types. The channel is closed if there is no terminal.
-fn open_input(is_terminal: bool) -> Result<mpsc::Receiver<std::io::Result<Vec<Vec<u8>>>>, LabError> {
-    if is_terminal {
-        return host::stdin_line_batches(1).map_err(|cause| LabError::Io { action: "read from the terminal", cause });
-    }
-    Ok(mpsc::channel(1).1)
-}
-
-/// A command typed into the live view.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum LiveCommand {
-    Add,
-    /// Kills a running node, or restarts a killed one.
-    Toggle(NodeId),
-    Remove(NodeId),
-    Wipe(NodeId),
-    /// Restarts a killed node at a new address.
-    Move(NodeId),
-}
-
-impl LiveCommand {
-    fn parse(line: &str) -> Option<Self> {
-        let node = |digits: &str| {
-            let is_number = digits.bytes().all(|digit| digit.is_ascii_digit());
-            digits.parse().ok().filter(|_| is_number).map(NodeId)
-        };
-        match line.split_at_checked(1)? {
-            ("+", "") => Some(Self::Add),
-            ("-", digits) => node(digits).map(Self::Remove),
-            ("w", digits) => node(digits).map(Self::Wipe),
-            ("m", digits) => node(digits).map(Self::Move),
-            _ => node(line).map(Self::Toggle),
+/// Applies a key that only changes the view, or returns the key's action for the selected node.
+fn interpret_key(key: Key, state: &mut LabState) -> Option<Action> {
+    state.warning = None;
+    let closes_help = std::mem::take(&mut state.shows_help);
+    let (count, position) = (state.nodes.len(), state.nodes.iter().position(|node| Some(node.id) == state.selected)?);
+    let node = &state.nodes[position];
+    match key {
+        Key::Char('k') => return Some(Action::Kill),
+        Key::Char('r') => return Some(Action::Restart),
+        Key::Char('p') if node.state() == NodeState::Paused => return Some(Action::Resume),
+        Key::Char('p') => return Some(Action::Pause),
+        Key::Char('c') if node.state() == NodeState::CutOff => return Some(Action::Reconnect),
+        Key::Char('c') => return Some(Action::Cut),
+        Key::Char('d') if node.is_drained() => return Some(Action::Undrain),
+        Key::Char('d') => return Some(Action::Drain),
+        Key::Char('a' | '+') => return Some(Action::Add),
+        Key::Char('x') => return Some(Action::Remove),
+        Key::Char('w') => return Some(Action::Wipe),
+        Key::Char('m') => return Some(Action::Move),
+        Key::Char('?' | 'h') => state.shows_help = !closes_help,
+        Key::Right | Key::Down | Key::Char('\t') => state.selected = Some(state.nodes[(position + 1) % count].id),
+        Key::Left | Key::Up | Key::BackTab => state.selected = Some(state.nodes[(position + count - 1) % count].id),
+        Key::Char(digit @ '1'..='9') => {
+            let id = NodeId(digit as i32 - '0' as i32);
+            if state.node(id).is_some() {
+                state.selected = Some(id);
+            } else {
+                state.warning = Some(format!("there is no node {id}; node {} is still selected", node.id));
+            }
         }
+        _ => {}
     }
-
-    fn node(self) -> Option<NodeId> {
-        match self {
-            Self::Add => None,
-            Self::Toggle(node) | Self::Remove(node) | Self::Wipe(node) | Self::Move(node) => Some(node),
-        }
-    }
-}
-
-/// A slow membership operation that runs in the background while the view keeps updating.
-#[derive(Clone, Copy)]
-enum NodeChange {
-    /// Waits for the node to join, then rebalances the partitions over all nodes.
-    Join,
-    /// Moves the node's partition leaderships, replicas and quorum voter role to other nodes.
-    Drain,
-    /// Removes the stopped node from the cluster metadata.
-    Remove,
-}
-
-type ChangeOutcome = (NodeChange, NodeId, Result<(), CliError>);
-
-struct LiveSession<'a> {
-    nodes: &'a mut LabNodes,
-    cluster: &'a KafkaCluster,
-    load: &'a Load,
-    changes: FuturesUnordered<LocalBoxFuture<'static, ChangeOutcome>>,
-}
-
-impl LiveSession<'_> {
-    /// Executes a typed command, or starts it in the background if it is slow. Returns the status message to show.
-    async fn execute(&mut self, line: &str) -> Result<String, LabError> {
-        let Some(command) = LiveCommand::parse(line) else { return Ok(format!("unknown command {line:?}")) };
-        if let Some(unknown) = command.node().filter(|node| !self.nodes.ids().contains(node)) {
-            return Ok(format!("node {unknown} does not exist"));
-        }
-        Ok(match command {
-            LiveCommand::Add => {
-                let node = self.nodes.next_id();
-                self.nodes.add(node).await?;
-                self.start_change(NodeChange::Join, node);
-                format!("node {node} is joining; partitions will be rebalanced onto it")
-            }
-            LiveCommand::Remove(_) if self.nodes.ids().len() <= REPLICAS as usize => {
-                format!("cannot remove a node: each partition needs {REPLICAS} replicas; type + to add a node")
-            }
-            LiveCommand::Remove(_) if !self.changes.is_empty() => {
-                "another node is still joining or leaving; try again when it has finished".to_owned()
-            }
-            LiveCommand::Remove(node) => {
-                self.start_change(NodeChange::Drain, node);
-                format!("draining node {node}: moving its leaders and replicas to other nodes")
-            }
-            LiveCommand::Toggle(node) if self.nodes.is_running(node) => {
-                inject_fault(node, FaultReport::Killed, self.cluster, self.nodes, self.load).await?;
-                format!(
-                    "killed node {node}; type {node} to restart it, m{node} to move it, or w{node} to wipe its disk"
-                )
-            }
-            LiveCommand::Wipe(node) | LiveCommand::Move(node) if self.nodes.is_running(node) => {
-                format!("node {node} is still running; type {node} to kill it first")
-            }
-            LiveCommand::Wipe(node) => {
-                self.nodes.wipe(node).await?;
-                format!("wiped the disk of node {node}; type {node} to restart it")
-            }
-            LiveCommand::Toggle(node) => {
-                restart(node, self.nodes, self.load)?;
-                format!("restarted node {node}")
-            }
-            LiveCommand::Move(node) => {
-                self.nodes.relocate(node).await?;
-                restart(node, self.nodes, self.load)?;
-                format!("restarted node {node} at a new address")
-            }
-        })
-    }
-
-    fn start_change(&self, change: NodeChange, node: NodeId) {
-        self.changes.push(Box::pin(run_change(change, node, self.nodes.operator_avoiding(node))));
-    }
-
-    async fn on_change_done(&mut self, (change, node, result): ChangeOutcome) -> Result<String, LabError> {
-        if let Err(failure) = result {
-            return Ok(failure.message);
-        }
-        Ok(match change {
-            NodeChange::Join => "finished rebalancing partitions across all nodes".to_owned(),
-            NodeChange::Drain => {
-                self.nodes.stop(node).await?;
-                self.start_change(NodeChange::Remove, node);
-                format!("drained and stopped node {node}")
-            }
-            NodeChange::Remove => {
-                self.nodes.remove(node).await?;
-                format!("removed node {node} from the cluster")
-            }
-        })
-    }
-}
-
-async fn run_change(change: NodeChange, node: NodeId, operator: Operator) -> ChangeOutcome {
-    let result = match change {
-        NodeChange::Join => operator.add_node(node).await,
-        NodeChange::Drain => operator.evacuate(node).await,
-        NodeChange::Remove => operator.unregister(node).await,
-    };
-    (change, node, result)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_commands_and_rejects_invalid_input() {
-        let parse = LiveCommand::parse;
-        assert_eq!(parse("+"), Some(LiveCommand::Add));
-        assert_eq!(parse("2"), Some(LiveCommand::Toggle(NodeId(2))));
-        assert_eq!(parse("12"), Some(LiveCommand::Toggle(NodeId(12))));
-        assert_eq!(parse("-2"), Some(LiveCommand::Remove(NodeId(2))));
-        assert_eq!(parse("w2"), Some(LiveCommand::Wipe(NodeId(2))));
-        assert_eq!(parse("m2"), Some(LiveCommand::Move(NodeId(2))));
-        for invalid in ["", "x", "-", "--2", "+2", "w", "2w", "ä"] {
-            assert_eq!(parse(invalid), None, "{invalid:?}");
-        }
-    }
+    None
 }

@@ -2,7 +2,7 @@
 //!
 //! The producers are open-loop: they send at a fixed rate, without waiting for earlier acknowledgements.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -68,11 +68,23 @@ pub(super) struct Observations {
     pub(super) timeline: Timeline,
     /// The consumer's most recent error.
     pub(super) read_error: Option<ClientError>,
+    /// The longest latency of a write since the latency graph last took this value.
+    pub(super) max_latency: Duration,
+    /// The members of the consumer group that are consuming, and the offsets that they have committed.
+    pub(super) group_members: BTreeSet<usize>,
+    pub(super) committed: BTreeMap<PartitionIndex, Offset>,
 }
 
 impl Recorder {
     fn new(run: RunId) -> Self {
-        let state = Observations { checker: LiveChecker::new(run), timeline: Timeline::default(), read_error: None };
+        let state = Observations {
+            checker: LiveChecker::new(run),
+            timeline: Timeline::default(),
+            read_error: None,
+            max_latency: Duration::ZERO,
+            group_members: BTreeSet::new(),
+            committed: BTreeMap::new(),
+        };
         Self { started: Instant::now(), state: Arc::new(Mutex::new(state)) }
     }
 
@@ -216,6 +228,7 @@ impl LoadProducer {
             Ok(offset) => {
                 state.checker.on_acked(lane, seq, offset);
                 state.timeline.on_acked(lane.partition, sent_at, now);
+                state.max_latency = state.max_latency.max(now.saturating_sub(sent_at));
             }
             Err(_) => state.checker.writes.on_failed(),
         }

@@ -57,7 +57,7 @@ impl FailoverPhases {
 
 /// Returns the milliseconds from `fault_time` to the timestamp of a log line. Returns `None` if the line was logged
 /// before the fault, or at least `MAX_FAILOVER_MS` after the fault.
-fn millis_since(line: &str, fault_time: WallMillis) -> Option<u64> {
+pub(super) fn millis_since(line: &str, fault_time: WallMillis) -> Option<u64> {
     let time = line.split_once('T')?.1;
     let (clock, fraction) = (time.get(..8)?, time.get(9..12)?);
     let mut parts = clock.split(':').map(str::parse::<i64>);

@@ -1,4 +1,4 @@
-//! Manages the lab's nodes: `dohle server` processes on free ports, with their data in a temporary directory.
+//! Manages the lab's nodes: server processes on the loopback interface, with their data in a temporary directory.
 //!
 //! No process outlives the lab (see `host/children.rs`). The directory is deleted on exit, unless `keep_dir` was
 //! called.
@@ -13,9 +13,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::node::{CUT_OFF, RECONNECT};
 use crate::base::World;
-use crate::base::disk::Disk;
+use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::NodeId;
+use crate::base::limits::MAX_LAB_LOG_READ_BYTES;
 use crate::cli::admin::{CliError, Operator};
 use crate::cli::lab_manifest::{LAB_DIR_PREFIX, LabManifest, ManifestNode};
 use crate::client::ClientError;
@@ -37,8 +39,22 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of log lines shown when a node exits unexpectedly or does not become ready.
 const LOG_TAIL_LINES: usize = 12;
 
+/// The Kafka port of node 1, and the distance to that of the next node. The peer and admin ports follow each of them.
+const DEFAULT_PORT: u16 = 9092;
+const DEFAULT_PORT_STEP: u16 = 100;
+
+/// The options that apply to all nodes of a lab.
+#[derive(Clone, Copy, Default)]
+pub(super) struct NodeOptions {
+    /// Whether a new node uses its default ports if they are free.
+    pub(super) prefers_default_ports: bool,
+    /// The `key=value` settings of each node.
+    pub(super) settings: &'static [&'static str],
+}
+
 pub(super) struct LabNodes {
     world: World,
+    options: NodeOptions,
     nodes: BTreeMap<NodeId, NodeProcess>,
     // Declared after `nodes`, so that the processes are killed before the directory is deleted.
     dir: TempDir,
@@ -68,12 +84,11 @@ impl NodeProcess {
 
 impl LabNodes {
     /// Starts the initial nodes without waiting for them to become ready.
-    pub(super) async fn start(world: &World) -> Result<Self, LabError> {
-        let dir = TempDir::create(world)?;
-        let addresses =
-            find_free_addresses(world, 3 * INITIAL_NODES as u16).await.map_err(io_error("find free ports"))?;
-        let nodes = (1..=INITIAL_NODES).map(NodeId).zip(addresses.chunks(3).map(NodeProcess::new)).collect();
-        let mut nodes = Self { world: world.clone(), nodes, dir };
+    pub(super) async fn start(world: &World, options: NodeOptions) -> Result<Self, LabError> {
+        let mut nodes = Self { world: world.clone(), options, nodes: BTreeMap::new(), dir: TempDir::create(world)? };
+        for node in (1..=INITIAL_NODES).map(NodeId) {
+            nodes.assign_addresses(node).await?;
+        }
         for node in nodes.ids() {
             nodes.spawn(node)?;
         }
@@ -91,8 +106,21 @@ impl LabNodes {
 
     /// Starts a new node, which joins the existing cluster.
     pub(super) async fn add(&mut self, node: NodeId) -> Result<(), LabError> {
-        self.relocate(node).await?;
+        self.assign_addresses(node).await?;
         self.spawn(node)
+    }
+
+    async fn assign_addresses(&mut self, node: NodeId) -> Result<(), LabError> {
+        let first = u16::try_from(i32::from(DEFAULT_PORT) + i32::from(DEFAULT_PORT_STEP) * (node.0 - 1));
+        if let Ok(first) = first
+            && self.options.prefers_default_ports
+            && first < PORTS.start
+            && let Ok(addresses) = try_bind(&self.world, first..first + 3).await
+        {
+            self.nodes.insert(node, NodeProcess::new(&addresses));
+            return Ok(());
+        }
+        self.relocate(node).await
     }
 
     /// Assigns new addresses to a node that is not running.
@@ -109,20 +137,21 @@ impl LabNodes {
     }
 
     /// Deletes a stopped node's data directory on a worker thread, so that the lab's clients are not blocked.
-    pub(super) async fn wipe(&self, node: NodeId) -> Result<(), LabError> {
+    pub(super) fn wipe(&self, node: NodeId) -> impl Future<Output = Result<(), LabError>> + use<> {
         let (disk, dir) = (Arc::clone(&self.world.disk), self.data_dir(node));
         let worker = self.world.executor.worker("lab.wipe");
-        match worker.call(move || disk.remove_dir(&dir)).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()), // already wiped
-            wiped => wiped.map_err(io_error("wipe a node's data directory")),
+        async move {
+            match worker.call(move || disk.remove_dir(&dir)).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()), // already wiped
+                wiped => wiped.map_err(io_error("wipe a node's data directory")),
+            }
         }
     }
 
-    /// Removes a permanently stopped node from the lab and deletes its data.
-    pub(super) async fn remove(&mut self, node: NodeId) -> Result<(), LabError> {
+    /// Removes a permanently stopped node from the lab.
+    pub(super) fn forget(&mut self, node: NodeId) -> Result<(), LabError> {
         self.nodes.remove(&node);
-        self.write_manifest()?;
-        self.wipe(node).await
+        self.write_manifest()
     }
 
     pub(super) fn is_running(&self, node: NodeId) -> bool {
@@ -151,15 +180,27 @@ impl LabNodes {
     /// Returns an admin client for a running node, preferably one other than `node`.
     pub(super) fn operator_avoiding(&self, node: NodeId) -> Operator {
         let target = self.nodes.iter().min_by_key(|(id, target)| (target.child.is_none(), **id == node));
-        Operator::new(target.map(|(_, target)| target.admin.clone()).unwrap_or_default(), &self.world, ADMIN_TIMEOUT)
+        self.operator(target.map(|(_, target)| target.admin.clone()).unwrap_or_default())
+    }
+
+    /// Returns an admin client for a comma-separated list of admin addresses.
+    pub(super) fn operator(&self, addresses: String) -> Operator {
+        Operator::new(addresses, &self.world, ADMIN_TIMEOUT)
+    }
+
+    /// Returns the Kafka address and the admin address of a node.
+    pub(super) fn addresses(&self, node: NodeId) -> Option<(String, String)> {
+        self.nodes.get(&node).map(|node| (node.kafka.clone(), node.admin.clone()))
     }
 
     /// Kills a node with SIGKILL.
-    pub(super) async fn kill(&mut self, node: NodeId) -> Result<(), LabError> {
+    pub(super) fn kill(&mut self, node: NodeId) -> impl Future<Output = Result<(), LabError>> + use<> {
         let child = self.nodes.get_mut(&node).and_then(|node| node.child.take());
-        match child {
-            Some(mut child) => child.kill().await.map_err(io_error("kill a node")),
-            None => Ok(()),
+        async move {
+            match child {
+                Some(mut child) => child.kill().await.map_err(io_error("kill a node")),
+                None => Ok(()),
+            }
         }
     }
 
@@ -177,6 +218,23 @@ impl LabNodes {
         let Some(child) = self.nodes.get(&node).and_then(|node| node.child.as_ref()) else { return Ok(()) };
         let result = if is_paused { child.pause() } else { child.resume() };
         result.map_err(io_error("pause or resume a node"))
+    }
+
+    /// Cuts a node off from the network, or reconnects it.
+    pub(super) async fn cut_off(&mut self, node: NodeId, is_cut_off: bool) -> Result<(), LabError> {
+        let Some(child) = self.nodes.get_mut(&node).and_then(|node| node.child.as_mut()) else { return Ok(()) };
+        let line = if is_cut_off { CUT_OFF } else { RECONNECT };
+        child.write_line(line).await.map_err(io_error("cut off or reconnect a node"))
+    }
+
+    /// Returns the complete lines that follow `position` in a node's log, and advances the position.
+    pub(super) fn read_new_log_lines(&self, node: NodeId, position: &mut u64) -> io::Result<String> {
+        let file = self.world.disk.open(&self.log_path(node), OpenMode::Read)?;
+        let mut bytes = vec![0; file.len()?.saturating_sub(*position).min(MAX_LAB_LOG_READ_BYTES) as usize];
+        let read = file.read_at(&mut bytes, *position)?;
+        bytes.truncate(bytes[..read].iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+        *position += bytes.len() as u64;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Returns the logs of all nodes, including removed nodes. Stops at the first node id that has no log file.
@@ -240,7 +298,7 @@ impl LabNodes {
         for node in self.ids().into_iter().filter(|node| self.is_running(*node)).collect::<Vec<_>>() {
             loop {
                 self.check_alive(node)?;
-                let Some(reason) = self.unready_reason(node).await else { break };
+                let Some(reason) = unready_reason(&self.world, &self.nodes[&node].admin).await else { break };
                 if Instant::now() >= deadline {
                     return Err(LabError::NotReady { node, timeout: max_wait, reason, log: self.log_tail(node) });
                 }
@@ -278,8 +336,9 @@ impl LabNodes {
             ("--admin-listen", node.admin.clone()),
             ("--die-with", host::id().to_string()),
         ];
-        let flags = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
-        std::iter::once("server".to_owned()).chain(flags).collect()
+        let settings = self.options.settings.iter().map(|setting| ("--set", (*setting).to_owned()));
+        let flags = flags.into_iter().chain(settings).flat_map(|(flag, value)| [flag.to_owned(), value]);
+        std::iter::once("lab-node".to_owned()).chain(flags).collect()
     }
 
     fn data_dir(&self, node: NodeId) -> PathBuf {
@@ -296,16 +355,15 @@ impl LabNodes {
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
+}
 
-    /// Returns the reason why a node is not ready, or `None` if it is ready.
-    async fn unready_reason(&self, node: NodeId) -> Option<String> {
-        let admin = &self.nodes.get(&node)?.admin;
-        match timeout(PROBE_TIMEOUT, probe(&self.world, admin)).await {
-            Ok(Ok(response)) if response.starts_with("HTTP/1.1 200") => None,
-            Ok(Ok(response)) => Some(response.lines().last().unwrap_or_default().to_owned()),
-            Ok(Err(error)) => Some(format!("{admin}: {error}")),
-            Err(_) => Some(format!("the readiness probe to {admin} timed out")),
-        }
+/// Returns the reason why the node with this admin address is not ready, or `None` if it is ready.
+pub(super) async fn unready_reason(world: &World, admin: &str) -> Option<String> {
+    match timeout(PROBE_TIMEOUT, probe(world, admin)).await {
+        Ok(Ok(response)) if response.starts_with("HTTP/1.1 200") => None,
+        Ok(Ok(response)) => Some(response.lines().last().unwrap_or_default().to_owned()),
+        Ok(Err(error)) => Some(format!("{admin}: {error}")),
+        Err(_) => Some(format!("the readiness probe to {admin} timed out")),
     }
 }
 
@@ -389,6 +447,11 @@ pub(super) enum LabError {
     Client(#[from] ClientError),
     #[error("{0}")]
     Admin(String),
+    /// An action is not possible in the current state of the lab.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Panicked(String),
 }
 
 impl From<CliError> for LabError {

@@ -37,6 +37,8 @@ pub(super) enum FaultReport {
     Stopped,
     /// A pause with SIGSTOP, which leaves the node's sockets open.
     Paused,
+    /// A network partition, in which all traffic to and from the node stalls.
+    CutOff,
 }
 
 /// A membership change that is made while the cluster is under load.
@@ -162,13 +164,14 @@ impl Timeline {
         self.events.push((at, event));
     }
 
-    /// Records a fault, and starts timing the outage of `led`, the partitions that the failed node was leading.
+    /// Records a fault, and starts timing the outage of `led`, the partitions that the failed node was leading. If
+    /// the previous outage has not ended, the new one continues it.
     pub(super) fn on_fault(&mut self, at: Duration, event: LabEvent, led: impl IntoIterator<Item = PartitionIndex>) {
         let LabEvent::FaultInjected { node, fault, .. } = event else { unreachable!("expected a FaultInjected event") };
         self.add(at, event);
         let waiting: BTreeMap<_, _> = led.into_iter().map(|partition| (partition, at)).collect();
-        let outage =
-            Outage { node, fault, since: at, down_at: None, waiting, first: None, longest_gap: Duration::ZERO };
+        let since = self.outage_start().unwrap_or(at);
+        let outage = Outage { node, fault, since, down_at: None, waiting, first: None, longest_gap: Duration::ZERO };
         self.outage = (!outage.waiting.is_empty()).then_some(outage);
     }
 
@@ -215,7 +218,7 @@ impl Timeline {
         if outage.waiting.is_empty() {
             let gap = match outage.fault {
                 FaultReport::Stopped => outage.longest_gap,
-                FaultReport::Killed | FaultReport::Paused => acked.saturating_sub(outage.since),
+                _ => acked.saturating_sub(outage.since),
             };
             let recovered = LabEvent::Recovered { node: outage.node, gap, first };
             self.outage = None;
@@ -228,19 +231,34 @@ impl Timeline {
         self.outage.is_some()
     }
 
+    /// Returns when the current outage began.
+    pub(super) fn outage_start(&self) -> Option<Duration> {
+        self.outage.as_ref().map(|outage| outage.since)
+    }
+
+    /// Returns the end time and the gap of each completed failover.
+    pub(super) fn recoveries(&self) -> impl Iterator<Item = (Duration, Duration)> {
+        self.events.iter().filter_map(|(at, event)| match event {
+            LabEvent::Recovered { gap, .. } => Some((*at, *gap)),
+            _ => None,
+        })
+    }
+
     /// Returns how long writes were interrupted in each completed failover.
     pub(super) fn gaps(&self) -> Vec<Duration> {
-        let gap = |(_, event): &(Duration, LabEvent)| match event {
-            LabEvent::Recovered { gap, .. } => Some(*gap),
-            _ => None,
-        };
-        self.events.iter().filter_map(gap).collect()
+        self.recoveries().map(|(_, gap)| gap).collect()
+    }
+
+    /// Returns the longest gap of a failover, including one that has not ended at `now`.
+    pub(super) fn longest_pause(&self, now: Duration) -> Duration {
+        let current = self.outage_start().map(|since| now.saturating_sub(since));
+        self.gaps().into_iter().chain(current).max().unwrap_or_default()
     }
 }
 
 impl Timeline {
     /// Returns the number of injected faults.
-    fn fault_count(&self) -> usize {
+    pub(super) fn fault_count(&self) -> usize {
         self.events.iter().filter(|(_, event)| matches!(event, LabEvent::FaultInjected { .. })).count()
     }
 
@@ -260,6 +278,7 @@ impl fmt::Display for FaultReport {
             Self::Killed => "killed",
             Self::Stopped => "stopped",
             Self::Paused => "paused",
+            Self::CutOff => "cut off",
         })
     }
 }

@@ -100,7 +100,8 @@ impl<'a> ScaleScenario<'a> {
                 operator.evacuate(node).await?;
                 self.nodes.stop(node).await?;
                 operator.unregister(node).await?;
-                self.nodes.remove(node).await?;
+                self.nodes.forget(node)?;
+                self.nodes.wipe(node).await?;
                 self.wait_healthy(node, |_| None).await?;
             }
             ClusterChange::LoseDisk { node } => self.replace(node, FaultReport::Killed).await?,
@@ -122,7 +123,7 @@ impl<'a> ScaleScenario<'a> {
         recorder.record(LabEvent::Failover { node, phases });
         match fault {
             FaultReport::Killed => self.nodes.wipe(node).await?,
-            FaultReport::Stopped | FaultReport::Paused => self.nodes.relocate(node).await?,
+            _ => self.nodes.relocate(node).await?,
         }
         restart(node, self.nodes, self.load)?;
         let has_rejoined = |status: &ClusterStatus| voter_identity(status, node).is_some_and(|now| Some(now) != before);

@@ -12,6 +12,7 @@ use super::phases::FailoverPhases;
 use super::processes::LabNodes;
 use super::report::{FaultReport, LabEvent, LabReport, ScenarioPlan, Verdict};
 use super::scale::ScaleScenario;
+use super::summary::Summary;
 use super::{LabArguments, LabError, Scenario, TOPIC_TIMEOUT, fresh_client};
 use crate::base::World;
 use crate::base::ids::NodeId;
@@ -55,6 +56,7 @@ pub(super) async fn run_headless(
         _ => runner.run(&plan).await?,
     };
     let recorder = load.finish().await;
+    let end = recorder.now();
     let (checker, timeline, live_error) = {
         let state = recorder.lock();
         (
@@ -66,8 +68,10 @@ pub(super) async fn run_headless(
     let (reads, read_error) = read_back(world, nodes.bootstrap(), &checker.writes).await;
     let findings = reads.compare(&checker.writes, &checker.reads);
     let error = first_panic(&nodes.read_logs()).or(error).or(live_error).or(read_error);
+    let summary = Summary::new(nodes.ids().len(), &timeline, end, &checker, &reads);
     let report = LabReport { plan, timeline, findings, error };
     console.print(&match arguments.output {
+        Output::Table if arguments.headless.is_none() => format!("{}{summary}", report.to_text()),
         Output::Table => report.to_text(),
         Output::Json => report.to_json(),
     });
@@ -82,7 +86,7 @@ pub(super) async fn run_headless(
 }
 
 /// Returns the first panic in the nodes' logs. Without this check, restarting a node could hide that it crashed.
-fn first_panic(logs: &[String]) -> Option<String> {
+pub(super) fn first_panic(logs: &[String]) -> Option<String> {
     let line = logs.iter().flat_map(|log| log.lines()).find(|line| line.contains(" panicked at "))?;
     Some(format!("a node crashed: {line}"))
 }
@@ -174,7 +178,7 @@ impl ScenarioRunner<'_> {
         let fault = self.scenario.fault();
         let client = match fault {
             FaultReport::Paused => Some(FreshClient::new(node, self.cluster, self.nodes, self.world).await),
-            FaultReport::Killed | FaultReport::Stopped => None,
+            _ => None,
         };
         let (fault_time, since) = (self.world.clock.now(), Instant::now());
         inject_fault(node, fault, self.cluster, self.nodes, self.load).await?;
