@@ -70,7 +70,7 @@ class Cluster {
     node.found.splice(0).forEach(({ server }) => server.close());
     const log = fs.openSync(`${node.dataDir}.log`, 'a');
     const args = ['server', '--node-id', id, '--seeds', this.seeds, '--data-dir', node.dataDir, '--listen', node.kafka,
-      '--peer-listen', node.peer, '--admin-listen', node.admin, '--die-with', process.pid, ...this.flags];
+      '--peer-listen', node.peer, '--admin-listen', node.admin, ...this.flags];
     // A node would reject the variables that control the tests, such as DOHLE_SEED, as unknown settings.
     node.process = spawn(this.binary, args.map(String), { env: {}, stdio: ['ignore', log, log] });
     fs.closeSync(log);
