@@ -15,7 +15,7 @@ use super::history::HistoryStore;
 use super::image::ImageReceiver;
 use super::liveness::probes::{SuspectProber, SuspectsReceiver};
 use super::liveness::sessions::{Session, SessionEvent, SessionId, SessionMonitor};
-use super::liveness::stats::{FailoverStats, LastContacts};
+use super::liveness::stats::{ElectionTimes, FailoverStats, LastContacts};
 use super::membership::raft_members::{MemberProgress, VoterSets};
 use super::membership::reconciler::VoterReconciler;
 use super::raft::counters::RaftCounts;
@@ -46,6 +46,7 @@ pub struct Controller {
     suspects: SuspectsReceiver,
     reconciler: VoterReconciler,
     failovers: FailoverStats,
+    elections: ElectionTimes,
     history: SetOnce<HistoryStore>,
     next_stream_id: Arc<AtomicU64>,
 }
@@ -82,6 +83,7 @@ impl Controller {
             suspects,
             reconciler: reconciler.clone(),
             failovers: FailoverStats::default(),
+            elections: ElectionTimes::default(),
             history: SetOnce::default(),
             next_stream_id: Arc::default(),
         };
@@ -92,6 +94,7 @@ impl Controller {
             log,
             image: image.clone(),
             contacts: contacts.clone(),
+            elections: controller.elections.clone(),
             session_timeout: detector_config.session_timeout,
             reconciler,
             controller_config,
@@ -288,6 +291,7 @@ impl Controller {
             is_reconfiguring: voters.iter().any(|it| !it.is_voter) || learners.iter().any(|it| it.is_voter),
             voters: voters.into_iter().map(state).collect(),
             learners: learners.into_iter().map(state).collect(),
+            election_micros: self.elections.get(),
         })
     }
 

@@ -286,3 +286,6 @@ pub(crate) const MAX_EXPLAINED_CHANGES: usize = 5;
 
 /// The causes of unhealthy partitions, and the unhealthy nodes, that an explanation lists.
 pub(crate) const MAX_EXPLAINED_CAUSES: usize = 20;
+
+/// The number of recent failovers whose election time the active controller reports. The console shows fewer.
+pub(crate) const MAX_ELECTION_TIMES: usize = 16;

@@ -207,6 +207,7 @@ fn formats_quorum_status() {
     };
     let status = proto::QuorumStatus {
         unreachable: Vec::new(),
+        election_micros: Default::default(),
         is_reconfiguring: false,
         leader: Some(2),
         term: 7,

@@ -143,7 +143,8 @@ pub(super) async fn run(
             let size = if shows_size { usage::fetch_size(admin, &topic).await } else { String::new() };
             let question = format!("{action} topic {} and all of its records (size {size})?", printable(&topic));
             console.confirm(&question, yes || validate_only)?;
-            let mut deleted = admin.call(client.delete(DeleteTopicRequest { name: topic, validate_only })).await?;
+            let request = DeleteTopicRequest { name: topic, topic_id: None, validate_only };
+            let mut deleted = admin.call(client.delete(request)).await?;
             if purge && !validate_only {
                 deleted_topics::purge_deleted(&deleted, admin).await?;
             }

@@ -35,7 +35,7 @@ use crate::controller::{
 use crate::metadata::record::{MetadataHeader, RecordOrigin};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, StateHash, codec};
 use crate::quorum::image::ImageReceiver;
-use crate::quorum::liveness::stats::LastContacts;
+use crate::quorum::liveness::stats::{ElectionTimes, LastContacts};
 use crate::quorum::membership::reconciler::VoterReconciler;
 use crate::quorum::raft::handle::{LeaderTerm, ProposeError, Quorum};
 use crate::quorum::raft::log::RaftLog;
@@ -122,6 +122,7 @@ pub(crate) struct DecisionLoop {
     pub log: RaftLog,
     pub image: ImageReceiver,
     pub contacts: LastContacts,
+    pub elections: ElectionTimes,
     pub session_timeout: Duration,
     pub reconciler: VoterReconciler,
     pub controller_config: ControllerConfig,
@@ -138,6 +139,7 @@ struct PendingEntry {
     origins: Vec<RecordOrigin>,
     replies: Vec<(PendingCommand, Result<Reply, Rejection>)>,
     bytes: usize,
+    started_at: Instant,
 }
 
 impl DecisionLoop {
@@ -264,7 +266,8 @@ impl DecisionLoop {
     fn build_entry(&self, waiting: &mut VecDeque<PendingCommand>) -> PendingEntry {
         let image = Image::clone(&self.image.borrow());
         let (records, origins, replies) = (Vec::new(), Vec::new(), Vec::new());
-        let mut entry = PendingEntry { state_hash: image.hash(), image, records, origins, replies, bytes: 0 };
+        let (state_hash, started_at) = (image.hash(), Instant::now());
+        let mut entry = PendingEntry { state_hash, image, records, origins, replies, bytes: 0, started_at };
         let controllers = self.quorum.levels();
         while entry.bytes < MAX_ENTRY_BYTES
             && let Some(pending) = waiting.pop_front()
@@ -297,9 +300,12 @@ impl DecisionLoop {
         sequence: u64,
         entry: PendingEntry,
     ) -> Result<ControllerEpoch, ProposeError> {
-        let PendingEntry { state_hash, image: draft, records, origins, replies, .. } = entry;
+        let PendingEntry { state_hash, image: draft, records, origins, replies, started_at, .. } = entry;
         let epoch = draft.cluster().controller.map(|controller| controller.epoch).unwrap_or_default();
         let topics = min_isr::affected_topics(&draft, &records);
+        let is_failover = records
+            .iter()
+            .any(|it| matches!(it, MetadataRecord::NodeFenced { .. } | MetadataRecord::NodeShuttingDown { .. }));
         let committed = if records.is_empty() {
             self.catch_up(leader_term).await.map(|()| self.image.borrow().applied())
         } else {
@@ -308,7 +314,10 @@ impl DecisionLoop {
             let header = MetadataHeader { controller_epoch: epoch, sequence, wall, state_hash, feature_level, origins };
             self.quorum.propose(leader_term, codec::encode(&MetadataBatch { header, records })).await
         };
-        if committed.is_ok() {
+        if let Ok(index) = &committed {
+            if is_failover {
+                self.elections.record(*index, started_at.elapsed());
+            }
             min_isr::warn_if_capped(&draft, &topics);
         }
         for (pending, reply) in replies {

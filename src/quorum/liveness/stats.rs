@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::ids::{BrokerEpoch, NodeId};
+use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId};
+use crate::base::limits::MAX_ELECTION_TIMES;
 use crate::controller::liveness::FenceReason;
 
 /// The durations of failovers since this controller started, grouped by detection method. Clones share the data.
@@ -29,6 +30,25 @@ impl FailoverStats {
     }
 
     pub fn times(&self) -> BTreeMap<FenceReason, FailoverTimes> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// How long the latest entries that moved leaders off a node took to build and commit, in microseconds by log index.
+/// They are kept in memory, because an entry cannot contain its own commit time. Clones share the data.
+#[derive(Clone, Default)]
+pub(crate) struct ElectionTimes(Arc<Mutex<BTreeMap<u64, u64>>>);
+
+impl ElectionTimes {
+    pub fn record(&self, index: MetadataIndex, duration: Duration) {
+        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        times.insert(index.0, duration.as_micros().try_into().unwrap_or(u64::MAX));
+        if times.len() > MAX_ELECTION_TIMES {
+            times.pop_first();
+        }
+    }
+
+    pub fn get(&self) -> BTreeMap<u64, u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

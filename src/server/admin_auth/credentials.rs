@@ -91,7 +91,9 @@ impl Claim {
     pub fn new(connection: Arc<ConnectionInfo>, headers: &HeaderMap) -> Self {
         let transport = connection.transport.get();
         let is_private = matches!(transport, Some(Transport::Tls(_))) || connection.address.ip().is_loopback();
-        let credentials = match (headers.get(AUTHORIZATION), transport) {
+        // The console sends `None` before a login, so that the browser does not add a password that it remembers.
+        let header = headers.get(AUTHORIZATION).filter(|value| *value != "None");
+        let credentials = match (header, transport) {
             // A browser adds the credentials that it remembers even to a request from a hostile web page. The
             // console's own requests arrive without the header, because `web` has verified and removed it.
             _ if headers.contains_key(ORIGIN) => Credentials::Unusable("requests from web pages are not accepted"),
@@ -193,6 +195,7 @@ mod tests {
         assert_eq!(with(&[]), "certificate User:bob");
         assert_eq!(with(&[("authorization", "Basic YTpiOmM=")]), "password a b:c");
         assert_eq!(with(&[("authorization", "Digest YTpiOmM=")]), "unusable");
+        assert_eq!(with(&[("authorization", "None")]), "certificate User:bob");
         assert_eq!(with(&[("authorization", "Basic !")]), "unusable");
         assert_eq!(with(&[("origin", "https://example.com")]), "unusable");
     }

@@ -34,7 +34,10 @@ const CONNECTIONS = {
 
 function App() {
   const { connection, identity, topics } = useLive();
-  const { segments: [first, ...path], params } = useRoute();
+  const {
+    segments: [first, ...path],
+    params,
+  } = useRoute();
   const [showsHelp, setShowsHelp] = useState(false);
   const [name, main] = [first || 'cluster', useRef()];
   useShortcuts(() => setShowsHelp(true));
@@ -52,11 +55,15 @@ function App() {
     <header class="sidebar">
       <a class="brand" href="#/cluster"><img src="console/icon.svg" alt="" />Dohle</a>
       <nav aria-label="Pages">
-        ${[...PAGES.keys()].map((page) => html`
-          <a href=${linkTo([page])} aria-current=${page === name && 'page'}><${Icon} name=${page} />${capitalize(page)}</a>`)}
+        ${[...PAGES.keys()].map(
+          (page) => html`
+          <a href=${linkTo([page])} aria-current=${page === name && 'page'}><${Icon} name=${page} />${capitalize(page)}
+            </a>`,
+        )}
       </nav>
       <div class="session">
-        <p class="connection ${tone}"><i />${label}${connection === 'live' && html`<span> from node ${identity.nodeId}</span>`}</p>
+        <p class="connection ${tone}"><i />${label}${connection === 'live' && html`
+          <span> from node ${identity.nodeId}</span>`}</p>
         ${identity?.isLocked && html`<p class="muted principal">${identity.principal}</p>`}
         <div class="row">
           ${tool('theme', 'Switch the theme', toggleTheme)}
@@ -67,9 +74,11 @@ function App() {
     </header>
     <main ref=${main} tabindex="-1" class=${tone === 'bad' && 'stale'}>
       <${ConnectionNotice} />
-      ${topics
-        ? html`<${Content} key=${`${name}/${path[0]}`} page=${PAGES.get(name)} path=${path} params=${params} />`
-        : connection !== 'lost' && html`<${Loading} />`}
+      ${
+        topics
+          ? html`<${Content} key=${`${name}/${path[0]}`} page=${PAGES.get(name)} path=${path} params=${params} />`
+          : connection !== 'lost' && html`<${Loading} />`
+      }
     </main>
     <div id="toasts" role="status" />
     ${showsHelp && html`<${Shortcuts} onClose=${() => setShowsHelp(false)} />`}`;
@@ -77,14 +86,17 @@ function App() {
 
 function Content({ page, path, params }) {
   const [error] = useErrorBoundary(reportError);
-  if (error) return html`<${ErrorNotice} error=${error} note="Reload the page. If this happens again, report a bug." />`;
+  if (error)
+    return html`<${ErrorNotice} error=${error} note="Reload the page. If this happens again, report a bug." />`;
   if (!page) return html`<${Page} title="Not found"><${Empty} title="This page does not exist">Check the link.<//><//>`;
   return html`<${page} path=${path} params=${params} />`;
 }
 
 function ConnectionNotice() {
   const { connection, confirmedAt, error, nodes, identity, topics, lab } = live;
-  const age = topics && `This page may be out of date${confirmedAt ? `, and was last current at ${formatTime(confirmedAt)}` : ''}.`;
+  const age =
+    topics &&
+    `This page may be out of date${confirmedAt ? `, and was last current at ${formatTime(confirmedAt)}` : ''}.`;
   if (connection === 'no-quorum') {
     return html`
       <${Notice} tone="bad banner" title="Node ${identity.nodeId} cannot reach an active controller">
@@ -92,7 +104,9 @@ function ConnectionNotice() {
       <//>`;
   }
   if (connection !== 'lost') return null;
-  const others = nodes.filter((node) => !lab && node.nodeId !== identity.nodeId && /^[\w.:[\]-]+$/.test(node.adminAddress));
+  const others = nodes.filter(
+    (node) => !lab && node.nodeId !== identity.nodeId && /^[\w.:[\]-]+$/.test(node.adminAddress),
+  );
   const link = (node) => html`${' '}<a href="//${node.adminAddress}/${location.hash}">node ${node.nodeId}</a>`;
   return html`
     <${Notice} tone="bad banner" title="Disconnected: ${error.message}">
@@ -110,7 +124,8 @@ function useShortcuts(showHelp) {
   useLayoutEffect(() => {
     let previous;
     const onKey = (event) => {
-      if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest('input, select, textarea, dialog')) return;
+      if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest('input, select, textarea, dialog'))
+        return;
       const page = previous === 'g' && [...PAGES.keys()].find((name) => name[0] === event.key);
       previous = page ? undefined : event.key;
       if (page) location.hash = linkTo([page]);
@@ -126,11 +141,16 @@ function useShortcuts(showHelp) {
 
 function Shortcuts({ onClose }) {
   const pages = [...PAGES.keys()].map((name) => [['g', name[0]], `Go to ${name}`]);
-  const others = [[['/'], 'Search on this page'], [['?'], 'Show these shortcuts'], [['Esc'], 'Close a dialog']];
+  const others = [
+    [['/'], 'Search on this page'],
+    [['?'], 'Show these shortcuts'],
+    [['Esc'], 'Close a dialog'],
+  ];
   return html`
     <${Dialog} title="Keyboard shortcuts" onClose=${onClose}>
       <dl class="shortcuts">
-        ${[...pages, ...others].map(([keys, text]) => html`<dt>${keys.map((key) => html`<kbd>${key}</kbd>`)}</dt><dd>${text}</dd>`)}
+        ${[...pages, ...others].map(([keys, text]) => html`
+          <dt>${keys.map((key) => html`<kbd>${key}</kbd>`)}</dt><dd>${text}</dd>`)}
       </dl>
     <//>`;
 }

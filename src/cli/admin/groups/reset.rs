@@ -96,6 +96,7 @@ impl ResetArgs {
         ];
         let target = targets.into_iter().flatten().next();
         ResetGroupRequest {
+            offsets: Vec::new(),
             group,
             topics: scope.topic,
             all_topics: scope.all_topics,

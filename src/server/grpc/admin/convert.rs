@@ -193,6 +193,7 @@ pub(super) fn quorum(image: &Image, state: &QuorumState) -> proto::QuorumStatus 
         failure_tolerance: if state.is_reconfiguring { 0 } else { available.saturating_sub(majority) as u32 },
         is_reconfiguring: state.is_reconfiguring,
         unreachable: Vec::new(),
+        election_micros: state.election_micros.clone(),
     }
 }
 

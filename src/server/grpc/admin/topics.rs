@@ -98,8 +98,13 @@ impl Topics for AdminServices {
             caller.require(&image, Operation::Delete, ResourceType::Topic, &request.get_ref().name)?;
         }
         let origin = origin(&request, "Topics/Delete");
-        let DeleteTopicRequest { name, validate_only } = request.into_inner();
-        let delete = DeleteTopics { topics: vec![TopicNameOrId::Name(name)], validate_only: false };
+        let DeleteTopicRequest { name, topic_id, validate_only } = request.into_inner();
+        let topic = match (topic_id, image.topics().named(&name)) {
+            (None, _) => TopicNameOrId::Name(name),
+            (Some(id), Some(topic)) if topic.id.to_string() == id => TopicNameOrId::Id(topic.id),
+            (Some(_), _) => return Err(Status::failed_precondition("the topic has been deleted or created again")),
+        };
+        let delete = DeleteTopics { topics: vec![topic], validate_only: false };
         let reply = self.submit_or_validate(Command::DeleteTopics(delete), &origin, validate_only).await?;
         let (mut deleted, image) = (to_deleted_topic(reply)?, self.image()?);
         let kept = deleted.topic_id.parse::<TopicId>().ok().and_then(|id| image.restorable().get(id));

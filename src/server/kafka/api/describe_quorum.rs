@@ -136,12 +136,12 @@ mod tests {
         };
         let voters = vec![voter(1, Some(9), Some(0)), voter(2, Some(9), Some(5)), voter(3, Some(7), Some(5))];
         let state = QuorumState {
-            is_reconfiguring: false,
             leader: 1,
             term: 4,
             committed: 9,
             voters: [voters, vec![voter(4, None, None)]].concat(),
             learners: vec![voter(5, Some(9), Some(0))],
+            ..Default::default()
         };
         let response = build_response(&state, WallMillis(1_000));
         let partition = &response.topics[0].partitions[0];

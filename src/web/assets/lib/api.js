@@ -19,7 +19,7 @@ export class ApiError extends Error {
   }
 }
 
-/** The Authorization header. It is kept for this tab only, and is never added to a request by the browser itself. */
+/** The Authorization header. It is kept for this tab only. */
 export const credentials = {
   get: () => sessionStorage.getItem(CREDENTIALS_KEY),
   set: (header) => sessionStorage.setItem(CREDENTIALS_KEY, header),
@@ -61,7 +61,8 @@ export async function open(name, request = {}, { signal, onHeaders, authorizatio
   const body = new Uint8Array(FRAME_HEADER_BYTES + message.length);
   new DataView(body.buffer).setUint32(1, message.length);
   body.set(message, FRAME_HEADER_BYTES);
-  const headers = { 'content-type': 'application/grpc-web+proto', ...(authorization && { authorization }) };
+  // Without an explicit header, the browser would add a password that it remembers from /metrics.
+  const headers = { 'content-type': 'application/grpc-web+proto', authorization: authorization ?? 'None' };
   try {
     const response = await fetch(path, { method: 'POST', headers, body, signal });
     if (!response.ok) throw new ApiError(Code.unavailable, await describeHttpError(response));

@@ -17,30 +17,44 @@ let samples = [];
 function toSample(before, after) {
   const pairs = after.brokers.flatMap((broker) => {
     const old = before.brokers.find((it) => it.nodeId === broker.nodeId && it.brokerEpoch === broker.brokerEpoch);
-    return old && broker.uptimeMs > old.uptimeMs ? [[old, broker]] : [];
+    // A counter falls when the broker removes a replica.
+    return ['uptimeMs', 'recordsIn', 'bytesIn', 'bytesOut'].every((name) => broker[name] >= old?.[name])
+      ? [[old, broker]]
+      : [];
   });
   if (!pairs.length) return {};
   const total = (value) => pairs.reduce((total, [old, now]) => total + value(old, now), 0);
-  const rate = (name) => total((old, now) => (Number(now[name] - old[name]) * 1_000) / Number(now.uptimeMs - old.uptimeMs));
-  const counts = pairs[0][1].produceLatencyCounts.map((_, bucket) => (
-    total((old, now) => Number(now.produceLatencyCounts[bucket] - old.produceLatencyCounts[bucket]))));
+  const rate = (name) =>
+    total((old, now) => (Number(now[name] - old[name]) * 1_000) / Number(now.uptimeMs - old.uptimeMs));
+  const counts = pairs[0][1].produceLatencyCounts.map((_, bucket) =>
+    total((old, now) => Number(now.produceLatencyCounts[bucket] - old.produceLatencyCounts[bucket])),
+  );
   let rank = 0.99 * counts.reduce((a, b) => a + b, 0);
   const bucket = rank > 0 ? counts.findIndex((count) => (rank -= count) <= 0) : -1;
   const bounds = after.latencyBoundsSeconds;
   const latencyMs = bucket < 0 ? undefined : 1_000 * (bounds[bucket] ?? bounds.at(-1));
-  return { records: rate('recordsIn'), bytesIn: rate('bytesIn'), bytesOut: rate('bytesOut'), latencyMs,
-    isLatencyAboveBounds: bucket === bounds.length };
+  return {
+    records: rate('recordsIn'),
+    bytesIn: rate('bytesIn'),
+    bytesOut: rate('bytesOut'),
+    latencyMs,
+    isLatencyAboveBounds: bucket === bounds.length,
+  };
 }
 
 /** `readUnderReplicated` returns the current number of under-replicated partitions. */
 export function TrafficCharts({ readUnderReplicated }) {
-  const { data, error } = useQuery(async (signal, previous) => {
-    const traffic = { ...await call('Cluster/DescribeTraffic', {}, { signal }), time: Date.now() };
-    const rates = traffic.time - previous?.time < MAX_SAMPLE_GAP_MS ? toSample(previous, traffic) : {};
-    samples = samples.filter((sample) => sample.time > traffic.time - MAX_SPAN_MS);
-    samples.push({ ...rates, underReplicated: readUnderReplicated(), time: traffic.time });
-    return traffic;
-  }, [], { intervalMs: SAMPLE_INTERVAL_MS });
+  const { data, error } = useQuery(
+    async (signal, previous) => {
+      const traffic = { ...(await call('Cluster/DescribeTraffic', {}, { signal })), time: Date.now() };
+      const rates = traffic.time - previous?.time < MAX_SAMPLE_GAP_MS ? toSample(previous, traffic) : {};
+      samples = samples.filter((sample) => sample.time > traffic.time - MAX_SPAN_MS);
+      samples.push({ ...rates, underReplicated: readUnderReplicated(), time: traffic.time });
+      return traffic;
+    },
+    [],
+    { intervalMs: SAMPLE_INTERVAL_MS },
+  );
   const now = (data && !error && samples.at(-1)) || {};
   const missing = data?.missingBrokers.length > 0 && `Without node ${data.missingBrokers.join(', ')}`;
   const bytes = now.bytesIn !== undefined && `${formatBytes(now.bytesIn)}/s in · ${formatBytes(now.bytesOut)}/s out`;

@@ -44,7 +44,7 @@ function addChange(failovers, entry, { controllerChanged, nodeChanged, leaderCha
     if (!earlier) return start(nodeChanged.nodeId, details);
     // The partitions' leaders are elected only after the new controller has fenced the old one.
     Object.assign(earlier, details);
-    if (earlier.electionMs !== undefined) earlier.electionMs += time - earlier.time + (electionMs ?? 0);
+    if (earlier.electionMs !== undefined) earlier.electionMs += time - earlier.time;
   }
   for (const failover of failovers) {
     const { shrunk, nodeId } = failover;
@@ -54,16 +54,23 @@ function addChange(failovers, entry, { controllerChanged, nodeChanged, leaderCha
     } else if (isrChanged) {
       const { topic, partition, before, after } = isrChanged;
       const name = `${topic}/${partition}`;
-      if (failover.index === entry.index && before.includes(nodeId) && !after.includes(nodeId)) shrunk.set(name, before.length);
+      if (failover.index === entry.index && before.includes(nodeId) && !after.includes(nodeId))
+        shrunk.set(name, before.length);
       else if (after.includes(nodeId) || after.length >= shrunk.get(name)) shrunk.delete(name);
     } else if (topicChanged?.change === 'deleted') {
-      [...shrunk.keys()].filter((name) => name.startsWith(`${topicChanged.topic}/`)).forEach((name) => shrunk.delete(name));
+      [...shrunk.keys()]
+        .filter((name) => name.startsWith(`${topicChanged.topic}/`))
+        .forEach((name) => shrunk.delete(name));
     }
     if (hadShrunk && !shrunk.size) failover.recoveryMs = time - failover.fencedAt;
   }
 }
 
-export function Failovers({ failovers }) {
+/** The commit times that all controllers so far have reported, in microseconds by log index. */
+const commitMicros = new Map();
+
+export function Failovers({ failovers, quorum }) {
+  quorum?.electionMicros.forEach((micros, index) => commitMicros.set(index, micros));
   if (!failovers.length) {
     return html`<${Empty} title="No failovers in the last hour">When a node fails, its timeline appears here.<//>`;
   }
@@ -71,7 +78,12 @@ export function Failovers({ failovers }) {
 }
 
 function Failover({ nodeId, time, index, reason, isPlanned, newController, movedLeaders, shrunk, ...times }) {
-  const title = !index ? `Node ${nodeId} lost the controller role` : `Node ${nodeId} ${isPlanned ? 'shut down' : 'failed'}`;
+  const title = !index
+    ? `Node ${nodeId} lost the controller role`
+    : `Node ${nodeId} ${isPlanned ? 'shut down' : 'failed'}`;
+  const commitMs = commitMicros.has(index) ? Number(commitMicros.get(index)) / 1_000 : undefined;
+  // The time of a controller's election lacks only the last commit if that was not reported.
+  const electionMs = newController === undefined ? commitMs : times.electionMs && times.electionMs + (commitMs ?? 0);
   const details = [
     reason,
     newController !== undefined && `node ${newController} became the controller`,
@@ -90,8 +102,8 @@ function Failover({ nodeId, time, index, reason, isPlanned, newController, moved
       </div>
       <p class="muted">${details.filter(Boolean).join(' · ')}</p>
       <div class="phases">
-        ${!isPlanned && phase('Detection', times.detectionMs, times.detectionMs && `≤ ${formatDuration(times.detectionMs)}`)}
-        ${phase('Election', times.electionMs)}
+        ${!isPlanned && phase('Detection', times.detectionMs, times.detectionMs ? `≤ ${formatDuration(times.detectionMs)}` : undefined)}
+        ${phase('Election', electionMs)}
         ${shrunk.size > 0 && phase('Recovering', Math.max(0, Date.now() - time), `${pluralize(shrunk.size, 'partition')} left`)}
         ${!shrunk.size && times.recoveryMs !== undefined && phase('Recovery', times.recoveryMs)}
       </div>

@@ -40,7 +40,9 @@ export const formatDateTime = orUnknown((ms) => {
 /** Like `formatDateTime`, but without milliseconds, and without the date if it is today's. */
 export const formatTime = orUnknown((ms) => {
   const today = formatDateTime(Date.now()).split(' ')[0];
-  return formatDateTime(ms).replace(`${today} `, '').replace(/\.\d+$/, '');
+  return formatDateTime(ms)
+    .replace(`${today} `, '')
+    .replace(/\.\d+$/, '');
 });
 
 /** Adds BigInts, and skips undefined values. */

@@ -55,8 +55,8 @@ export function setParams(changes) {
  * Calls `load(signal, previousData)` now, and again after each interval while the tab is visible. Returns
  * `{data, error, reload}`. After a temporary failure, the last data is kept next to the error.
  *
- * A change of `keys` discards the data, unless `keepsData` is set. A change of `version` reloads it at the next interval;
- * if a version is given, nothing else does.
+ * A change of `keys` discards the data, unless `keepsData` is set. A change of `version` reloads it at the next
+ * interval; if a version is given, nothing else does.
  */
 export function useQuery(load, keys, { intervalMs, version, keepsData } = {}) {
   const [state, setState] = useState({});
@@ -80,7 +80,7 @@ export function useQuery(load, keys, { intervalMs, version, keepsData } = {}) {
           setState({ key, data, error });
           if (error ? error.code === Code.permissionDenied : !intervalMs) return;
         }
-        await sleep(error ? Math.max(RETRY_MS, intervalMs ?? 0) : intervalMs ?? RETRY_MS, signal);
+        await sleep(error ? Math.max(RETRY_MS, intervalMs ?? 0) : (intervalMs ?? RETRY_MS), signal);
       }
     };
     run(state.key === key ? state.data : undefined).catch((error) => signal.aborted || reportError(error));

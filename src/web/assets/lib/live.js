@@ -70,7 +70,9 @@ export async function connect() {
 export function requireLogin(error) {
   session?.abort();
   credentials.clear();
-  update({ connection: 'login', error, identity: undefined, status: undefined, topics: undefined, nodes: [] });
+  update({ connection: 'login', error, topics: undefined });
+  // A reload removes everything that the previous user has loaded.
+  if (live.identity) location.reload();
 }
 
 async function follow(signal) {
@@ -102,11 +104,14 @@ async function poll(signal) {
 async function fetchStatus(signal, isRestricted = false) {
   let isStale;
   const options = { signal, timeoutMs: POLL_TIMEOUT_MS, onHeaders: (it) => (isStale = it.has('dohle-stale')) };
-  const status = isRestricted ? undefined : await call('Cluster/Status', {}, options).catch(ignore(Code.permissionDenied));
-  const { nodes } = status ?? await call('Nodes/List', {}, options);
-  const freshness = isStale || (status && !status.controller)
-    ? { connection: 'no-quorum' }
-    : { connection: 'live', confirmedAt: Date.now() };
+  const status = isRestricted
+    ? undefined
+    : await call('Cluster/Status', {}, options).catch(ignore(Code.permissionDenied));
+  const { nodes } = status ?? (await call('Nodes/List', {}, options));
+  const freshness =
+    isStale || (status && !status.controller)
+      ? { connection: 'no-quorum' }
+      : { connection: 'live', confirmedAt: Date.now() };
   return { status, nodes, controllerId: status?.controller?.nodeId, ...freshness };
 }
 
@@ -169,7 +174,9 @@ function applyChange({ leaderChanged, isrChanged, replicasChanged, nodeChanged, 
 
 async function refreshLab() {
   if (!isLab) return;
-  const lab = await fetch('lab/state').then((response) => response.json()).catch(() => undefined);
+  const lab = await fetch('lab/state', { signal: AbortSignal.timeout(POLL_TIMEOUT_MS) })
+    .then((response) => response.json())
+    .catch(() => undefined);
   update({ lab });
 }
 

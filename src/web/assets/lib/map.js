@@ -48,9 +48,11 @@ export function ClusterMap({ nodes, voters, controllerId, partitions, states, co
         </div>
         <div class="row spread">
           <span class="muted address">${listener ? `${listener.host}:${listener.port}` : node.peerAddress}</span>
-          ${isActiveController
-            ? html`<${Badge} tone="accent">★ Active controller<//>`
-            : html`<${Badge}>${isVoter ? 'Voter' : node.isController ? 'Controller' : 'Broker'}<//>`}
+          ${
+            isActiveController
+              ? html`<${Badge} tone="accent">★ Active controller<//>`
+              : html`<${Badge}>${isVoter ? 'Voter' : node.isController ? 'Controller' : 'Broker'}<//>`
+          }
         </div>
         <${ReplicaGrid} replicas=${own} columns=${columns} rows=${Math.ceil(most / columns)}>
           Leads <b>${count('leader')}</b> · follows <b>${count('follower')}</b> · out of sync <b>${count('lagging')}</b>
@@ -60,7 +62,8 @@ export function ClusterMap({ nodes, voters, controllerId, partitions, states, co
   };
   return html`
     <ul class="map">${nodes.filter((node) => node.state !== 'unspecified').map(card)}</ul>
-    <p class="legend">${Object.entries(KINDS).map(([kind, label]) => html`<span><i class=${kind} />${label}</span>`)}</p>`;
+    <p class="legend">${Object.entries(KINDS).map(([kind, label]) => html`
+      <span><i class=${kind} />${label}</span>`)}</p>`;
 }
 
 function replicasByNode(partitions, upIds) {
@@ -82,9 +85,14 @@ function ReplicaGrid({ replicas, columns, rows, children }) {
   const isRounded = columns <= MAX_ROUNDED_COLUMNS;
   const paths = useMemo(() => {
     const [inset, size] = isRounded ? [2, 6] : [0, 9];
-    const outline = (isIncluded) => replicas.map((replica, index) => (isIncluded(replica)
-      ? `M${(index % columns) * 10 + inset} ${Math.floor(index / columns) * 10 + inset}h${size}v${size}h-${size}z`
-      : '')).join('');
+    const outline = (isIncluded) =>
+      replicas
+        .map((replica, index) =>
+          isIncluded(replica)
+            ? `M${(index % columns) * 10 + inset} ${Math.floor(index / columns) * 10 + inset}h${size}v${size}h-${size}z`
+            : '',
+        )
+        .join('');
     const recent = Date.now() - HIGHLIGHT_MS;
     const moved = outline(({ kind, partition }) => kind === 'leader' && partition.movedAt > recent);
     return html`

@@ -4,14 +4,33 @@
 // safe. Enum values are lower-case names without their prefix, such as "shutting_down". Unset optional fields are
 // undefined.
 
-const TYPES = { 1: 'double', 3: 'int64', 4: 'uint64', 5: 'int32', 8: 'bool', 9: 'string', 11: 'message', 12: 'bytes',
-  13: 'uint32', 14: 'enum' };
-const DEFAULTS = { double: 0, int64: 0n, uint64: 0n, int32: 0, uint32: 0, bool: false, string: '',
-  bytes: new Uint8Array() };
+const TYPES = {
+  1: 'double',
+  3: 'int64',
+  4: 'uint64',
+  5: 'int32',
+  8: 'bool',
+  9: 'string',
+  11: 'message',
+  12: 'bytes',
+  13: 'uint32',
+  14: 'enum',
+};
+const DEFAULTS = {
+  double: 0,
+  int64: 0n,
+  uint64: 0n,
+  int32: 0,
+  uint32: 0,
+  bool: false,
+  string: '',
+  bytes: new Uint8Array(),
+};
 const [VARINT, FIXED64, DELIMITED, FIXED32] = [0, 1, 2, 5];
-const [textEncoder, textDecoder] = [new TextEncoder(), new TextDecoder()];
+const [textEncoder, textDecoder] = [new TextEncoder(), new TextDecoder('utf-8', { ignoreBOM: true })];
 
-const wireTypeOf = (type) => ({ double: FIXED64, string: DELIMITED, bytes: DELIMITED, message: DELIMITED })[type] ?? VARINT;
+const wireTypeOf = (type) =>
+  ({ double: FIXED64, string: DELIMITED, bytes: DELIMITED, message: DELIMITED })[type] ?? VARINT;
 
 class Reader {
   position = 0;
@@ -54,17 +73,28 @@ class Reader {
 
   value(field) {
     switch (field.type) {
-      case 'int32': return this.int32();
-      case 'uint32': return this.int32() >>> 0;
-      case 'bool': return this.int32() !== 0;
-      case 'enum': return field.values.get(this.int32()) ?? 'unknown';
-      case 'int64': return BigInt.asIntN(64, this.uint64());
-      case 'uint64': return this.uint64();
-      case 'double': return new DataView(this.take(8).slice().buffer).getFloat64(0, true);
-      case 'string': return textDecoder.decode(this.take());
-      case 'bytes': return this.take().slice();
-      case 'message': return decode(field.message, this.take());
-      default: throw new Error(`the field ${field.name} has an unsupported type`);
+      case 'int32':
+        return this.int32();
+      case 'uint32':
+        return this.int32() >>> 0;
+      case 'bool':
+        return this.int32() !== 0;
+      case 'enum':
+        return field.values.get(this.int32()) ?? 'unknown';
+      case 'int64':
+        return BigInt.asIntN(64, this.uint64());
+      case 'uint64':
+        return this.uint64();
+      case 'double':
+        return new DataView(this.take(8).slice().buffer).getFloat64(0, true);
+      case 'string':
+        return textDecoder.decode(this.take());
+      case 'bytes':
+        return this.take().slice();
+      case 'message':
+        return decode(field.message, this.take());
+      default:
+        throw new Error(`the field ${field.name} has an unsupported type`);
     }
   }
 }
@@ -132,34 +162,55 @@ function checkedInteger({ name, type }, value) {
 
 /** Builds a type from `{fieldNumber: [name, type]}`, in which a nested object stands for a repeated message. */
 function defineType(fields) {
-  const define = ([number, [name, type]]) => [Number(number), typeof type === 'string'
-    ? { name, type, isOptional: true }
-    : { name, type: 'message', message: defineType(type), isRepeated: true }];
+  const define = ([number, [name, type]]) => [
+    Number(number),
+    typeof type === 'string'
+      ? { name, type, isOptional: true }
+      : { name, type: 'message', message: defineType(type), isRepeated: true },
+  ];
   return { fields: new Map(Object.entries(fields).map(define)) };
 }
 
 // The parts of descriptor.proto that are needed here. The only nested types of the admin API are map entries.
 const NAME = { 1: ['name', 'string'] };
-const FIELDS = ['fields', { ...NAME, 3: ['number', 'int32'], 4: ['label', 'int32'], 5: ['type', 'int32'],
-  6: ['typeName', 'string'], 9: ['oneof', 'int32'] }];
-const DESCRIPTOR_SET = defineType({ 1: ['files', {
-  2: ['package', 'string'],
-  4: ['messages', { ...NAME, 2: FIELDS, 3: ['mapEntries', { ...NAME, 2: FIELDS }] }],
-  5: ['enums', { ...NAME, 2: ['values', { ...NAME, 2: ['number', 'int32'] }] }],
-  6: ['services', { ...NAME, 2: ['methods', { ...NAME, 2: ['input', 'string'], 3: ['output', 'string'] }] }],
-}] });
+const FIELDS = [
+  'fields',
+  {
+    ...NAME,
+    3: ['number', 'int32'],
+    4: ['label', 'int32'],
+    5: ['type', 'int32'],
+    6: ['typeName', 'string'],
+    9: ['oneof', 'int32'],
+  },
+];
+const DESCRIPTOR_SET = defineType({
+  1: [
+    'files',
+    {
+      2: ['package', 'string'],
+      4: ['messages', { ...NAME, 2: FIELDS, 3: ['mapEntries', { ...NAME, 2: FIELDS }] }],
+      5: ['enums', { ...NAME, 2: ['values', { ...NAME, 2: ['number', 'int32'] }] }],
+      6: ['services', { ...NAME, 2: ['methods', { ...NAME, 2: ['input', 'string'], 3: ['output', 'string'] }] }],
+    },
+  ],
+});
 const LABEL_REPEATED = 3;
 
 /** Returns the path and the message types of each method, by names such as "Topics/List". */
 export function parseMethods(descriptorSet) {
   const [file] = decode(DESCRIPTOR_SET, descriptorSet).files;
   const qualify = (name) => `.${file.package}.${name}`;
-  const enums = new Map(file.enums.map(({ name, values }) => {
-    const prefixLength = name.replace(/\B[A-Z]/g, '_$&').length + 1;
-    return [qualify(name), new Map(values.map((it) => [it.number ?? 0, it.name.slice(prefixLength).toLowerCase()]))];
-  }));
-  const descriptors = file.messages.flatMap((message) => [message, ...message.mapEntries.map((entry) => (
-    { ...entry, name: `${message.name}.${entry.name}`, isMapEntry: true }))]);
+  const enums = new Map(
+    file.enums.map(({ name, values }) => {
+      const prefixLength = name.replace(/\B[A-Z]/g, '_$&').length + 1;
+      return [qualify(name), new Map(values.map((it) => [it.number ?? 0, it.name.slice(prefixLength).toLowerCase()]))];
+    }),
+  );
+  const descriptors = file.messages.flatMap((message) => [
+    message,
+    ...message.mapEntries.map((entry) => ({ ...entry, name: `${message.name}.${entry.name}`, isMapEntry: true })),
+  ]);
   const types = new Map(descriptors.map((it) => [qualify(it.name), { ...it, fields: new Map() }]));
   for (const descriptor of descriptors) {
     for (const { name, number, label, type, typeName, oneof } of descriptor.fields) {
@@ -174,8 +225,12 @@ export function parseMethods(descriptorSet) {
       });
     }
   }
-  return new Map(file.services.flatMap((service) => service.methods.map(({ name, input, output }) => [
-    `${service.name}/${name}`,
-    { path: `${file.package}.${service.name}/${name}`, input: types.get(input), output: types.get(output) },
-  ])));
+  return new Map(
+    file.services.flatMap((service) =>
+      service.methods.map(({ name, input, output }) => [
+        `${service.name}/${name}`,
+        { path: `${file.package}.${service.name}/${name}`, input: types.get(input), output: types.get(output) },
+      ]),
+    ),
+  );
 }

@@ -45,10 +45,12 @@ export function Table({ label, columns, rows, empty }) {
         <thead><tr>${columns.map(header)}</tr></thead>
         <tbody>
           ${spacer(first)}
-          ${sorted.slice(first, first + count).map((row, index) => html`
+          ${sorted.slice(first, first + count).map(
+            (row, index) => html`
             <tr key=${first + index} aria-rowindex=${first + index + 2}>
               ${columns.map((it) => html`<td class=${classOf(it)}>${it.cell(row)}</td>`)}
-            </tr>`)}
+            </tr>`,
+          )}
           ${spacer(rows.length - first - count)}
         </tbody>
       </table>

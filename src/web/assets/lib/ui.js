@@ -5,7 +5,7 @@ import { h } from 'preact';
 import { useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { Code } from './api.js';
 import { UNKNOWN, capitalize, formatCount } from './format.js';
-import { linkTo, setParams, useAction } from './hooks.js';
+import { linkTo, setParams, useAction, useLive } from './hooks.js';
 
 export const html = htm.bind(h);
 
@@ -13,7 +13,8 @@ const TOAST_MS = 5_000;
 const NODE_COLOURS = 6;
 
 const ICONS = {
-  cluster: 'M12 3a2.5 2.5 0 1 0 .01 0M5 16a2.5 2.5 0 1 0 .01 0M19 16a2.5 2.5 0 1 0 .01 0M10.5 8 6.5 16M13.5 8l4 8M8 18.5h8',
+  cluster:
+    'M12 3a2.5 2.5 0 1 0 .01 0M5 16a2.5 2.5 0 1 0 .01 0M19 16a2.5 2.5 0 1 0 .01 0M10.5 8 6.5 16M13.5 8l4 8M8 18.5h8',
   topics: 'M3 8l9-4.5L21 8l-9 4.5zM3 12.5l9 4.5 9-4.5M3 16.5l9 4.5 9-4.5',
   groups: 'M9 5a3.5 3.5 0 1 0 .01 0M2.5 20c.5-6.5 12.5-6.5 13 0M16 5.5c3.5 1 3.5 5 0 6M18.5 15.5c1.8.8 2.8 2.3 3 4.5',
   history: 'M4 12a8.5 8.5 0 1 0 2.5-6L4 8.5M4 4v4.5h4.5M12.5 8v4.5l3 2',
@@ -48,11 +49,14 @@ export function Page({ title, parent, badge, subtitle, actions, children }) {
 export function Card({ title, note, actions, children }) {
   return html`
     <section class="card">
-      ${(title || actions) && html`
+      ${
+        (title || actions) &&
+        html`
         <header>
           ${title && html`<div><h2>${title}</h2>${note && html`<p class="muted">${note}</p>`}</div>`}
           ${actions && html`<div class="row">${actions}</div>`}
-        </header>`}
+        </header>`
+      }
       ${children}
     </section>`;
 }
@@ -61,7 +65,8 @@ export function Card({ title, note, actions, children }) {
 export function Stats({ items }) {
   return html`
     <dl class="stats">
-      ${items.filter(Boolean).map(([label, value, tone]) => html`<div><dt>${label}</dt><dd class=${tone}>${value}</dd></div>`)}
+      ${items.filter(Boolean).map(([label, value, tone]) => html`
+        <div><dt>${label}</dt><dd class=${tone}>${value}</dd></div>`)}
     </dl>`;
 }
 
@@ -80,9 +85,10 @@ export const nodeColour = (id) => `node-${(id + NODE_COLOURS - 1) % NODE_COLOURS
 
 /** Lists node ids in their colours. Those that are missing from `inSync` are crossed out. */
 export function NodeIds({ ids, inSync = ids }) {
-  const chip = (id) => (inSync.includes(id)
-    ? html`<span class="chip ${nodeColour(id)}">${id}</span>`
-    : html`<s class="chip" title="Not in sync">${id}</s>`);
+  const chip = (id) =>
+    inSync.includes(id)
+      ? html`<span class="chip ${nodeColour(id)}">${id}</span>`
+      : html`<s class="chip" title="Not in sync">${id}</s>`;
   return html`<span class="chips">${ids.length ? ids.map(chip) : UNKNOWN}</span>`;
 }
 
@@ -123,8 +129,10 @@ export function Result({ query: { data, error }, children }) {
 export function Tabs({ base, names, current }) {
   return html`
     <nav class="tabs" aria-label="Sections">
-      ${names.map((name) => html`
-        <a href=${linkTo([...base, name])} aria-current=${name === current && 'page'}>${capitalize(name)}</a>`)}
+      ${names.map(
+        (name) => html`
+        <a href=${linkTo([...base, name])} aria-current=${name === current && 'page'}>${capitalize(name)}</a>`,
+      )}
     </nav>`;
 }
 
@@ -139,11 +147,13 @@ export const matches = (filter = '', ...texts) => texts.some((it) => it.toLowerC
 /** A labelled input. `options` makes it a list of `[value, label]` choices, and `rows` makes it a text area. */
 export function Field({ label, help, options, ...props }) {
   const id = useId();
-  const option = ([value, text]) => html`<option value=${value} defaultSelected=${value === props.defaultValue}>${text}</option>`;
+  const option = ([value, text]) =>
+    html`<option value=${value} defaultSelected=${value === props.defaultValue}>${text}</option>`;
   const control = options
     ? html`<select id=${id} ...${props} defaultValue=${undefined}>${options.map(option)}</select>`
     : html`<${props.rows ? 'textarea' : 'input'} id=${id} autocomplete="off" spellcheck=${false} ...${props} />`;
-  return html`<div class="field"><label for=${id}>${label}</label>${control}${help && html`<small>${help}</small>`}</div>`;
+  return html`
+    <div class="field"><label for=${id}>${label}</label>${control}${help && html`<small>${help}</small>`}</div>`;
 }
 
 export function Checkbox({ label, ...props }) {
@@ -158,11 +168,14 @@ export const withValues = (handler) => (event) => {
 
 /** Parses lines of the form `key=value` into pairs. */
 export function parsePairs(text) {
-  return text.split('\n').filter((line) => line.trim()).map((line) => {
-    const [, key, value] = line.match(/^([^=]+)=(.*)$/s) ?? [];
-    if (!key) throw new Error(`the line "${line}" must have the form key=value`);
-    return [key.trim(), value.trim()];
-  });
+  return text
+    .split('\n')
+    .filter((line) => line.trim())
+    .map((line) => {
+      const [, key, value] = line.match(/^([^=]+)=(.*)$/s) ?? [];
+      if (!key) throw new Error(`the line "${line}" must have the form key=value`);
+      return [key.trim(), value.trim()];
+    });
 }
 
 /** A modal form. It closes when `onSubmit` succeeds, unless that returns false, and shows the error if it fails. */
@@ -174,21 +187,31 @@ export function Dialog({ title, submit, isDangerous, isDisabled, onSubmit, onInp
   }, []);
   const close = () => dialog.current?.close();
   const run = (values) => action.run(async () => (await onSubmit(values)) === false || close());
+  // A key that is held down must not confirm a preview.
+  const onKeyDown = (event) => event.repeat && event.key === 'Enter' && event.preventDefault();
+  // A change that was sent cannot be cancelled, so the dialog stays open until the outcome is known.
+  const onCancel = (event) => action.isBusy && event.preventDefault();
+  const cannotSubmit = useLive().connection === 'lost' || isDisabled || action.isBusy;
   const note = action.error?.code === Code.unavailable && 'The change may have been made. Check before you retry.';
   return html`
-    <dialog ref=${dialog} aria-label=${title} onClose=${onClose}>
-      <form onSubmit=${withValues(run)} onInput=${onInput}>
+    <dialog ref=${dialog} aria-label=${title} onClose=${onClose} onCancel=${onCancel}>
+      <form onSubmit=${withValues(run)} onInput=${onInput} onKeyDown=${onKeyDown}>
         <header>
           <h2>${title}</h2>
-          <button type="button" class="plain" aria-label="Close" onClick=${close}><${Icon} name="close" /></button>
+          <button type="button" class="plain" aria-label="Close" disabled=${action.isBusy} onClick=${close}>
+            <${Icon} name="close" />
+          </button>
         </header>
         ${children}
         <${ErrorNotice} error=${action.error} note=${note} />
-        ${submit && html`
+        ${
+          submit &&
+          html`
           <footer>
-            <button type="button" onClick=${close}>Cancel</button>
-            <button class=${isDangerous ? 'danger' : 'primary'} disabled=${isDisabled || action.isBusy}>${submit}</button>
-          </footer>`}
+            <button type="button" disabled=${action.isBusy} onClick=${close}>Cancel</button>
+            <button class=${isDangerous ? 'danger' : 'primary'} disabled=${cannotSubmit}>${submit}</button>
+          </footer>`
+        }
       </form>
     </dialog>`;
 }

@@ -13,11 +13,21 @@ const ACTIVITY_INTERVAL_MS = 500;
 
 /** The lab's buttons for a node in each state, as `[action, label]`. */
 const LAB_ACTIONS = {
-  running: [['kill', 'Kill'], ['pause', 'Pause'], ['cut', 'Cut off']],
+  running: [
+    ['kill', 'Kill'],
+    ['pause', 'Pause'],
+    ['cut', 'Cut off'],
+  ],
   starting: [['kill', 'Kill']],
   killed: [['restart', 'Restart']],
-  paused: [['resume', 'Resume'], ['kill', 'Kill']],
-  cut_off: [['reconnect', 'Reconnect'], ['kill', 'Kill']],
+  paused: [
+    ['resume', 'Resume'],
+    ['kill', 'Kill'],
+  ],
+  cut_off: [
+    ['reconnect', 'Reconnect'],
+    ['kill', 'Kill'],
+  ],
 };
 
 export function ClusterPage() {
@@ -27,22 +37,32 @@ export function ClusterPage() {
   const activity = useQuery(loadActivity, [], { intervalMs: ACTIVITY_INTERVAL_MS, version: changeCount });
   const faults = new Map(lab?.nodes.filter((it) => it.state !== 'running').map((it) => [it.node_id, it.state]));
   const upCount = nodes.filter((node) => node.state === 'active' && !faults.has(node.nodeId)).length;
-  const badge = ['lost', 'no-quorum'].includes(connection) ? html`<${Badge} tone="bad">Unknown<//>`
+  const badge = ['lost', 'no-quorum'].includes(connection)
+    ? html`<${Badge} tone="bad">Unknown<//>`
     : upCount < nodes.length && !unhealthy.offline && !unhealthy.underReplicated
       ? html`<${Badge} tone="warning">${nodes.length - upCount} down<//>`
       : html`<${HealthBadge} ...${unhealthy} />`;
   const hasController = connection !== 'no-quorum' && controllerId !== undefined && !faults.has(controllerId);
   return html`
-    <${Page} title="Cluster" badge=${badge} subtitle=${status?.clusterId} actions=${lab && labButton('add', 'Add a node')}>
+    <${Page} title="Cluster" badge=${badge} subtitle=${status?.clusterId}
+      actions=${lab && labButton('add', 'Add a node')}>
       <${Stats} items=${[
         ['Nodes up', `${upCount} of ${nodes.length}`, upCount < nodes.length && 'warning'],
         status && ['Active controller', hasController ? `Node ${controllerId}` : 'None', !hasController && 'bad'],
         ['Topics', formatCount([...topics.keys()].filter((name) => !isInternal(name)).length)],
         ['Partitions', formatCount(partitions.length)],
         lab && ['Acknowledged', formatCount(lab.acknowledged)],
-        lab && ['Lost · duplicated', `${formatCount(lab.lost)} · ${formatCount(lab.duplicated)}`, lab.lost ? 'bad' : 'good'],
+        lab && [
+          'Lost · duplicated',
+          `${formatCount(lab.lost)} · ${formatCount(lab.duplicated)}`,
+          lab.lost ? 'bad' : 'good',
+        ],
         lab?.failures > 0 && ['Longest pause', formatDuration(lab.longest_pause_ms)],
-        !lab && ['Under-replicated', formatCount(unhealthy.underReplicated), unhealthy.underReplicated > 0 && 'warning'],
+        !lab && [
+          'Under-replicated',
+          formatCount(unhealthy.underReplicated),
+          unhealthy.underReplicated > 0 && 'warning',
+        ],
         !lab && ['Offline', formatCount(unhealthy.offline), unhealthy.offline > 0 && 'bad'],
       ]} />
       <section aria-label="Cluster map">
@@ -50,10 +70,15 @@ export function ClusterPage() {
         <${ClusterMap} nodes=${nodes} partitions=${partitions} controllerId=${hasController ? controllerId : undefined}
           voters=${status?.quorum?.voters.map((voter) => voter.nodeId)} states=${faults} controls=${lab && labControls} />
       </section>
-      ${status && html`<${TrafficCharts} readUnderReplicated=${() => countUnhealthy(allPartitions(live.topics ?? new Map())).underReplicated} />`}
+      ${status && html`<${TrafficCharts}
+        readUnderReplicated=${() => countUnhealthy(allPartitions(live.topics ?? new Map())).underReplicated} />`}
       <div class="columns">
-        ${status && html`
-          <${Card} title="Failovers"><${Result} query=${activity}>${(it) => html`<${Failovers} ...${it} />`}<//><//>`}
+        ${
+          status &&
+          html`
+          <${Card} title="Failovers"><${Result} query=${activity}>${(it) => html`
+            <${Failovers} ...${it} quorum=${status.quorum} />`}<//><//>`
+        }
         <${Card} title="Recent changes" actions=${html`<a href=${linkTo(['history'])}>All history</a>`}>
           <${Result} query=${activity}>${({ entries }) => html`<${RecentChanges} entries=${entries} />`}<//>
         <//>
@@ -63,18 +88,24 @@ export function ClusterPage() {
 
 function RecentChanges({ entries }) {
   if (!entries.length) return html`<${Empty} title="No changes in the last hour">The metadata has been stable.<//>`;
-  const item = (entry) => html`<li><time>${formatTime(entry.timestampMs)}</time><span>${capitalize(entry.summary)}</span></li>`;
+  const item = (entry) =>
+    html`<li><time>${formatTime(entry.timestampMs)}</time><span>${capitalize(entry.summary)}</span></li>`;
   return html`<ol class="timeline short">${entries.map(item)}</ol>`;
 }
 
 function labButton(action, label, nodeId) {
-  const onClick = () => runLabAction(action, nodeId).catch((error) => error.message).then((it) => toast(capitalize(it)));
+  const onClick = () =>
+    runLabAction(action, nodeId)
+      .catch((error) => error.message)
+      .then((it) => toast(capitalize(it)));
   return html`<button class=${nodeId !== undefined && 'small'} onClick=${onClick}>${label}</button>`;
 }
 
 function labControls({ nodeId }) {
   const node = live.lab.nodes.find((it) => it.node_id === nodeId);
   const drain = node?.state === 'running' ? [node.is_draining ? ['undrain', 'Undrain'] : ['drain', 'Drain']] : [];
-  const buttons = [...LAB_ACTIONS[node?.state] ?? [], ...drain].map(([action, label]) => labButton(action, label, nodeId));
+  const buttons = [...(LAB_ACTIONS[node?.state] ?? []), ...drain].map(([action, label]) =>
+    labButton(action, label, nodeId),
+  );
   return html`<div class="row controls" role="group" aria-label="Faults of node ${nodeId}">${buttons}</div>`;
 }

@@ -7,13 +7,33 @@ import { linkTo, useQuery } from '../lib/hooks.js';
 import { useGroups } from '../lib/queries.js';
 import { Table, numberColumn, textColumn } from '../lib/table.js';
 import {
-  Badge, Card, Dialog, DialogButton, Empty, Field, Filter, Notice, Page, Result, Stats, html, matches, toast,
+  Badge,
+  Card,
+  Dialog,
+  DialogButton,
+  Empty,
+  Field,
+  Filter,
+  Notice,
+  Page,
+  Result,
+  Stats,
+  html,
+  matches,
+  toast,
 } from '../lib/ui.js';
 
 const POLL_INTERVAL_MS = 2_000;
+/** A preview cannot be confirmed for this long, so that a double click does not skip it. */
+const DOUBLE_CLICK_MS = 500;
 
-const TARGETS = [['toEarliest', 'Earliest offset'], ['toLatest', 'Latest offset'], ['toOffset', 'Exact offset'],
-  ['shiftBy', 'Shift by'], ['toTimestampMs', 'Time']];
+const TARGETS = [
+  ['toEarliest', 'Earliest offset'],
+  ['toLatest', 'Latest offset'],
+  ['toOffset', 'Exact offset'],
+  ['shiftBy', 'Shift by'],
+  ['toTimestampMs', 'Time'],
+];
 
 const partitionColumn = {
   ...textColumn('Partition', (it) => `${it.topic}-${it.partition}`, { link: (it) => linkTo(['topics', it.topic]) }),
@@ -33,7 +53,12 @@ function GroupList({ filter }) {
   const query = useGroups();
   const columns = [
     textColumn('Group', (it) => it.group, { link: (it) => linkTo(['groups', it.group]) }),
-    { title: 'State', width: 12, sortBy: (it) => it.state, cell: (it) => html`<${GroupStateBadge} state=${it.state} />` },
+    {
+      title: 'State',
+      width: 12,
+      sortBy: (it) => it.state,
+      cell: (it) => html`<${GroupStateBadge} state=${it.state} />`,
+    },
     textColumn('Topics', (it) => [...it.topicLags.keys()].join(', '), { isMinor: true }),
     textColumn('Protocol', (it) => it.type, { width: 7, isMinor: true }),
     numberColumn('Members', (it) => it.members, formatCount, { isMinor: true }),
@@ -43,36 +68,46 @@ function GroupList({ filter }) {
     ? html`<${Empty} title="No group matches the filter">Try a shorter part of its id.<//>`
     : html`<${Empty} title="No consumer groups yet">A group appears here when a consumer joins it.<//>`;
   const table = (groups) => html`
-    <${Table} label="Groups" columns=${columns} rows=${groups.filter((it) => matches(filter, it.group))} empty=${empty} />`;
+    <${Table} label="Groups" columns=${columns} rows=${groups.filter((it) => matches(filter, it.group))}
+      empty=${empty} />`;
   return html`
     <${Page} title="Consumer groups" subtitle=${query.data && pluralize(query.data.length, 'group')}>
-      <${Card} actions=${html`<${Filter} label="Filter groups" value=${filter} />`}><${Result} query=${query}>${table}<//><//>
+      <${Card} actions=${html`
+        <${Filter} label="Filter groups" value=${filter} />`}><${Result} query=${query}>${table}<//><//>
     <//>`;
 }
 
 function GroupPage({ group }) {
-  const useMethod = (name) => useQuery((signal) => call(name, { group }, { signal }), [group], { intervalMs: POLL_INTERVAL_MS });
+  const useMethod = (name) =>
+    useQuery((signal) => call(name, { group }, { signal }), [group], { intervalMs: POLL_INTERVAL_MS });
   const [details, explanation] = [useMethod('Groups/Describe'), useMethod('Explain/Group')];
   const summary = details.data?.summary;
-  const actions = summary && html`
+  const actions =
+    summary &&
+    html`
     <${DialogButton} label="Delete" dialog=${DeleteGroup} group=${group} />
     <${DialogButton} label="Reset offsets" kind="primary" dialog=${ResetOffsets} group=${group}
       partitions=${details.data.partitions} onChanged=${details.reload} />`;
   return html`
-    <${Page} title=${group} parent="groups" actions=${actions} badge=${summary && html`<${GroupStateBadge} state=${summary.state} />`}>
+    <${Page} title=${group} parent="groups" actions=${actions} badge=${summary && html`
+      <${GroupStateBadge} state=${summary.state} />`}>
       ${explanation.data && html`<${Rebalance} ...${explanation.data} />`}
       <${Result} query=${details}>${(data) => html`<${GroupDetails} ...${data} />`}<//>
-      ${summary && html`
+      ${
+        summary &&
+        html`
         <${Card} title="Recent events" note="The coordinator keeps these in memory.">
           <${Result} query=${explanation}>${(data) => html`<${GroupEvents} events=${data.events} />`}<//>
-        <//>`}
+        <//>`
+      }
     <//>`;
 }
 
 function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers }) {
   const lagMs = (it) => (it.lagSeconds === undefined ? undefined : Number(it.lagSeconds) * 1_000);
   const formatAge = (ms) => (ms === 0 ? '0 s' : formatDuration(ms));
-  const oldest = partitions.map(lagMs).reduce((a, b) => (a === undefined || b > a ? b : a), undefined);
+  const ages = partitions.filter((it) => it.committed !== undefined).map(lagMs);
+  const oldest = ages.length && !ages.includes(undefined) ? ages.reduce((a, b) => Math.max(a, b)) : undefined;
   const members = new Map(idleMembers.map((member) => [member.memberId, { ...member, assigned: [] }]));
   for (const { member, topic, partition } of partitions.filter((it) => it.member)) {
     if (!members.has(member.memberId)) members.set(member.memberId, { ...member, assigned: [] });
@@ -113,7 +148,11 @@ function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers 
 const describeMember = ({ clientId, instanceId, host }) => `${instanceId ?? clientId} (${host.replace(/^\//, '')})`;
 
 function describeCause({ member, reasonText, clientReason }) {
-  const text = [member && `member ${describeMember(member)}`, reasonText, clientReason && `(client's reason: "${clientReason}")`];
+  const text = [
+    member && `member ${describeMember(member)}`,
+    reasonText,
+    clientReason && `(client's reason: "${clientReason}")`,
+  ];
   return text.filter(Boolean).join(' ');
 }
 
@@ -121,10 +160,13 @@ function describeWait({ member, actionText, silentMs, sessionExpiresInMs, action
   return [
     `It is waiting for ${describeMember(member)} to ${actionText}.`,
     silentMs !== undefined && `That member was last heard from ${formatDuration(silentMs)} ago.`,
-    sessionExpiresInMs !== undefined && !(sessionExpiresInMs >= actionDueInMs)
-      && `It will be removed in ${formatDuration(sessionExpiresInMs)} if it stays silent.`,
+    sessionExpiresInMs !== undefined &&
+      !(sessionExpiresInMs >= actionDueInMs) &&
+      `It will be removed in ${formatDuration(sessionExpiresInMs)} if it stays silent.`,
     actionDueInMs !== undefined && `It must comply within ${formatDuration(actionDueInMs)}.`,
-  ].filter(Boolean).join(' ');
+  ]
+    .filter(Boolean)
+    .join(' ');
 }
 
 /** Explains what a rebalancing group is waiting for. Every sentence restates a field that the coordinator reported. */
@@ -133,13 +175,16 @@ function Rebalance({ rebalancingMs, rebalanceCause, initialDelayEndsInMs, awaite
   const isResumed = rebalanceCause?.reason === 'resumed';
   const lines = [
     rebalanceCause && !isResumed && `The rebalance started because ${describeCause(rebalanceCause)}.`,
-    initialDelayEndsInMs !== undefined && `It waits at least ${formatDuration(initialDelayEndsInMs)} longer for more members.`,
+    initialDelayEndsInMs !== undefined &&
+      `It waits at least ${formatDuration(initialDelayEndsInMs)} longer for more members.`,
     ...awaited.map(describeWait),
-    awaitedCount > awaited.length && `It is also waiting for ${pluralize(awaitedCount - awaited.length, 'other member')}.`,
+    awaitedCount > awaited.length &&
+      `It is also waiting for ${pluralize(awaitedCount - awaited.length, 'other member')}.`,
     !isCommitted && 'Its latest change is not committed to __consumer_offsets yet.',
   ];
   return html`
-    <${Notice} tone="warning" title="The group has been rebalancing for ${isResumed ? 'at least ' : ''}${formatDuration(rebalancingMs)}">
+    <${Notice} tone="warning"
+      title="The group has been rebalancing for ${isResumed ? 'at least ' : ''}${formatDuration(rebalancingMs)}">
       ${lines.filter(Boolean).map((line) => html`<p>${line}</p>`)}
     <//>`;
 }
@@ -150,27 +195,32 @@ function GroupEvents({ events }) {
     <li>
       <time>${formatTime(timestampMs)}</time>
       <span>
-        <b>${capitalize(event.replace('_', ' '))}${durationMs !== undefined && ` after ${formatDuration(durationMs)}`}</b>
+        <b>${capitalize(event.replace('_', ' '))}${durationMs !== undefined && ` after ${formatDuration(durationMs)}`}
+          </b>
         ${cause && ` · ${describeCause(cause)}`}
       </span>
     </li>`;
   return html`<ol class="timeline">${events.toReversed().map(item)}</ol>`;
 }
 
-/** Offsets change only after a preview of exactly the same selection. */
+/** Commits exactly the offsets that the preview shows. */
 function ResetOffsets({ group, partitions, onChanged, onClose }) {
   const [[target, setTarget], [preview, setPreview]] = [useState('toEarliest'), useState()];
+  const [isArmed, setArmed] = useState(true);
   const submit = async (values) => {
     const { topic, partition, number, time } = values;
     if (partition && !topic) throw new Error('choose a topic to reset a single partition');
     const selection = topic ? { topics: [{ topic, partitions: partition ? [partition] : [] }] } : { allTopics: true };
-    const request = { group, ...selection, [target]: time ? new Date(time).getTime() : number ?? true };
+    const request = { group, ...selection, [target]: time ? new Date(time).getTime() : (number ?? true) };
     const key = JSON.stringify(values);
-    const reply = await call('Groups/Reset', { ...request, validateOnly: preview?.key !== key });
-    if (!reply.executed) {
-      setPreview({ ...reply, key });
+    if (preview?.key !== key) {
+      setPreview({ ...(await call('Groups/Reset', { ...request, validateOnly: true })), key });
+      setArmed(false);
+      setTimeout(() => setArmed(true), DOUBLE_CLICK_MS);
       return false;
     }
+    const offsets = preview.partitions.map(({ topic, partition, after }) => ({ topic, partition, offset: after }));
+    const reply = await call('Groups/Reset', { group, offsets });
     toast(`Reset ${pluralize(reply.partitions.length, 'offset')} of ${group}`);
     onChanged();
   };
@@ -183,30 +233,40 @@ function ResetOffsets({ group, partitions, onChanged, onClose }) {
   ];
   return html`
     <${Dialog} title="Reset the offsets of ${group}" submit=${preview ? 'Reset' : 'Preview'} isDangerous=${preview}
-      onSubmit=${submit} onInput=${() => setPreview()} onClose=${onClose}>
+      isDisabled=${!isArmed} onSubmit=${submit} onInput=${() => setPreview()} onClose=${onClose}>
       <div class="fields">
         <${Field} label="Topic" name="topic" options=${topics} />
         <${Field} label="Partition" name="partition" type="number" min="0" placeholder="All" />
-        <${Field} label="Reset to" name="target" options=${TARGETS} onInput=${(event) => setTarget(event.target.value)} />
-        ${target === 'toTimestampMs' && html`<${Field} label="Time" name="time" type="datetime-local" step="1" required />`}
-        ${['toOffset', 'shiftBy'].includes(target) && html`
-          <${Field} label=${target === 'shiftBy' ? 'Records' : 'Offset'} name="number" pattern="-?[0-9]+" required />`}
+        <${Field} label="Reset to" name="target" options=${TARGETS}
+          onInput=${(event) => setTarget(event.target.value)} />
+        ${target === 'toTimestampMs' && html`
+          <${Field} label="Time" name="time" type="datetime-local" step="1" required />`}
+        ${
+          ['toOffset', 'shiftBy'].includes(target) &&
+          html`
+          <${Field} label=${target === 'shiftBy' ? 'Records' : 'Offset'} name="number" pattern="-?[0-9]+" required />`
+        }
       </div>
       ${preview && html`<${Table} label="New offsets" columns=${columns} rows=${preview.partitions} />`}
     <//>`;
 }
 
 function DeleteGroup({ group, onClose }) {
-  const preview = useQuery((signal) => list('Groups/Delete', { groups: [group], validateOnly: true }, { signal }), [group]);
+  const preview = useQuery(
+    (signal) => list('Groups/Delete', { groups: [group], validateOnly: true }, { signal }),
+    [group],
+  );
   const remove = async () => {
     await list('Groups/Delete', { groups: [group] });
     toast(`Deleted group ${group}`);
     location.hash = linkTo(['groups']);
   };
   const consequence = ([{ offsets }]) => html`
-    <${Notice} tone="warning" title="This deletes ${pluralize(offsets.length, 'committed offset')}">It cannot be undone.<//>`;
+    <${Notice} tone="warning"
+      title="This deletes ${pluralize(offsets.length, 'committed offset')}">It cannot be undone.<//>`;
   return html`
-    <${Dialog} title="Delete ${group}" submit="Delete" isDangerous isDisabled=${!preview.data} onSubmit=${remove} onClose=${onClose}>
+    <${Dialog} title="Delete ${group}" submit="Delete" isDangerous isDisabled=${!preview.data} onSubmit=${remove}
+      onClose=${onClose}>
       <${Result} query=${preview}>${consequence}<//>
     <//>`;
 }

@@ -14,22 +14,30 @@ const RELOAD_INTERVAL_MS = 2_000;
 /** The slider must rest for this long before a past state is loaded, because each one is a replay on the node. */
 const SLIDER_DELAY_MS = 120;
 
-const PERIODS = [['1', 'Last hour'], ['24', 'Last 24 hours'], ['all', 'Everything']];
+const PERIODS = [
+  ['1', 'Last hour'],
+  ['24', 'Last 24 hours'],
+  ['all', 'Everything'],
+];
 
 /** Loads the newest entries that match, newest first, and reloads them when the metadata changes. */
 export function useHistory({ topic, node, since = 'all' }) {
-  return useQuery(async (signal) => {
-    const sinceMs = Number(since) ? Math.round(Date.now() - since * 3_600_000) : undefined;
-    const request = { topic, nodeId: node, sinceMs, mergeIsrExpansions: true };
-    const history = { entries: [], gaps: [], count: 0 };
-    for await (const { range, gap, entry } of await open('Metadata/Log', request, { signal })) {
-      history.range ??= range;
-      if (gap) history.gaps.push(gap);
-      if (entry) history.entries.unshift({ ...entry, key: history.count++ });
-      history.entries.splice(MAX_ENTRIES);
-    }
-    return history;
-  }, [topic, node, since], { intervalMs: RELOAD_INTERVAL_MS, version: useLive().changeCount });
+  return useQuery(
+    async (signal) => {
+      const sinceMs = Number(since) ? Math.round(Date.now() - since * 3_600_000) : undefined;
+      const request = { topic, nodeId: node, sinceMs, mergeIsrExpansions: true };
+      const history = { entries: [], gaps: [], count: 0 };
+      for await (const { range, gap, entry } of await open('Metadata/Log', request, { signal })) {
+        history.range ??= range;
+        if (gap) history.gaps.push(gap);
+        if (entry) history.entries.unshift({ ...entry, key: history.count++ });
+        history.entries.splice(MAX_ENTRIES);
+      }
+      return history;
+    },
+    [topic, node, since],
+    { intervalMs: RELOAD_INTERVAL_MS, version: useLive().changeCount },
+  );
 }
 
 export function HistoryPage({ params: { topic, node, since = '24', at } }) {
@@ -53,24 +61,37 @@ export function HistoryPage({ params: { topic, node, since = '24', at } }) {
 function TimeTravel({ at, entries }) {
   const { nodes, controllerId, topics, changeCount } = useLive();
   const partitions = useMemo(() => allPartitions(topics), [topics, changeCount]);
-  const past = useQuery(async (signal) => {
-    if (at === undefined) return undefined;
-    await sleep(SLIDER_DELAY_MS, signal);
-    const parts = await list('Metadata/At', { timestampMs: at, includePartitions: true }, { signal });
-    return { nodes: parts[0].nodes, controllerId: parts[0].controller?.nodeId, partitions: parts.flatMap((it) => it.partitions) };
-  }, [at], { keepsData: true });
+  const past = useQuery(
+    async (signal) => {
+      if (at === undefined) return undefined;
+      await sleep(SLIDER_DELAY_MS, signal);
+      const parts = await list('Metadata/At', { timestampMs: at, includePartitions: true }, { signal });
+      return {
+        nodes: parts[0].nodes,
+        controllerId: parts[0].controller?.nodeId,
+        partitions: parts.flatMap((it) => it.partitions),
+      };
+    },
+    [at],
+    { keepsData: true },
+  );
   const times = [...new Set(entries.map((entry) => Number(entry.timestampMs)))].sort((a, b) => a - b);
   const position = at === undefined ? times.length : times.findLastIndex((time) => time <= at);
   const label = at === undefined ? 'Now' : formatDateTime(at);
   const summary = entries.find((entry) => Number(entry.timestampMs) === at)?.summary;
-  const note = summary ? `After: ${summary}` : 'Move the slider to see the cluster after each change in the list below.';
+  const note = summary
+    ? `After: ${summary}`
+    : 'Move the slider to see the cluster after each change in the list below.';
   const onInput = (event) => setParams({ at: times[event.target.value] });
   return html`
     <${Card} title=${at === undefined ? 'The cluster now' : `The cluster at ${label}`} note=${note}
-      actions=${html`<button class="small" disabled=${at === undefined} onClick=${() => setParams({ at: '' })}>Back to now</button>`}>
+      actions=${html`<button class="small" disabled=${at === undefined}
+        onClick=${() => setParams({ at: '' })}>Back to now</button>`}>
       <div class="time-travel" aria-busy=${past.isLoading}>
-        <input type="range" aria-label="Time" aria-valuetext=${label} min="0" max=${times.length} value=${position} onInput=${onInput} />
-        <div class="row spread muted axis"><span>${times.length > 0 && formatTime(times[0])}</span><span>Now</span></div>
+        <input type="range" aria-label="Time" aria-valuetext=${label} min="0" max=${times.length} value=${position}
+          onInput=${onInput} />
+        <div class="row spread muted axis"><span>${times.length > 0 && formatTime(times[0])}</span>
+          <span>Now</span></div>
         <${Result} query=${at === undefined ? { data: { nodes, controllerId, partitions } } : past}>
           ${(state) => html`<${ClusterMap} ...${state} />`}
         <//>
@@ -81,12 +102,19 @@ function TimeTravel({ at, entries }) {
 export function HistoryLog({ query, ...filters }) {
   const content = ({ entries, gaps, count, range }) => html`
     ${range?.isComplete === false && html`<${Notice} tone="warning" title="The latest changes may be missing" />`}
-    ${gaps.map((gap) => html`
-      <${Notice} tone="warning" title="The history has a gap from ${formatTime(gap.fromMs)} to ${formatTime(gap.toMs)}" />`)}
+    ${gaps.map(
+      (gap) => html`
+      <${Notice} tone="warning"
+        title="The history has a gap from ${formatTime(gap.fromMs)} to ${formatTime(gap.toMs)}" />`,
+    )}
     ${!count && html`<${Empty} title="No changes found">Nothing in the history matches these filters.<//>`}
-    <div class="entries">${entries.map((entry) => html`<${Entry} key=${entry.key} entry=${entry} ...${filters} />`)}</div>
-    ${count > entries.length && html`
-      <p class="summary muted">These are the newest ${entries.length} of ${formatCount(count)} entries. Use a filter to see others.</p>`}`;
+    <div class="entries">${entries.map((entry) => html`
+      <${Entry} key=${entry.key} entry=${entry} ...${filters} />`)}</div>
+    ${
+      count > entries.length &&
+      html`
+      <p class="summary muted">These are the newest ${entries.length} of ${formatCount(count)} entries. Use a filter to see others.</p>`
+    }`;
   return html`<${Result} query=${query}>${content}<//>`;
 }
 
@@ -94,34 +122,47 @@ function Entry({ entry, at, ...filters }) {
   const [isOpen, setOpen] = useState(false);
   const { timestampMs, summary, origin } = entry;
   const sender = origin?.isHidden ? 'Another user' : origin?.principal || 'Controller';
-  const source = [origin?.api, origin?.clientId && `client ${origin.clientId}`, origin?.address && `from ${origin.address}`];
+  const source = [
+    origin?.api,
+    origin?.clientId && `client ${origin.clientId}`,
+    origin?.address && `from ${origin.address}`,
+  ];
   return html`
     <details class=${String(timestampMs) === at && 'selected'} onToggle=${(event) => setOpen(event.target.open)}>
-      <summary><time>${formatTime(timestampMs)}</time><span>${capitalize(summary)}</span><span class="muted">${sender}</span></summary>
-      ${isOpen && html`
+      <summary><time>${formatTime(timestampMs)}</time><span>${capitalize(summary)}</span><span class="muted">${sender}
+        </span></summary>
+      ${
+        isOpen &&
+        html`
         <div class="content">
           <div class="row spread">
             <span class="muted">${[formatDateTime(timestampMs), ...source].filter(Boolean).join(' · ')}</span>
-            <a href=${linkTo(['history'], { since: 'all', ...filters, at: timestampMs })} onClick=${() => scrollTo(0, 0)}>Show on the map</a>
+            <a href=${linkTo(['history'], { since: 'all', ...filters, at: timestampMs })}
+              onClick=${() => scrollTo(0, 0)}>Show on the map</a>
           </div>
           <${Changes} entry=${entry} ...${filters} />
-        </div>`}
+        </div>`
+      }
     </details>`;
 }
 
 function Changes({ entry: { index, lastIndex }, topic, node }) {
-  const query = useQuery(async (signal) => {
-    const request = { topic, nodeId: node, firstIndex: index, lastIndex, expand: true };
-    const result = { lines: [], omitted: 0 };
-    for await (const { entry } of await open('Metadata/Log', request, { signal })) {
-      result.lines.push(...entry?.changes.map(describeChange) ?? []);
-      result.omitted += result.lines.splice(MAX_CHANGES).length;
-    }
-    return result;
-  }, [String(index), String(lastIndex)]);
+  const query = useQuery(
+    async (signal) => {
+      const request = { topic, nodeId: node, firstIndex: index, lastIndex, expand: true };
+      const result = { lines: [], omitted: 0 };
+      for await (const { entry } of await open('Metadata/Log', request, { signal })) {
+        result.lines.push(...(entry?.changes.map(describeChange) ?? []));
+        result.omitted += result.lines.splice(MAX_CHANGES).length;
+      }
+      return result;
+    },
+    [String(index), String(lastIndex)],
+  );
   return html`
     <${Result} query=${query}>
-      ${({ lines, omitted }) => html`<pre tabindex="0">${lines.join('\n')}${omitted > 0 && `\n… and ${pluralize(omitted, 'other change')}`}</pre>`}
+      ${({ lines, omitted }) => html`
+        <pre tabindex="0">${lines.join('\n')}${omitted > 0 && `\n… and ${pluralize(omitted, 'other change')}`}</pre>`}
     <//>`;
 }
 
@@ -132,8 +173,16 @@ function describeChange(event) {
   const toWords = (name) => name.replace(/[A-Z]/g, ' $&').toLowerCase();
   const format = (value) => (Array.isArray(value) ? `[${value}]` : String(value ?? 'none'));
   const node = nodeId !== undefined && (kind === 'nodeChanged' ? String(nodeId) : `node ${nodeId}`);
-  const subject = [toWords(kind.replace('Changed', '')), [topic, partition].filter((it) => it !== undefined).join('-'), node, group, key, name];
-  const details = Object.entries({ ...acl, ...rest }).filter(([, value]) => value !== false && String(value) !== '')
+  const subject = [
+    toWords(kind.replace('Changed', '')),
+    [topic, partition].filter((it) => it !== undefined).join('-'),
+    node,
+    group,
+    key,
+    name,
+  ];
+  const details = Object.entries({ ...acl, ...rest })
+    .filter(([, value]) => value !== false && String(value) !== '')
     .map(([name, value]) => (value === true ? toWords(name) : `${toWords(name)} ${format(value)}`));
   const transition = (before ?? after) !== undefined ? [`${format(before)} → ${format(after)}`] : [];
   return `${subject.filter(Boolean).join(' ')}: ${[...transition, ...details].join(', ')}`;

@@ -10,13 +10,16 @@ import { ErrorNotice, Field, Notice, html, withValues } from '../lib/ui.js';
 export function LoginPage() {
   const [usesToken, setUsesToken] = useState(false);
   const action = useAction();
-  const logIn = ({ user, password, token }) => action.run(async () => {
-    const authorization = token ? `Bearer ${token.trim()}` : `Basic ${toBase64(new TextEncoder().encode(`${user}:${password}`))}`;
-    await call('Cluster/DescribeCapabilities', {}, { authorization });
-    credentials.set(authorization);
-    live.connection = 'connecting';
-    connect();
-  });
+  const logIn = ({ user, password, token }) =>
+    action.run(async () => {
+      const authorization = token
+        ? `Bearer ${token.trim()}`
+        : `Basic ${toBase64(new TextEncoder().encode(`${user}:${password}`))}`;
+      await call('Cluster/DescribeCapabilities', {}, { authorization });
+      credentials.set(authorization);
+      live.connection = 'connecting';
+      connect();
+    });
   const fields = usesToken
     ? html`<${Field} key="token" label="Token" name="token" type="password" required
         help="An OAuth token, or the contents of this node's admin.token file." />`
@@ -29,10 +32,12 @@ export function LoginPage() {
       ${fields}
       <${ErrorNotice} error=${action.error ?? live.error} />
       <button class="primary" disabled=${action.isBusy}>Log in</button>
-      <button type="button" class="plain" onClick=${() => setUsesToken(!usesToken)}>Use a ${usesToken ? 'password' : 'token'} instead</button>`
+      <button type="button" class="plain"
+        onClick=${() => setUsesToken(!usesToken)}>Use a ${usesToken ? 'password' : 'token'} instead</button>`
     : html`
       <${Notice} tone="warning" title="Logging in needs an encrypted connection">
-        Open <a href="https://${location.host}${location.pathname}${location.hash}">https://${location.host}</a> instead.
+        Open <a href="https://${location.host}${location.pathname}${location.hash}">https://${location.host}
+          </a> instead.
       <//>`;
   return html`
     <main class="login">

@@ -3,10 +3,31 @@
 import { useEffect, useMemo, useState } from 'preact/hooks';
 import { call, open } from '../lib/api.js';
 import {
-  decodeUtf8, formatBytes, formatCount, formatDateTime, fromHex, hexDump, pluralize, toBase64, toHex, tokenizeJson,
+  decodeUtf8,
+  formatBytes,
+  formatCount,
+  formatDateTime,
+  fromHex,
+  hexDump,
+  pluralize,
+  toBase64,
+  toHex,
+  tokenizeJson,
 } from '../lib/format.js';
 import { setParams, useRedraw } from '../lib/hooks.js';
-import { Badge, Card, Dialog, Empty, ErrorNotice, Field, Loading, html, parsePairs, toast, withValues } from '../lib/ui.js';
+import {
+  Badge,
+  Card,
+  Dialog,
+  Empty,
+  ErrorNotice,
+  Field,
+  Loading,
+  html,
+  parsePairs,
+  toast,
+  withValues,
+} from '../lib/ui.js';
 
 /** The most records and bytes that the page keeps. */
 const MAX_RECORDS = 500;
@@ -15,17 +36,38 @@ const MAX_BYTES = 32 << 20;
 const NEWEST_RECORDS = 1_200;
 const MAX_PREVIEW_BYTES = 300;
 const MAX_DISPLAYED_BYTES = 100_000;
+const MAX_DISPLAYED_HEADERS = 50;
+const MAX_HEADER_BYTES = 2_000;
 const REDRAW_INTERVAL_MS = 200;
 
-const STARTS = [['newest', 'Newest'], ['oldest', 'Oldest'], ['offset', 'Offset'], ['time', 'Time'], ['tail', 'Live tail']];
-const SCOPES = [['', 'Everywhere'], ['inKeys', 'Keys'], ['inValues', 'Values'], ['inHeaders', 'Headers']];
-const DECODERS = [['', 'Automatic'], ['text', 'Text'], ['hex', 'Hex'], ['int64', '64-bit integer']];
+const STARTS = [
+  ['newest', 'Newest'],
+  ['oldest', 'Oldest'],
+  ['offset', 'Offset'],
+  ['time', 'Time'],
+  ['tail', 'Live tail'],
+];
+const SCOPES = [
+  ['', 'Everywhere'],
+  ['inKeys', 'Keys'],
+  ['inValues', 'Values'],
+  ['inHeaders', 'Headers'],
+];
+const DECODERS = [
+  ['', 'Automatic'],
+  ['text', 'Text'],
+  ['hex', 'Hex'],
+  ['int64', '64-bit integer'],
+];
 
 const encodeText = (text) => new TextEncoder().encode(text);
 
 /** Estimates the bytes that a record occupies. */
-const sizeOf = (record) => [record.key, record.value, ...record.headers.flatMap(({ key, value }) => [key, value])]
-  .reduce((total, part) => total + 8 + (part?.length ?? 0), 0);
+const sizeOf = (record) =>
+  [record.key, record.value, ...record.headers.flatMap(({ key, value }) => [key, value])].reduce(
+    (total, part) => total + 100 + (part?.length ?? 0),
+    0,
+  );
 
 /** Notifies the open list that a record was produced. */
 const produced = new EventTarget();
@@ -51,13 +93,13 @@ function buildRequest(topic, partitionCount, { from, at, partition, search, scop
 /** Reads records until the stream ends or the page is full. A list of the newest records drops its oldest instead. */
 async function read(result, request, signal) {
   const keepsNewest = request.beforeEnd !== undefined;
-  const direction = keepsNewest ? -1 : 1;
-  const byTime = (a, b) => direction * Number((a.timestampMs ?? 0n) - (b.timestampMs ?? 0n) || a.offset - b.offset);
+  const newestFirst = (a, b) => Number((b.timestampMs ?? 0n) - (a.timestampMs ?? 0n) || b.offset - a.offset);
   let bytes = 0;
   for await (const { records, progress } of await open('Records/Consume', request, { signal })) {
-    const kept = result.records.concat(records);
+    // A tail is ordered by arrival, because producers choose the timestamps.
+    const kept = request.follow ? records.toReversed().concat(result.records) : result.records.concat(records);
     records.forEach((record) => (bytes += sizeOf(record)));
-    if (keepsNewest) kept.sort(byTime);
+    if (keepsNewest && !request.follow) kept.sort(newestFirst);
     while (kept.length > MAX_RECORDS || (bytes > MAX_BYTES && kept.length > 1)) {
       bytes -= sizeOf(kept.pop());
       result.isFull = true;
@@ -83,6 +125,9 @@ function useRecords(topic, partitionCount, selection) {
         redraw();
       });
     if (selection.from === 'newest') produced.addEventListener('record', restart);
+    // A tail never ends by itself, and would keep one of the browser's few connections.
+    const stopIfHidden = () => document.hidden && selection.from === 'tail' && controller.abort();
+    document.addEventListener('visibilitychange', stopIfHidden, { signal: controller.signal });
     return () => {
       controller.abort();
       produced.removeEventListener('record', restart);
@@ -97,17 +142,26 @@ export function Records({ name, partitions, params }) {
   const result = useRecords(name, partitions.length, selection);
   const { records, error, isRunning, controller, restart } = result;
   const decoder = (label, name) => html`
-    <${Field} label=${label} options=${DECODERS} value=${params[name] ?? ''} onChange=${(it) => setParams({ [name]: it.target.value })} />`;
-  const rows = useMemo(() => records.map((record) => html`
-    <${RecordRow} key=${`${record.partition}/${record.offset}`} record=${record} keys=${keys} values=${values} />`),
-  [records, keys, values]);
-  const empty = from === 'tail' && isRunning
-    ? html`<${Empty} title="Waiting for records">New records appear here as they are produced.<//>`
-    : isRunning ? html`<${Loading} />`
-      : !error && html`<${Empty} title="No records found">Change the selection, or produce a record.<//>`;
+    <${Field} label=${label} options=${DECODERS} value=${params[name] ?? ''}
+      onChange=${(it) => setParams({ [name]: it.target.value })} />`;
+  const rows = useMemo(
+    () =>
+      records.map(
+        (record) => html`
+    <${RecordRow} key=${`${record.partition}/${record.offset}`} record=${record} keys=${keys} values=${values} />`,
+      ),
+    [records, keys, values],
+  );
+  const empty =
+    from === 'tail' && isRunning
+      ? html`<${Empty} title="Waiting for records">New records appear here as they are produced.<//>`
+      : isRunning
+        ? html`<${Loading} />`
+        : !error && html`<${Empty} title="No records found">Change the selection, or produce a record.<//>`;
   return html`
     <${Card}>
-      <${Selection} key=${JSON.stringify(selection)} ...${selection} partitionCount=${partitions.length} onSame=${restart} />
+      <${Selection} key=${JSON.stringify(selection)} ...${selection} partitionCount=${partitions.length}
+        onSame=${restart} />
       <div class="summary">
         <p class="muted">${describeResult(result, from)}</p>
         ${decoder('Keys as', 'keys')}${decoder('Values as', 'values')}
@@ -115,22 +169,33 @@ export function Records({ name, partitions, params }) {
         <button class="small" disabled=${!records.length} onClick=${() => download(name, records)}>Export</button>
       </div>
       <${ErrorNotice} error=${error} />
-      ${records.length ? html`
+      ${
+        records.length
+          ? html`
         <div class="records">
-          <div class="heading" aria-hidden="true"><span>Time</span><span>Partition</span><span>Offset</span><span>Key</span><span>Value</span></div>
+          <div class="heading" aria-hidden="true"><span>Time</span><span>Partition</span><span>Offset</span>
+            <span>Key</span><span>Value</span></div>
           ${rows}
-        </div>` : empty}
+        </div>`
+          : empty
+      }
     <//>`;
 }
 
 function describeResult({ records, progress, isRunning, isStopped, isFull }, from) {
+  const keepsNewest = ['newest', 'tail'].includes(from);
   return [
-    `${isFull ? (['newest', 'tail'].includes(from) ? 'The newest ' : 'The first ') : ''}${pluralize(records.length, 'record')}`,
+    `${isFull && keepsNewest ? 'The newest ' : ''}${pluralize(records.length, 'record')}`,
+    isFull && !keepsNewest && 'there are more; choose a partition or a later start',
     progress && `searched ${formatCount(progress.scannedRecords)} (${formatBytes(progress.scannedBytes)})`,
-    progress?.isLimitReached && html`<b class="warning">the search reached its limit; start later or choose a partition</b>`,
+    progress?.isLimitReached &&
+      html`<b class="warning">the search reached its limit; start later or choose a partition</b>`,
     isRunning && (from === 'tail' ? 'following' : 'reading'),
-    isStopped && 'stopped',
-  ].filter(Boolean).flatMap((part) => [' · ', part]).slice(1);
+    isStopped && 'stopped; press Show to start again',
+  ]
+    .filter(Boolean)
+    .flatMap((part) => [' · ', part])
+    .slice(1);
 }
 
 function Selection({ partitionCount, onSame, ...initial }) {
@@ -146,14 +211,21 @@ function Selection({ partitionCount, onSame, ...initial }) {
   const time = formatDateTime(start ?? Date.now() - 600_000).slice(0, 19);
   return html`
     <form class="toolbar" onSubmit=${withValues(apply)}>
-      <${Field} label="Start at" name="from" options=${STARTS} value=${from} onChange=${(event) => setFrom(event.target.value)} />
-      ${from === 'offset' && html`<${Field} label="Offset" name="offset" inputmode="numeric" pattern="[0-9]+" required defaultValue=${start} />`}
-      ${from === 'time' && html`<${Field} label="Time" name="time" type="datetime-local" step="1" required defaultValue=${time} />`}
+      <${Field} label="Start at" name="from" options=${STARTS} value=${from}
+        onChange=${(event) => setFrom(event.target.value)} />
+      ${from === 'offset' && html`
+        <${Field} label="Offset" name="offset" inputmode="numeric" pattern="[0-9]+" required defaultValue=${start} />`}
+      ${from === 'time' && html`
+        <${Field} label="Time" name="time" type="datetime-local" step="1" required defaultValue=${time} />`}
       <${Field} label="Partition" name="partition" type="number" min="0" max=${partitionCount - 1} placeholder="All"
         defaultValue=${initial.partition} />
-      <${Field} label="Transactions" name="isolation" options=${[['', 'All records'], ['committed', 'Committed only']]}
+      <${Field} label="Transactions" name="isolation" options=${[
+        ['', 'All records'],
+        ['committed', 'Committed only'],
+      ]}
         defaultValue=${initial.isolation} />
-      <${Field} label="Search for" name="search" type="search" placeholder="Exact text" defaultValue=${initial.search} />
+      <${Field} label="Search for" name="search" type="search" placeholder="Exact text"
+        defaultValue=${initial.search} />
       <${Field} label="Search in" name="scope" options=${SCOPES} defaultValue=${initial.scope} />
       <button class="primary">Show</button>
     </form>`;
@@ -162,10 +234,13 @@ function Selection({ partitionCount, onSame, ...initial }) {
 /** Returns `{kind, text}`, where the kind is "null", "text" or "hex". */
 function interpret(bytes, decoder, maxBytes) {
   if (!bytes) return { kind: 'null', text: 'null' };
-  if (decoder === 'int64' && bytes.length === 8) return { kind: 'text', text: String(new DataView(bytes.buffer).getBigInt64(0)) };
+  if (decoder === 'int64' && bytes.length === 8)
+    return { kind: 'text', text: String(new DataView(bytes.buffer).getBigInt64(0)) };
   const text = decoder === 'text' ? new TextDecoder().decode(bytes) : !decoder ? decodeUtf8(bytes) : undefined;
   const isBinary = text === undefined || (!decoder && /[\0-\b\x0e-\x1f]/.test(text));
-  return isBinary ? { kind: 'hex', text: toHex(bytes.subarray(0, maxBytes)) } : { kind: 'text', text: text.slice(0, maxBytes) };
+  return isBinary
+    ? { kind: 'hex', text: toHex(bytes.subarray(0, maxBytes)) }
+    : { kind: 'text', text: text.slice(0, maxBytes) };
 }
 
 function RecordRow({ record, keys, values }) {
@@ -174,31 +249,49 @@ function RecordRow({ record, keys, values }) {
     const { kind, text } = interpret(bytes, decoder, MAX_PREVIEW_BYTES);
     return html`<code class=${kind}>${text}</code>`;
   };
-  const summary = useMemo(() => html`
+  const summary = useMemo(
+    () => html`
     <summary>
-      <time>${formatDateTime(record.timestampMs)}</time><span>${record.partition}</span><span>${String(record.offset)}</span>
+      <time>${formatDateTime(record.timestampMs)}</time><span>${record.partition}</span><span>${String(record.offset)}
+        </span>
       ${preview(record.key, keys)}${preview(record.value, values)}
-    </summary>`, [record, keys, values]);
-  const content = useMemo(() => isOpen && html`
+    </summary>`,
+    [record, keys, values],
+  );
+  const content = useMemo(
+    () =>
+      isOpen &&
+      html`
     <div class="content">
       <${Payload} title="Key" bytes=${record.key} decoder=${keys} />
       <${Payload} title="Value" bytes=${record.value} decoder=${values} />
-      ${record.headers.map(({ key, value }) => html`<${Payload} title="Header ${key}" bytes=${value} />`)}
-    </div>`, [summary, isOpen]);
+      ${record.headers.slice(0, MAX_DISPLAYED_HEADERS).map(
+        ({ key, value }) => html`
+        <${Payload} title="Header ${key.slice(0, MAX_PREVIEW_BYTES)}" bytes=${value} maxBytes=${MAX_HEADER_BYTES} />`,
+      )}
+      ${record.headers.length > MAX_DISPLAYED_HEADERS && html`
+        <p>Export to see all ${formatCount(record.headers.length)} headers.</p>`}
+    </div>`,
+    [summary, isOpen],
+  );
   return html`<details onToggle=${(event) => setOpen(event.target.open)}>${summary}${content}</details>`;
 }
 
-function Payload({ title, bytes, decoder }) {
-  const { kind, text } = interpret(bytes, decoder, MAX_DISPLAYED_BYTES);
+function Payload({ title, bytes, decoder, maxBytes = MAX_DISPLAYED_BYTES }) {
+  const { kind, text } = interpret(bytes, decoder, maxBytes);
   const tokens = kind === 'text' && !decoder && tokenizeJson(text);
-  const content = kind === 'hex' ? hexDump(bytes.subarray(0, MAX_DISPLAYED_BYTES))
-    : tokens ? tokens.map(([kind, text]) => html`<span class=${kind}>${text}</span>`) : text;
+  const content =
+    kind === 'hex'
+      ? hexDump(bytes.subarray(0, maxBytes))
+      : tokens
+        ? tokens.map(([kind, text]) => html`<span class=${kind}>${text}</span>`)
+        : text;
   return html`
     <div class="row">
       <b>${title}</b>
       ${bytes && html`<span class="muted">${formatBytes(bytes.length)}</span>`}
       ${(tokens || kind === 'hex') && html`<${Badge}>${tokens ? 'JSON' : 'Binary'}<//>`}
-      ${bytes?.length > MAX_DISPLAYED_BYTES && html`<${Badge} tone="warning">Shortened; export to see all<//>`}
+      ${bytes?.length > maxBytes && html`<${Badge} tone="warning">Shortened; export to see all<//>`}
     </div>
     <pre class=${kind} tabindex="0">${content}</pre>`;
 }
@@ -228,7 +321,9 @@ export function ProduceRecord({ name, partitions, onClose }) {
       value: { text: encodeText, hex: fromHex, tombstone: () => undefined }[format](value),
       headers: parsePairs(headers).map(([key, value]) => ({ key, value: encodeText(value) })),
     };
-    const { records: [result] } = await call('Records/Produce', { topic: name, records: [record] });
+    const {
+      records: [result],
+    } = await call('Records/Produce', { topic: name, records: [record] });
     if (result.error !== undefined) throw new Error(result.error);
     toast(`Produced offset ${result.offset} in partition ${result.partition}`);
     produced.dispatchEvent(new Event('record'));
@@ -238,8 +333,13 @@ export function ProduceRecord({ name, partitions, onClose }) {
       <${Field} label="Key" name="key" placeholder="None" />
       <${Field} label="Value" name="value" rows="6" />
       <div class="fields">
-        <${Field} label="Format" name="format" options=${[['text', 'Text'], ['hex', 'Hex'], ['tombstone', 'Tombstone (null)']]} />
-        <${Field} label="Partition" name="partition" type="number" min="0" max=${partitions.length - 1} placeholder="By key" />
+        <${Field} label="Format" name="format" options=${[
+          ['text', 'Text'],
+          ['hex', 'Hex'],
+          ['tombstone', 'Tombstone (null)'],
+        ]} />
+        <${Field} label="Partition" name="partition" type="number" min="0" max=${partitions.length - 1}
+          placeholder="By key" />
       </div>
       <${Field} label="Headers" name="headers" rows="2" help="One key=value per line." />
     <//>`;

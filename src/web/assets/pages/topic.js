@@ -1,6 +1,6 @@
 // One topic: its records, partitions, consumers, settings and history, and the dialogs that change it.
 
-import { useState } from 'preact/hooks';
+import { useRef, useState } from 'preact/hooks';
 import { call } from '../lib/api.js';
 import { UNKNOWN, capitalize, formatBytes, formatCount, formatRate, formatTime, pluralize } from '../lib/format.js';
 import { linkTo, useLive, useQuery } from '../lib/hooks.js';
@@ -8,8 +8,26 @@ import { countUnhealthy } from '../lib/live.js';
 import { useGroups, useLogs } from '../lib/queries.js';
 import { Table, numberColumn, textColumn } from '../lib/table.js';
 import {
-  Badge, Card, Checkbox, Dialog, DialogButton, Empty, Field, Filter, HealthBadge, Loading, NodeIds, Notice, Page, Result, Stats,
-  Tabs, html, matches, toast, withCode,
+  Badge,
+  Card,
+  Checkbox,
+  Dialog,
+  DialogButton,
+  Empty,
+  Field,
+  Filter,
+  HealthBadge,
+  Loading,
+  NodeIds,
+  Notice,
+  Page,
+  Result,
+  Stats,
+  Tabs,
+  html,
+  matches,
+  toast,
+  withCode,
 } from '../lib/ui.js';
 import { GroupStateBadge } from './groups.js';
 import { HistoryLog, useHistory } from './history.js';
@@ -28,6 +46,7 @@ const RELOAD_INTERVAL_MS = 1_000;
 export function TopicPage({ name, tab, params }) {
   const partitions = useLive().topics.get(name);
   const query = useLogs(name);
+  const recreations = useRecreations(query.data?.topics.get(name)?.topicId);
   if (!partitions) {
     // A new topic reaches the live state a moment after its creation.
     return html`
@@ -53,8 +72,15 @@ export function TopicPage({ name, tab, params }) {
         ['Records per second', formatRate(logs.rate)],
       ]} />
       <${Tabs} base=${['topics', name]} names=${[...TABS.keys()]} current=${current} />
-      <${TABS.get(current)} ...${topic} params=${params} />
+      <${TABS.get(current)} key=${recreations} ...${topic} params=${params} />
     <//>`;
+}
+
+/** Counts how often the topic's id has changed, so that the records of a deleted topic do not stay on the page. */
+function useRecreations(topicId) {
+  const ids = useRef(new Set()).current;
+  if (topicId) ids.add(topicId);
+  return Math.max(0, ids.size - 1);
 }
 
 function MissingTopic({ name }) {
@@ -69,14 +95,20 @@ function MissingTopic({ name }) {
 function Explanation({ name }) {
   const options = { intervalMs: RELOAD_INTERVAL_MS, version: useLive().changeCount };
   const { data } = useQuery((signal) => call('Explain/Topic', { name }, { signal }), [name], options);
-  return data?.findings.filter((finding) => finding.severity !== 'info').map(({ severity, sentence, hint }) => html`
-    <${Notice} tone=${severity === 'critical' ? 'bad' : 'warning'} title=${sentence}>${hint && withCode(capitalize(hint))}<//>`);
+  return data?.findings
+    .filter((finding) => finding.severity !== 'info')
+    .map(
+      ({ severity, sentence, hint }) => html`
+    <${Notice} tone=${severity === 'critical' ? 'bad' : 'warning'} title=${sentence}>
+      ${hint && withCode(capitalize(hint))}<//>`,
+    );
 }
 
 function Partitions({ name, partitions, logs: { logs } }) {
   const figure = (field) => (it) => logs?.get(it.partition)?.[field];
   const link = (it) => linkTo(['topics', name, 'records'], { partition: it.partition });
-  const leader = (it) => (it.leader === undefined ? html`<${Badge} tone="bad">None<//>` : html`<${NodeIds} ids=${[it.leader]} />`);
+  const leader = (it) =>
+    it.leader === undefined ? html`<${Badge} tone="bad">None<//>` : html`<${NodeIds} ids=${[it.leader]} />`;
   const replicas = (it) => html`
     <${NodeIds} ids=${it.replicas} inSync=${it.isr} />
     ${it.adding.length + it.removing.length > 0 && html` <${Badge} tone="accent">Moving<//>`}`;
@@ -102,7 +134,8 @@ function Consumers({ name }) {
   ];
   const empty = html`<${Empty} title="No consumer groups">A group appears here once it has committed an offset.<//>`;
   const table = (groups) => html`
-    <${Table} label="Consumer groups" columns=${columns} rows=${groups.filter((it) => it.topicLags.has(name))} empty=${empty} />`;
+    <${Table} label="Consumer groups" columns=${columns} rows=${groups.filter((it) => it.topicLags.has(name))}
+      empty=${empty} />`;
   return html`<${Card}><${Result} query=${useGroups()}>${table}<//><//>`;
 }
 
@@ -115,18 +148,25 @@ function Settings({ name, params: { filter } }) {
   const query = useQuery((signal) => call('Configs/Describe', { topic: name }, { signal }), [name], options);
   const isOwn = (entry) => entry.level === 'topic';
   const edit = (entry) => html`
-    <${DialogButton} label="Edit" kind="small" dialog=${EditSetting} topic=${name} entry=${entry} onChanged=${query.reload} />`;
+    <${DialogButton} label="Edit" kind="small" dialog=${EditSetting} topic=${name} entry=${entry}
+      onChanged=${query.reload} />`;
   const columns = [
     textColumn('Key', (entry) => entry.name),
     textColumn('Value', (entry) => entry.value ?? UNKNOWN),
-    { title: 'Set at', width: 8, isMinor: true, cell: (it) => html`<${Badge} tone=${isOwn(it) ? 'accent' : ''}>${capitalize(it.level)}<//>` },
+    {
+      title: 'Set at',
+      width: 8,
+      isMinor: true,
+      cell: (it) => html`<${Badge} tone=${isOwn(it) ? 'accent' : ''}>${capitalize(it.level)}<//>`,
+    },
     { title: 'Action', width: 5.5, cell: edit },
   ];
   const table = ({ entries }) => html`
     <${Table} label="Settings" columns=${columns} empty=${html`<${Empty} title="No setting matches the filter" />`}
       rows=${entries.filter((entry) => matches(filter, entry.name)).sort((a, b) => isOwn(b) - isOwn(a))} />`;
   return html`
-    <${Card} actions=${html`<${Filter} label="Filter settings" value=${filter} />`}><${Result} query=${query}>${table}<//><//>`;
+    <${Card} actions=${html`
+      <${Filter} label="Filter settings" value=${filter} />`}><${Result} query=${query}>${table}<//><//>`;
 }
 
 function EditSetting({ topic, entry, onChanged, onClose }) {
@@ -141,9 +181,14 @@ function EditSetting({ topic, entry, onChanged, onClose }) {
   return html`
     <${Dialog} title="Edit ${name}" submit="Save" onSubmit=${save} onClose=${onClose}>
       <${Field} label="Value" name="value" defaultValue=${value} />
-      ${level === 'topic' && html`<${Checkbox} name="unset" label="Use the inherited value (${overridden[0]?.value ?? 'none'})" />`}
-      ${/^(retention\.|cleanup\.policy)/.test(name) && html`
-        <${Notice} tone="warning" title="This setting can delete records">Records that it deletes cannot be restored.<//>`}
+      ${level === 'topic' && html`
+        <${Checkbox} name="unset" label="Use the inherited value (${overridden[0]?.value ?? 'none'})" />`}
+      ${
+        /^(retention\.|cleanup\.policy)/.test(name) &&
+        html`
+        <${Notice} tone="warning"
+          title="This setting can delete records">Records that it deletes cannot be restored.<//>`
+      }
     <//>`;
 }
 
@@ -164,17 +209,22 @@ function DeleteTopic({ name, partitions, logs, onClose }) {
   const preview = useQuery((signal) => call('Topics/Delete', { name, validateOnly: true }, { signal }), [name]);
   const remove = async ({ confirmation }) => {
     if (confirmation !== name) throw new Error('the name does not match');
-    await call('Topics/Delete', { name });
+    await call('Topics/Delete', { name, topicId: preview.data.topicId });
     toast(`Deleted topic ${name}`);
     location.hash = linkTo(['topics']);
   };
   const consequence = ({ restorableUntilMs }) => html`
-    <${Notice} tone="warning" title="This deletes ${pluralize(partitions.length, 'partition')} (${formatBytes(logs.bytes)})">
-      ${withCode(restorableUntilMs === undefined ? 'The topic cannot be restored.'
-        : `\`dohle topic restore\` can undo this until ${formatTime(restorableUntilMs)}, unless disk space runs low.`)}
+    <${Notice} tone="warning"
+      title="This deletes ${pluralize(partitions.length, 'partition')} (${formatBytes(logs.bytes)})">
+      ${withCode(
+        restorableUntilMs === undefined
+          ? 'The topic cannot be restored.'
+          : `\`dohle topic restore\` can undo this until ${formatTime(restorableUntilMs)}, unless disk space runs low.`,
+      )}
     <//>`;
   return html`
-    <${Dialog} title="Delete ${name}" submit="Delete" isDangerous isDisabled=${!preview.data} onSubmit=${remove} onClose=${onClose}>
+    <${Dialog} title="Delete ${name}" submit="Delete" isDangerous isDisabled=${!preview.data} onSubmit=${remove}
+      onClose=${onClose}>
       <${Result} query=${preview}>${consequence}<//>
       <${Field} label="Type the topic's name to confirm" name="confirmation" required />
     <//>`;

@@ -8,7 +8,20 @@ import { countUnhealthy, isInternal } from '../lib/live.js';
 import { useGroups, useLogs } from '../lib/queries.js';
 import { Table, numberColumn, textColumn } from '../lib/table.js';
 import {
-  Card, Checkbox, Dialog, DialogButton, Empty, ErrorNotice, Field, Filter, HealthBadge, Page, html, matches, parsePairs, toast,
+  Card,
+  Checkbox,
+  Dialog,
+  DialogButton,
+  Empty,
+  ErrorNotice,
+  Field,
+  Filter,
+  HealthBadge,
+  Page,
+  html,
+  matches,
+  parsePairs,
+  toast,
 } from '../lib/ui.js';
 import { TopicPage } from './topic.js';
 
@@ -37,7 +50,7 @@ function TopicList({ filter, internal }) {
   const rows = useMemo(() => {
     const lags = new Map();
     for (const [topic, lag] of groups.data?.flatMap((group) => [...group.topicLags]) ?? []) {
-      if (!(lags.get(topic) > lag)) lags.set(topic, lag);
+      if (!lags.has(topic) || lag === undefined || lag > lags.get(topic)) lags.set(topic, lag);
     }
     const names = [...topics.keys()].filter((name) => matches(filter, name) && (internal || !isInternal(name)));
     return names.sort().map((name) => {
@@ -76,6 +89,7 @@ function CreateTopic({ onClose }) {
         <${Field} label="Partitions" name="partitions" type="number" min="1" placeholder="Default" />
         <${Field} label="Replication factor" name="replicas" type="number" min="1" placeholder="Default" />
       </div>
-      <${Field} label="Settings" name="configs" rows="3" placeholder="retention.ms=86400000" help="One key=value per line." />
+      <${Field} label="Settings" name="configs" rows="3" placeholder="retention.ms=86400000"
+        help="One key=value per line." />
     <//>`;
 }

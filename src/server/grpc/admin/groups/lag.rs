@@ -88,11 +88,14 @@ async fn list_partitions(cluster: &KafkaCluster, topics: Vec<Text>) -> Result<Ve
 }
 
 fn to_summary(group: &GroupView, ends: &EndOffsets) -> GroupSummary {
-    let mut topic_lags = BTreeMap::<String, i64>::new();
+    // A sum with an unknown part is unknown, because a partial sum would make a stuck group look healthy.
+    let add = |a: Option<i64>, b: Option<i64>| Some(a?.saturating_add(b?));
+    let mut topic_lags = BTreeMap::<String, Option<i64>>::new();
     for (partition, offset) in &group.committed {
-        if let Some(records) = lag(*offset, ends.get(partition).copied().flatten()) {
-            let sum = topic_lags.entry(partition.topic.to_string()).or_default();
-            *sum = sum.saturating_add(records);
+        // A partition that no longer exists has no entry.
+        if let Some(end) = ends.get(partition) {
+            let sum = topic_lags.entry(partition.topic.to_string()).or_insert(Some(0));
+            *sum = add(*sum, lag(*offset, *end));
         }
     }
     GroupSummary {
@@ -100,8 +103,8 @@ fn to_summary(group: &GroupView, ends: &EndOffsets) -> GroupSummary {
         r#type: group.group_type.to_owned(),
         state: group.state.to_string(),
         members: group.members.len() as u32,
-        lag: topic_lags.values().copied().reduce(i64::saturating_add),
-        topic_lags,
+        lag: topic_lags.values().copied().reduce(add).flatten(),
+        topic_lags: topic_lags.into_iter().map(|(topic, lag)| (topic, lag.unwrap_or(-1))).collect(),
     }
 }
 

@@ -12,13 +12,14 @@ use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::client::{Coordinator, KafkaCluster, LogRange, ResetTarget, TopicPartition};
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::rpc::admin::reset_group_request::Target;
-use crate::rpc::admin::{GroupReset, OffsetChange, PartitionSelector, ResetGroupRequest};
+use crate::rpc::admin::{GroupOffset, GroupReset, OffsetChange, PartitionSelector, ResetGroupRequest};
 use crate::server::grpc::admin::session::{RelaySession, list_changes, log_outcome};
 use crate::wire::Text;
 
 type Committed = BTreeMap<TopicPartition, Offset>;
 
-pub(super) async fn run(session: RelaySession, request: ResetGroupRequest) -> Result<GroupReset, Status> {
+pub(super) async fn run(session: RelaySession, mut request: ResetGroupRequest) -> Result<GroupReset, Status> {
+    let exact = take_exact_offsets(&mut request)?;
     let target = request.target.filter(|target| !matches!(target, Target::ToEarliest(false) | Target::ToLatest(false)));
     let Some(target) = target.filter(|_| request.all_topics == request.topics.is_empty()) else {
         return Err(Status::invalid_argument("a reset needs a target, and either `topics` or `all_topics`"));
@@ -33,7 +34,10 @@ pub(super) async fn run(session: RelaySession, request: ResetGroupRequest) -> Re
     let committed = group.map(|group| group.committed).unwrap_or_default();
     let selected = find_partitions(&session, &request, &committed).await?;
     let ranges = session.cluster.fetch_ranges(&selected, to_reset_target(target), RELAY_RETRY_TIMEOUT).await?;
-    let changes = ranges.into_iter().map(|(partition, log)| plan(target, &partition, &committed, log));
+    let changes = ranges.into_iter().map(|(partition, log)| {
+        let target = exact.get(&partition).map_or(target, |offset| Target::ToOffset(offset.0));
+        plan(target, &partition, &committed, log)
+    });
     let partitions = changes.collect::<Result<Vec<OffsetChange>, Status>>()?;
     if !request.validate_only {
         session.begin_change("the offsets may or may not have been reset".to_owned());
@@ -41,7 +45,7 @@ pub(super) async fn run(session: RelaySession, request: ResetGroupRequest) -> Re
             info!(
                 event = "admin.group_offsets_reset",
                 group = %request.group.escape_debug(),
-                to = ?target,
+                to = %if exact.is_empty() { format!("{target:?}") } else { "Offsets".to_owned() },
                 partitions = partitions.len(),
                 offsets = %list_changes(partitions.iter().map(describe_change)),
                 outcome,
@@ -53,6 +57,20 @@ pub(super) async fn run(session: RelaySession, request: ResetGroupRequest) -> Re
         log_outcome(execute(&session.cluster, &request.group, &partitions), log).await?;
     }
     Ok(GroupReset { group: request.group, executed: !request.validate_only, is_new_group, partitions })
+}
+
+/// Removes the request's explicit offsets and returns them. The request then selects their partitions instead.
+fn take_exact_offsets(request: &mut ResetGroupRequest) -> Result<Committed, Status> {
+    if !request.offsets.is_empty() && (request.target.is_some() || !request.topics.is_empty()) {
+        return Err(Status::invalid_argument("`offsets` cannot be combined with a target or with `topics`"));
+    }
+    let mut exact = Committed::new();
+    for GroupOffset { topic, partition, offset } in std::mem::take(&mut request.offsets) {
+        exact.insert(TopicPartition::new(&Text::from(topic.as_str()), PartitionIndex(partition)), Offset(offset));
+        request.topics.push(PartitionSelector { topic, partitions: vec![partition] });
+        request.target = Some(Target::ToOffset(offset));
+    }
+    Ok(exact)
 }
 
 fn to_reset_target(target: Target) -> ResetTarget {

@@ -77,6 +77,14 @@ fn lag_is_added_up_for_each_topic_with_known_end_offsets() {
 }
 
 #[test]
+fn lag_is_unknown_while_a_leader_is_unavailable() {
+    let mut ends = ends();
+    ends.insert(orders(0), None);
+    let summary = to_details(&billing(), &ends, &LagSeconds::new()).summary.expect("the group should have a summary");
+    assert_eq!((summary.lag, summary.topic_lags["orders"]), (None, -1));
+}
+
+#[test]
 fn unknown_group_error_suggests_a_similar_name() {
     let existing = [Text::from_static("billing"), Text::from_static("audit")];
     let expected = "group biling does not exist\nhint: did you mean billing?";
