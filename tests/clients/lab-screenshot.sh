@@ -4,15 +4,17 @@
 #   tests/clients/lab-screenshot.sh BINARY OUTPUT.svg [COLUMNS ROWS]
 #
 # STEPS lists the keys to press, each followed by the seconds to wait. THEME=light draws a light terminal.
+# FLAGS holds flags for the lab, such as a lower --rate for a debug build.
 set -euo pipefail
 
 binary=$(realpath "${1:?usage: lab-screenshot.sh BINARY OUTPUT.svg [COLUMNS ROWS]}")
-output=${2:?missing OUTPUT.svg} columns=${3:-120} rows=${4:-38}
+output=${2:?missing OUTPUT.svg} columns=${3:-120} rows=${4:-41}
 directory=$(mktemp -d)
 terminal() { tmux -u -f /dev/null -S "$directory/tmux" "$@"; }
 trap 'terminal kill-server; rm -r "$directory"' EXIT
 
-terminal new-session -d -x "$columns" -y "$rows" env -u NO_COLOR "$binary" lab
+# shellcheck disable=SC2086 # the flags are split into words
+terminal new-session -d -x "$columns" -y "$rows" env -u NO_COLOR "$binary" lab ${FLAGS:-}
 until terminal capture-pane -p | grep Partitions >/dev/null; do
     [ $SECONDS -lt 60 ] || { echo "error: the lab did not draw its screen" >&2 && exit 1; }
     terminal has-session
