@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a script from tests/clients/browser with Playwright installed: `browser.sh screenshots.js target/debug/dohle DIR`.
+# Runs a script from tests/clients/browser with Playwright installed: `browser.sh screenshots.js BINARY DIR`.
 #
 # The first call installs the packages with npm in a cache directory. `browser.sh fetch` only installs them. Needs
 # `node`, `npm` and `chromium` (or its path in CHROMIUM).

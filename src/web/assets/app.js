@@ -85,7 +85,7 @@ function App() {
 }
 
 function Content({ page, path, params }) {
-  const [error] = useErrorBoundary(reportError);
+  const [error] = useErrorBoundary((error) => reportError(error));
   if (error)
     return html`<${ErrorNotice} error=${error} note="Reload the page. If this happens again, report a bug." />`;
   if (!page) return html`<${Page} title="Not found"><${Empty} title="This page does not exist">Check the link.<//><//>`;

@@ -51,7 +51,7 @@ export function ClusterMap({ nodes, voters, controllerId, partitions, states, co
           ${
             isActiveController
               ? html`<${Badge} tone="accent">★ Active controller<//>`
-              : html`<${Badge}>${isVoter ? 'Voter' : node.isController ? 'Controller' : 'Broker'}<//>`
+              : node.peerAddress && html`<${Badge}>${isVoter ? 'Voter' : node.isController ? 'Controller' : 'Broker'}<//>`
           }
         </div>
         <${ReplicaGrid} replicas=${own} columns=${columns} rows=${Math.ceil(most / columns)}>
