@@ -99,12 +99,17 @@ fn a_lab_survives_a_rolling_restart_and_cleans_up_after_sighup() {
 #[test]
 fn keys_and_http_requests_fail_nodes_and_no_record_is_lost() {
     let mut lab = InteractiveLab::start();
+    lab.wait_for_states(["running"; 3]);
     let is_ready = |it: &String| it.contains("grpc-status:0");
     poll_until("an admin call is forwarded", || read_all(lab.call("Nodes/List")), is_ready);
-    let mut watch = lab.call("Events/Watch");
+    // The message sets `follow`, so that the stream does not end by itself.
+    let mut watch = lab.send("POST /dohle.admin.v1.Events/Watch", "application/grpc-web+proto", "\0\0\0\0\x02\x08\x01");
     watch.read_exact(&mut [0]).unwrap();
 
-    lab.press("3c2c1c");
+    lab.press("3c2c");
+    let is_stale = |it: &String| it.contains("dohle-stale");
+    poll_until("the last node reports the lost quorum", || read_all(lab.call("Nodes/List")), is_stale);
+    lab.press("1c");
     lab.wait_for_states(["cut_off"; 3]);
     let (ended, refused) = (read_all(watch), read_all(lab.call("Nodes/List")));
     assert!(!ended.ends_with("\r\n0\r\n\r\n"), "the stream should be aborted, not completed: {ended}");

@@ -1,4 +1,4 @@
-//! Routes admin calls, from the web console and from the lab itself, to a node that can answer them.
+//! Routes admin calls, from the web console and from the lab itself, to a node that can serve them.
 //!
 //! The gateway has a link to each node that is not killed, paused or cut off. It stays with one node while that node is
 //! ready. Closing a link ends its calls at once, because a paused or cut-off node would never end them.
@@ -55,7 +55,7 @@ impl Gateway {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a link to the admin port of a node. The link is used once the node is ready.
+    /// Opens a link to the admin port of a node.
     pub(super) fn open(&self, node: NodeId, admin: &str, world: &World) {
         let (network, address) = (Arc::clone(&world.network), admin.to_owned());
         let connector = service_fn(move |_: Uri| {
@@ -84,12 +84,13 @@ impl Gateway {
         self.lock().links.get(&node).is_some_and(|link| link.is_ready.load(Ordering::Relaxed))
     }
 
-    /// Returns a channel to a ready node, and a future that completes when the link to that node is closed.
+    /// Returns a channel to a node, and a future that completes when the link to that node is closed. It prefers a
+    /// ready node. Without a quorum none is ready, but the remaining nodes can still report that.
     pub(super) fn route(&self) -> Option<(Channel, BoxFuture<'static, ()>)> {
         let mut guard = self.lock();
         let Links { links, current } = &mut *guard;
-        let ready = links.iter().filter(|(_, link)| link.is_ready.load(Ordering::Relaxed));
-        let (node, link) = ready.min_by_key(|(node, _)| Some(**node) != *current)?;
+        let is_ready = |link: &Link| link.is_ready.load(Ordering::Relaxed);
+        let (node, link) = links.iter().min_by_key(|(node, link)| (!is_ready(link), Some(**node) != *current))?;
         *current = Some(*node);
         let mut open = link.open.subscribe();
         Some((link.channel.clone(), Box::pin(async move { while open.changed().await.is_ok() {} })))
@@ -98,7 +99,7 @@ impl Gateway {
     /// Forwards a gRPC request, and streams the response back.
     pub(super) async fn forward(&self, request: Request<Body>) -> Response<Body> {
         let Some((channel, mut closed)) = self.route() else {
-            return Status::unavailable("no node of the lab is ready").into_http();
+            return Status::unavailable("no node of the lab is running").into_http();
         };
         let mut request = request.map(tonic::body::Body::new);
         *request.version_mut() = Version::HTTP_2;

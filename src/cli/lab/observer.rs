@@ -38,7 +38,7 @@ pub(super) struct AdminView {
     quorum: QuorumStatus,
 }
 
-/// Polls a ready node for the registered nodes and the quorum. After a failed call, the previous response stays.
+/// Polls a node for the registered nodes and the quorum. After a failed call, the previous response stays.
 pub(super) async fn poll_admin(gateway: Gateway, view: watch::Sender<AdminView>) -> Infallible {
     loop {
         if let Some((channel, closed)) = gateway.route() {

@@ -249,7 +249,7 @@ impl<'a> Session<'a> {
 
     fn on_completed(&mut self, node: NodeId, operation: Operation) -> Result<String, LabError> {
         Ok(match operation {
-            Operation::Join => format!("node {node} has joined, and the partitions are balanced"),
+            Operation::Join => format!("node {node} has joined and has its replicas; leaders follow soon"),
             Operation::Drain => format!("drained node {node}"),
             Operation::Undrain => format!("node {node} accepts leaders and replicas again"),
             Operation::Wipe => format!("wiped the disk of node {node}"),

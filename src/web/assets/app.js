@@ -8,7 +8,7 @@ import { connect, live, requireLogin } from './lib/live.js';
 import { credentials } from './lib/api.js';
 import { Dialog, Empty, ErrorNotice, Icon, Loading, Notice, Page, html } from './lib/ui.js';
 import { AccessPage } from './pages/access.js';
-import { ClusterPage } from './pages/cluster.js';
+import { ClusterPage, LabNodes } from './pages/cluster.js';
 import { GroupsPage } from './pages/groups.js';
 import { HistoryPage } from './pages/history.js';
 import { LoginPage } from './pages/login.js';
@@ -62,8 +62,11 @@ function App() {
         )}
       </nav>
       <div class="session">
-        <p class="connection ${tone}"><i />${label}${connection === 'live' && html`
-          <span> from node ${identity.nodeId}</span>`}</p>
+        <p class="connection ${tone}"><i />${label}${
+          connection === 'live' &&
+          html`
+          <span> from node ${identity.nodeId}</span>`
+        }</p>
         ${identity?.isLocked && html`<p class="muted principal">${identity.principal}</p>`}
         <div class="row">
           ${tool('theme', 'Switch the theme', toggleTheme)}
@@ -77,7 +80,9 @@ function App() {
       ${
         topics
           ? html`<${Content} key=${`${name}/${path[0]}`} page=${PAGES.get(name)} path=${path} params=${params} />`
-          : connection !== 'lost' && html`<${Loading} />`
+          : connection === 'lost'
+            ? html`<${LabNodes} />`
+            : html`<${Loading} />`
       }
     </main>
     <div id="toasts" role="status" />
@@ -100,7 +105,7 @@ function ConnectionNotice() {
   if (connection === 'no-quorum') {
     return html`
       <${Notice} tone="bad banner" title="Node ${identity.nodeId} cannot reach an active controller">
-        The quorum is lost, or this node is cut off. Leaders cannot be elected. ${age}
+        An election may be in progress. If this lasts, the quorum is lost or this node is cut off. ${age}
       <//>`;
   }
   if (connection !== 'lost') return null;
@@ -149,8 +154,10 @@ function Shortcuts({ onClose }) {
   return html`
     <${Dialog} title="Keyboard shortcuts" onClose=${onClose}>
       <dl class="shortcuts">
-        ${[...pages, ...others].map(([keys, text]) => html`
-          <dt>${keys.map((key) => html`<kbd>${key}</kbd>`)}</dt><dd>${text}</dd>`)}
+        ${[...pages, ...others].map(
+          ([keys, text]) => html`
+          <dt>${keys.map((key) => html`<kbd>${key}</kbd>`)}</dt><dd>${text}</dd>`,
+        )}
       </dl>
     <//>`;
 }

@@ -324,6 +324,21 @@ describe('a secure cluster', () => {
     await click('Delete', dialog());
     await alert('The name does not match').waitFor();
     assert.equal((await listOwn()).length, 3);
+
+    // The page does not notice that the topic is created again, but the node does.
+    await page.evaluate(() => {
+      Object.defineProperty(document, 'hidden', { value: true, configurable: true });
+      document.dispatchEvent(new Event('visibilitychange'));
+    });
+    await dohle('topic delete orders --yes');
+    await dohle('topic create orders --partitions 1');
+    await fill(dialog(), { "Type the topic's name to confirm": 'orders' });
+    await click('Delete', dialog());
+    await alert('created again').waitFor();
+    assert.equal((await listOwn()).length, 1);
+
+    await page.reload();
+    await click('Delete');
     await submit('Delete', { "Type the topic's name to confirm": 'orders' });
     await heading('Topics').waitFor();
     await row('Topics', 'orders').waitFor({ state: 'hidden' });
@@ -365,6 +380,7 @@ describe('a secure cluster', () => {
       await kcat('-P -t events -k early', 'record\n');
       assert.notDeepEqual(await readRecords(), []);
     });
+    await dohle('topic produce events --input json', toJsonLines([{ key: 'future', timestamp_ms: Date.now() + 1e6 }]));
     await kcat('-P -t events -k late', 'record\n');
     await eventuallyEqual(async () => (await readRecords())[0], (await consume('-t events')).at(-1));
     assert.deepEqual((await readRecords()).filter((record) => all.includes(record)), []);
@@ -417,6 +433,8 @@ describe('a secure cluster', () => {
     assert.deepEqual(await describeGroup(), initial, 'the preview should change nothing');
     assert.deepEqual(await findViolations(), []);
 
+    // The previewed offsets apply, even if a shift would now give others.
+    await dohle('group reset billing --topic invoices --to-offset 9 --execute --yes');
     await submit('Reset');
     const final = [['invoices-0', '2', '10', '8'], ['invoices-1', '2', '20', '18']];
     await eventuallyEqual(readOffsets, final);
@@ -466,7 +484,7 @@ describe('a secure cluster', () => {
     assert.deepEqual(await expandRecord(html('key')), ['key', 'value', 'header'].map(html));
     assert.deepEqual(await expandRecord('bold'), ['null', '{\n  "__proto__": "<b>bold</b>"\n}']);
     await assertText('name');
-    await eventuallyEqual(() => readStat('Offsets in use'), '2');
+    await eventuallyEqual(() => readStat('Records (at most)'), '2');
     await follow('Groups');
     await follow(html('group'));
     await heading(html('group')).waitFor();
@@ -613,7 +631,7 @@ describe('an open cluster of three nodes', () => {
     const failover = page.getByRole('listitem').filter({ has: heading(`Node ${victim} failed`) }).first();
     await failover.getByText(/\d+ leaders? moved/).waitFor();
     await failover.getByText(/\d+ partitions? left/).waitFor();
-    assert.match(await failover.textContent(), /Detection≤ [\d.]+ m?s/);
+    await eventually(async () => assert.match(await failover.textContent(), /Detection≤ [\d.]+ m?sElection[\d.]+ m?s/));
     assert.deepEqual(await findViolations(), []);
 
     await follow('History');

@@ -55,8 +55,11 @@ function checkStatus(headers) {
  * closes the connection, which cancels the call on the server.
  */
 export async function open(name, request = {}, { signal, onHeaders, authorization = credentials.get() } = {}) {
-  methods ??= await loadMethods().catch((error) => Promise.reject(connectionError(error)));
-  const { path, input, output } = methods.get(name);
+  methods ??= loadMethods().catch((error) => {
+    methods = undefined;
+    throw connectionError(error);
+  });
+  const { path, input, output } = (await methods).get(name);
   const message = encode(input, request);
   const body = new Uint8Array(FRAME_HEADER_BYTES + message.length);
   new DataView(body.buffer).setUint32(1, message.length);

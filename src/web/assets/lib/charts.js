@@ -64,7 +64,7 @@ export function TrafficCharts({ readUnderReplicated }) {
       <${Chart} title="Records per second" field="records" format=${formatRate} value=${formatRate(now.records)}
         note=${missing || bytes} />
       <${Chart} title="Produce latency" field="latencyMs" format=${formatDuration} value=${latency}
-        note=${now.records === 0 ? 'No requests' : '99th percentile'} />
+        note=${now.records === 0 && !now.latencyMs ? 'No requests' : '99th percentile'} />
       <${Chart} title="Under-replicated partitions" field="underReplicated" format=${formatCount} tone="warning"
         value=${formatCount(data && !error ? readUnderReplicated() : undefined)} />
     </div>`;

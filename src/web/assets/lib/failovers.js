@@ -18,7 +18,8 @@ const SAME_FAILURE_MS = 30_000;
 export async function loadActivity(signal, previous = { failovers: [], entries: [] }) {
   const activity = structuredClone(previous);
   const start = activity.index ? { firstIndex: activity.index + 1n } : { sinceMs: Date.now() - SEARCHED_MS };
-  for await (const { entry } of await open('Metadata/Log', { ...start, expand: true }, { signal })) {
+  for await (const { range, entry } of await open('Metadata/Log', { ...start, expand: true }, { signal })) {
+    if (range) activity.isIncomplete = !range.isComplete;
     if (!entry) continue;
     entry.changes.forEach((change) => addChange(activity.failovers, entry, change));
     activity.index = entry.lastIndex;

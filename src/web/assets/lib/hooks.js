@@ -56,7 +56,7 @@ export function setParams(changes) {
  * `{data, error, reload}`. After a temporary failure, the last data is kept next to the error.
  *
  * A change of `keys` discards the data, unless `keepsData` is set. A change of `version` reloads it at the next
- * interval; if a version is given, nothing else does.
+ * interval; if a version is given, nothing else does, unless the data has `isIncomplete`.
  */
 export function useQuery(load, keys, { intervalMs, version, keepsData } = {}) {
   const [state, setState] = useState({});
@@ -72,7 +72,8 @@ export function useQuery(load, keys, { intervalMs, version, keepsData } = {}) {
         const wanted = latestVersion.current;
         if (!document.hidden && (error || wanted === undefined || wanted !== loadedVersion)) {
           try {
-            [data, error, loadedVersion] = [await load(signal, data), undefined, wanted];
+            [data, error] = [await load(signal, data), undefined];
+            loadedVersion = data?.isIncomplete ? undefined : wanted;
           } catch (failure) {
             [data, error] = [failure.code === Code.unavailable ? data : undefined, failure];
           }

@@ -77,8 +77,10 @@ export function requireLogin(error) {
 
 async function follow(signal) {
   const onHeaders = (headers) => (isLab = headers.has('dohle-lab'));
-  const identity = await call('Cluster/DescribeCapabilities', {}, { signal, onHeaders, timeoutMs: POLL_TIMEOUT_MS });
-  const changes = await open('Metadata/Log', { follow: true, onlyNew: true, expand: true }, { signal });
+  const [identity, changes] = await Promise.all([
+    call('Cluster/DescribeCapabilities', {}, { signal, onHeaders, timeoutMs: POLL_TIMEOUT_MS }),
+    open('Metadata/Log', { follow: true, onlyNew: true, expand: true }, { signal, onHeaders }),
+  ]);
   const [status, topics] = await Promise.all([fetchStatus(signal), fetchPartitions(undefined, signal)]);
   update({ ...status, identity, topics, error: undefined, changeCount: live.changeCount + 1 });
   await Promise.race([applyChanges(changes, signal), poll(signal)]);

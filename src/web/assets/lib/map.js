@@ -51,7 +51,8 @@ export function ClusterMap({ nodes, voters, controllerId, partitions, states, co
           ${
             isActiveController
               ? html`<${Badge} tone="accent">★ Active controller<//>`
-              : node.peerAddress && html`<${Badge}>${isVoter ? 'Voter' : node.isController ? 'Controller' : 'Broker'}<//>`
+              : node.peerAddress &&
+                html`<${Badge}>${isVoter ? 'Voter' : node.isController ? 'Controller' : 'Broker'}<//>`
           }
         </div>
         <${ReplicaGrid} replicas=${own} columns=${columns} rows=${Math.ceil(most / columns)}>
@@ -62,8 +63,10 @@ export function ClusterMap({ nodes, voters, controllerId, partitions, states, co
   };
   return html`
     <ul class="map">${nodes.filter((node) => node.state !== 'unspecified').map(card)}</ul>
-    <p class="legend">${Object.entries(KINDS).map(([kind, label]) => html`
-      <span><i class=${kind} />${label}</span>`)}</p>`;
+    <p class="legend">${Object.entries(KINDS).map(
+      ([kind, label]) => html`
+      <span><i class=${kind} />${label}</span>`,
+    )}</p>`;
 }
 
 function replicasByNode(partitions, upIds) {

@@ -29,8 +29,8 @@ const DEFAULTS = {
 const [VARINT, FIXED64, DELIMITED, FIXED32] = [0, 1, 2, 5];
 const [textEncoder, textDecoder] = [new TextEncoder(), new TextDecoder('utf-8', { ignoreBOM: true })];
 
-const wireTypeOf = (type) =>
-  ({ double: FIXED64, string: DELIMITED, bytes: DELIMITED, message: DELIMITED })[type] ?? VARINT;
+const WIRE_TYPES = { double: FIXED64, string: DELIMITED, bytes: DELIMITED, message: DELIMITED };
+const wireTypeOf = (type) => WIRE_TYPES[type] ?? VARINT;
 
 class Reader {
   position = 0;

@@ -65,8 +65,10 @@ export function Card({ title, note, actions, children }) {
 export function Stats({ items }) {
   return html`
     <dl class="stats">
-      ${items.filter(Boolean).map(([label, value, tone]) => html`
-        <div><dt>${label}</dt><dd class=${tone}>${value}</dd></div>`)}
+      ${items.filter(Boolean).map(
+        ([label, value, tone]) => html`
+        <div><dt>${label}</dt><dd class=${tone}>${value}</dd></div>`,
+      )}
     </dl>`;
 }
 
@@ -112,8 +114,9 @@ export const withCode = (text) => text.split('`').map((part, index) => (index % 
 
 export function ErrorNotice({ error, note }) {
   if (!error) return null;
+  const message = error.message.replace(/^[A-Z_]+: /, ''); // Kafka's name for the error adds nothing here
   const details = [error.hint && `Hint: ${error.hint}.`, note].filter(Boolean).join(' ');
-  return html`<${Notice} tone="bad" title=${withCode(capitalize(error.message))}>${details && withCode(details)}<//>`;
+  return html`<${Notice} tone="bad" title=${withCode(capitalize(message))}>${details && withCode(details)}<//>`;
 }
 
 /** Renders the result of `useQuery` with the function in `children`, or its loading or error state. */

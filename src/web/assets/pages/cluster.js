@@ -42,13 +42,19 @@ export function ClusterPage() {
     : upCount < nodes.length && !unhealthy.offline && !unhealthy.underReplicated
       ? html`<${Badge} tone="warning">${nodes.length - upCount} down<//>`
       : html`<${HealthBadge} ...${unhealthy} />`;
-  const hasController = connection !== 'no-quorum' && controllerId !== undefined && !faults.has(controllerId);
+  const hasController =
+    !['lost', 'no-quorum'].includes(connection) && controllerId !== undefined && !faults.has(controllerId);
+  const missingController = connection === 'lost' ? 'Unknown' : 'None';
   return html`
     <${Page} title="Cluster" badge=${badge} subtitle=${status?.clusterId}
       actions=${lab && labButton('add', 'Add a node')}>
       <${Stats} items=${[
         ['Nodes up', `${upCount} of ${nodes.length}`, upCount < nodes.length && 'warning'],
-        status && ['Active controller', hasController ? `Node ${controllerId}` : 'None', !hasController && 'bad'],
+        status && [
+          'Active controller',
+          hasController ? `Node ${controllerId}` : missingController,
+          !hasController && 'bad',
+        ],
         ['Topics', formatCount([...topics.keys()].filter((name) => !isInternal(name)).length)],
         ['Partitions', formatCount(partitions.length)],
         lab && ['Acknowledged', formatCount(lab.acknowledged)],
@@ -70,8 +76,11 @@ export function ClusterPage() {
         <${ClusterMap} nodes=${nodes} partitions=${partitions} controllerId=${hasController ? controllerId : undefined}
           voters=${status?.quorum?.voters.map((voter) => voter.nodeId)} states=${faults} controls=${lab && labControls} />
       </section>
-      ${status && html`<${TrafficCharts}
-        readUnderReplicated=${() => countUnhealthy(allPartitions(live.topics ?? new Map())).underReplicated} />`}
+      ${
+        status &&
+        html`<${TrafficCharts}
+        readUnderReplicated=${() => countUnhealthy(allPartitions(live.topics ?? new Map())).underReplicated} />`
+      }
       <div class="columns">
         ${
           status &&
@@ -91,6 +100,14 @@ function RecentChanges({ entries }) {
   const item = (entry) =>
     html`<li><time>${formatTime(entry.timestampMs)}</time><span>${capitalize(entry.summary)}</span></li>`;
   return html`<ol class="timeline short">${entries.map(item)}</ol>`;
+}
+
+/** The lab's buttons without the map, for when no node is left to describe the cluster. */
+export function LabNodes() {
+  return useLive().lab?.nodes.map(
+    ({ node_id: nodeId }) => html`
+      <${Card} title="Node ${nodeId}"><div class="padded">${labControls({ nodeId })}</div><//>`,
+  );
 }
 
 function labButton(action, label, nodeId) {

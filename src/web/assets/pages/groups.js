@@ -87,10 +87,13 @@ function GroupPage({ group }) {
     html`
     <${DialogButton} label="Delete" dialog=${DeleteGroup} group=${group} />
     <${DialogButton} label="Reset offsets" kind="primary" dialog=${ResetOffsets} group=${group}
-      partitions=${details.data.partitions} onChanged=${details.reload} />`;
+      partitions=${details.data.partitions} members=${summary.members} onChanged=${details.reload} />`;
   return html`
-    <${Page} title=${group} parent="groups" actions=${actions} badge=${summary && html`
-      <${GroupStateBadge} state=${summary.state} />`}>
+    <${Page} title=${group} parent="groups" actions=${actions} badge=${
+      summary &&
+      html`
+      <${GroupStateBadge} state=${summary.state} />`
+    }>
       ${explanation.data && html`<${Rebalance} ...${explanation.data} />`}
       <${Result} query=${details}>${(data) => html`<${GroupDetails} ...${data} />`}<//>
       ${
@@ -204,7 +207,7 @@ function GroupEvents({ events }) {
 }
 
 /** Commits exactly the offsets that the preview shows. */
-function ResetOffsets({ group, partitions, onChanged, onClose }) {
+function ResetOffsets({ group, partitions, members, onChanged, onClose }) {
   const [[target, setTarget], [preview, setPreview]] = [useState('toEarliest'), useState()];
   const [isArmed, setArmed] = useState(true);
   const submit = async (values) => {
@@ -234,13 +237,17 @@ function ResetOffsets({ group, partitions, onChanged, onClose }) {
   return html`
     <${Dialog} title="Reset the offsets of ${group}" submit=${preview ? 'Reset' : 'Preview'} isDangerous=${preview}
       isDisabled=${!isArmed} onSubmit=${submit} onInput=${() => setPreview()} onClose=${onClose}>
+      ${members > 0 && html`<${Notice} tone="warning" title="Stop the group's consumers first" />`}
       <div class="fields">
         <${Field} label="Topic" name="topic" options=${topics} />
         <${Field} label="Partition" name="partition" type="number" min="0" placeholder="All" />
         <${Field} label="Reset to" name="target" options=${TARGETS}
           onInput=${(event) => setTarget(event.target.value)} />
-        ${target === 'toTimestampMs' && html`
-          <${Field} label="Time" name="time" type="datetime-local" step="1" required />`}
+        ${
+          target === 'toTimestampMs' &&
+          html`
+          <${Field} label="Time" name="time" type="datetime-local" step="1" required />`
+        }
         ${
           ['toOffset', 'shiftBy'].includes(target) &&
           html`

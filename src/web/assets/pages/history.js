@@ -28,7 +28,7 @@ export function useHistory({ topic, node, since = 'all' }) {
       const request = { topic, nodeId: node, sinceMs, mergeIsrExpansions: true };
       const history = { entries: [], gaps: [], count: 0 };
       for await (const { range, gap, entry } of await open('Metadata/Log', request, { signal })) {
-        history.range ??= range;
+        if (range) Object.assign(history, { range, isIncomplete: !range.isComplete });
         if (gap) history.gaps.push(gap);
         if (entry) history.entries.unshift({ ...entry, key: history.count++ });
         history.entries.splice(MAX_ENTRIES);
@@ -108,8 +108,10 @@ export function HistoryLog({ query, ...filters }) {
         title="The history has a gap from ${formatTime(gap.fromMs)} to ${formatTime(gap.toMs)}" />`,
     )}
     ${!count && html`<${Empty} title="No changes found">Nothing in the history matches these filters.<//>`}
-    <div class="entries">${entries.map((entry) => html`
-      <${Entry} key=${entry.key} entry=${entry} ...${filters} />`)}</div>
+    <div class="entries">${entries.map(
+      (entry) => html`
+      <${Entry} key=${entry.key} entry=${entry} ...${filters} />`,
+    )}</div>
     ${
       count > entries.length &&
       html`

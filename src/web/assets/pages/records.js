@@ -213,10 +213,16 @@ function Selection({ partitionCount, onSame, ...initial }) {
     <form class="toolbar" onSubmit=${withValues(apply)}>
       <${Field} label="Start at" name="from" options=${STARTS} value=${from}
         onChange=${(event) => setFrom(event.target.value)} />
-      ${from === 'offset' && html`
-        <${Field} label="Offset" name="offset" inputmode="numeric" pattern="[0-9]+" required defaultValue=${start} />`}
-      ${from === 'time' && html`
-        <${Field} label="Time" name="time" type="datetime-local" step="1" required defaultValue=${time} />`}
+      ${
+        from === 'offset' &&
+        html`
+        <${Field} label="Offset" name="offset" inputmode="numeric" pattern="[0-9]+" required defaultValue=${start} />`
+      }
+      ${
+        from === 'time' &&
+        html`
+        <${Field} label="Time" name="time" type="datetime-local" step="1" required defaultValue=${time} />`
+      }
       <${Field} label="Partition" name="partition" type="number" min="0" max=${partitionCount - 1} placeholder="All"
         defaultValue=${initial.partition} />
       <${Field} label="Transactions" name="isolation" options=${[
@@ -269,8 +275,11 @@ function RecordRow({ record, keys, values }) {
         ({ key, value }) => html`
         <${Payload} title="Header ${key.slice(0, MAX_PREVIEW_BYTES)}" bytes=${value} maxBytes=${MAX_HEADER_BYTES} />`,
       )}
-      ${record.headers.length > MAX_DISPLAYED_HEADERS && html`
-        <p>Export to see all ${formatCount(record.headers.length)} headers.</p>`}
+      ${
+        record.headers.length > MAX_DISPLAYED_HEADERS &&
+        html`
+        <p>Export to see all ${formatCount(record.headers.length)} headers.</p>`
+      }
     </div>`,
     [summary, isOpen],
   );

@@ -68,7 +68,7 @@ export function TopicPage({ name, tab, params }) {
         ['Partitions', formatCount(partitions.length)],
         ['Replication factor', partitions[0].replicas.length],
         ['Size', formatBytes(logs.bytes)],
-        ['Offsets in use', formatCount(logs.records)],
+        ['Records (at most)', formatCount(logs.records)],
         ['Records per second', formatRate(logs.rate)],
       ]} />
       <${Tabs} base=${['topics', name]} names=${[...TABS.keys()]} current=${current} />
@@ -181,8 +181,11 @@ function EditSetting({ topic, entry, onChanged, onClose }) {
   return html`
     <${Dialog} title="Edit ${name}" submit="Save" onSubmit=${save} onClose=${onClose}>
       <${Field} label="Value" name="value" defaultValue=${value} />
-      ${level === 'topic' && html`
-        <${Checkbox} name="unset" label="Use the inherited value (${overridden[0]?.value ?? 'none'})" />`}
+      ${
+        level === 'topic' &&
+        html`
+        <${Checkbox} name="unset" label="Use the inherited value (${overridden[0]?.value ?? 'none'})" />`
+      }
       ${
         /^(retention\.|cleanup\.policy)/.test(name) &&
         html`
