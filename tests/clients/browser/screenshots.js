@@ -89,7 +89,8 @@ async function main() {
   cluster.spawn(2);
   await eventually(() => cluster.dohle(['cluster', 'status', '--wait', '--brokers', '3']));
   await page.getByText('Recovery', { exact: true }).waitFor();
-  await sleep(10_000);
+  await page.getByText('the preferred replica was in sync again').waitFor();
+  await sleep(3_000);
   cluster.kill(3);
   await sleep(4_000);
 

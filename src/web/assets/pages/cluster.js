@@ -37,13 +37,15 @@ export function ClusterPage() {
   const activity = useQuery(loadActivity, [], { intervalMs: ACTIVITY_INTERVAL_MS, version: changeCount });
   const faults = new Map(lab?.nodes.filter((it) => it.state !== 'running').map((it) => [it.node_id, it.state]));
   const upCount = nodes.filter((node) => node.state === 'active' && !faults.has(node.nodeId)).length;
-  const badge = ['lost', 'no-quorum'].includes(connection)
+  // Without a controller, the metadata does not reflect failures, so its counts would look healthy.
+  const isStale = ['lost', 'no-quorum'].includes(connection);
+  const badge = isStale
     ? html`<${Badge} tone="bad">Unknown<//>`
     : upCount < nodes.length && !unhealthy.offline && !unhealthy.underReplicated
       ? html`<${Badge} tone="warning">${nodes.length - upCount} down<//>`
       : html`<${HealthBadge} ...${unhealthy} />`;
   const hasController =
-    !['lost', 'no-quorum'].includes(connection) && controllerId !== undefined && !faults.has(controllerId);
+    !isStale && controllerId !== undefined && !faults.has(controllerId);
   const missingController = connection === 'lost' ? 'Unknown' : 'None';
   return html`
     <${Page} title="Cluster" badge=${badge} subtitle=${status?.clusterId}
@@ -66,10 +68,10 @@ export function ClusterPage() {
         lab?.failures > 0 && ['Longest pause', formatDuration(lab.longest_pause_ms)],
         !lab && [
           'Under-replicated',
-          formatCount(unhealthy.underReplicated),
+          formatCount(isStale ? undefined : unhealthy.underReplicated),
           unhealthy.underReplicated > 0 && 'warning',
         ],
-        !lab && ['Offline', formatCount(unhealthy.offline), unhealthy.offline > 0 && 'bad'],
+        !lab && ['Offline', formatCount(isStale ? undefined : unhealthy.offline), unhealthy.offline > 0 && 'bad'],
       ]} />
       <section aria-label="Cluster map">
         <h2 class="hidden">Nodes</h2>

@@ -66,7 +66,7 @@ export function TopicPage({ name, tab, params }) {
       ${unhealthy.offline + unhealthy.underReplicated > 0 && html`<${Explanation} name=${name} />`}
       <${Stats} items=${[
         ['Partitions', formatCount(partitions.length)],
-        ['Replication factor', partitions[0].replicas.length],
+        ['Replicas', partitions[0].replicas.length],
         ['Size', formatBytes(logs.bytes)],
         ['Records (at most)', formatCount(logs.records)],
         ['Records per second', formatRate(logs.rate)],
