@@ -122,6 +122,8 @@ struct AdminState {
     /// The thread that describes metadata changes, and the limit on its listings.
     listing_thread: LazyReactor,
     listings: Limiter,
+    /// The thread for listings of only new changes. It has a normal priority, so that a failover is visible at once.
+    live_thread: LazyReactor,
     changes: Arc<Mutex<ChangeCounts>>,
     world: World,
     /// One permit for each request for log sizes that may be in progress.
@@ -177,6 +179,7 @@ impl AdminServices {
             clock,
             worker,
             listing_thread: LazyReactor::background(&world, "admin-events"),
+            live_thread: LazyReactor::new(&world, "admin-live"),
             listings: Limiter::new("event readers", MAX_EVENT_READERS, MAX_EVENT_READERS_PER_USER),
             changes,
             world,

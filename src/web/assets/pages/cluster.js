@@ -44,8 +44,7 @@ export function ClusterPage() {
     : upCount < nodes.length && !unhealthy.offline && !unhealthy.underReplicated
       ? html`<${Badge} tone="warning">${nodes.length - upCount} down<//>`
       : html`<${HealthBadge} ...${unhealthy} />`;
-  const hasController =
-    !isStale && controllerId !== undefined && !faults.has(controllerId);
+  const hasController = !isStale && controllerId !== undefined && !faults.has(controllerId);
   const missingController = connection === 'lost' ? 'Unknown' : 'None';
   return html`
     <${Page} title="Cluster" badge=${badge} subtitle=${status?.clusterId}
@@ -78,11 +77,7 @@ export function ClusterPage() {
         <${ClusterMap} nodes=${nodes} partitions=${partitions} controllerId=${hasController ? controllerId : undefined}
           voters=${status?.quorum?.voters.map((voter) => voter.nodeId)} states=${faults} controls=${lab && labControls} />
       </section>
-      ${
-        status &&
-        html`<${TrafficCharts}
-        readUnderReplicated=${() => countUnhealthy(allPartitions(live.topics ?? new Map())).underReplicated} />`
-      }
+      ${status && html`<${TrafficCharts} readUnderReplicated=${readUnderReplicated} />`}
       <div class="columns">
         ${
           status &&
@@ -95,6 +90,10 @@ export function ClusterPage() {
         <//>
       </div>
     <//>`;
+}
+
+function readUnderReplicated() {
+  return live.connection === 'live' ? countUnhealthy(allPartitions(live.topics)).underReplicated : undefined;
 }
 
 function RecentChanges({ entries }) {

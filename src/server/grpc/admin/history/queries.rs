@@ -54,6 +54,7 @@ impl AdminServices {
         let (expand, merge_expansions) = (request.expand, request.merge_isr_expansions);
         let listing = Listing { view, sender: sender.clone(), expand, merge_expansions, run: None };
         let (clock, position) = (Arc::clone(&state.clock), base.applied());
+        let thread = if request.only_new { &state.live_thread } else { &state.listing_thread };
         let task = move || async move {
             let _permit = permit;
             let is_redacted = false;
@@ -68,7 +69,7 @@ impl AdminServices {
                 drop(sender.send(Err(status)).await); // the caller may have closed the stream
             }
         };
-        state.listing_thread.spawn(task).await;
+        thread.spawn(task).await;
         Ok(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
     }
 
