@@ -137,7 +137,7 @@ async fn run_json(address: &str, args: &str) -> Value {
 async fn http(address: &str, path: &'static str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     let request = move || {
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
         response.split(' ').nth(1).unwrap().to_owned()
