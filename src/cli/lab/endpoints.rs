@@ -3,7 +3,7 @@
 //! ```text
 //! GET  /lab/state         the states of the nodes, and the record counts
 //! POST /lab/action        runs an action, exactly like its key
-//! POST /dohle.admin.v1.*  the admin API of a ready node
+//! POST /dohle.admin.v1.*  the admin API of a running node
 //! ```
 
 use std::convert::Infallible;

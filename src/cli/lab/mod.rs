@@ -5,7 +5,7 @@
 //! load        produces 500 records/s (acks=all, open loop), consumes them and polls metadata
 //! check       verifies that every acknowledged record is read once, in order and at its offset
 //! live        runs the full-screen mode: `session` acts, `observer` watches and `view` draws
-//! endpoints   serves the web console, whose admin calls `gateway` forwards to a ready node
+//! endpoints   serves the web console, whose admin calls `gateway` forwards to a running node
 //! scenario    runs a scripted scenario (`--headless`) with a report and an exit code
 //! ```
 //!

@@ -10,7 +10,7 @@ const TRAILERS_FLAG = 0x80;
 const CREDENTIALS_KEY = 'dohle.authorization';
 
 /** A failed call. The server puts its advice on a line that starts with "hint: ". */
-export class ApiError extends Error {
+class ApiError extends Error {
   constructor(code, text) {
     const [message, ...hints] = text.split('\nhint: ');
     super(message);

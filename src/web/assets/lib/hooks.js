@@ -1,8 +1,8 @@
 // Hooks for the URL, the live state, queries and actions.
 
-import { useEffect, useLayoutEffect, useReducer, useRef, useState } from 'preact/hooks';
+import { useEffect, useLayoutEffect, useMemo, useReducer, useRef, useState } from 'preact/hooks';
 import { Code, sleep } from './api.js';
-import { live, subscribe } from './live.js';
+import { allPartitions, live, subscribe } from './live.js';
 
 const RETRY_MS = 2_000;
 
@@ -16,6 +16,12 @@ export function useLive() {
   const redraw = useRedraw();
   useLayoutEffect(() => subscribe(redraw), []);
   return live;
+}
+
+/** Returns all partitions of the live state. The array is replaced whenever the metadata changes. */
+export function usePartitions() {
+  const { topics, changeCount } = useLive();
+  return useMemo(() => allPartitions(topics), [topics, changeCount]);
 }
 
 /** Builds a link such as "#/topics/orders/records?partition=3". Empty parameters are left out. */

@@ -118,11 +118,11 @@ async function fetchStatus(signal, isRestricted = false) {
 }
 
 /** Returns a handler that turns errors with one of these codes into undefined. */
-export function ignore(...codes) {
+function ignore(...codes) {
   return (error) => (codes.includes(error.code) ? undefined : Promise.reject(error));
 }
 
-export function groupByTopic(partitions) {
+function groupByTopic(partitions) {
   const topics = new Map();
   for (const partition of partitions) {
     if (!topics.has(partition.topic)) topics.set(partition.topic, []);
@@ -200,7 +200,7 @@ export function allPartitions(topics) {
 }
 
 /** Returns "offline", "under-replicated" or "healthy". A replica that is being added is not expected to be in sync. */
-export function healthOf({ leader, isr, replicas, adding }) {
+function healthOf({ leader, isr, replicas, adding }) {
   if (leader === undefined) return 'offline';
   return isr.length < replicas.length - adding.length ? 'under-replicated' : 'healthy';
 }

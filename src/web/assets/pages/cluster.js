@@ -4,7 +4,7 @@ import { useMemo } from 'preact/hooks';
 import { TrafficCharts } from '../lib/charts.js';
 import { Failovers, loadActivity } from '../lib/failovers.js';
 import { capitalize, formatCount, formatDuration, formatTime } from '../lib/format.js';
-import { linkTo, useLive, useQuery } from '../lib/hooks.js';
+import { linkTo, useLive, usePartitions, useQuery } from '../lib/hooks.js';
 import { allPartitions, countUnhealthy, isInternal, live, runLabAction } from '../lib/live.js';
 import { ClusterMap } from '../lib/map.js';
 import { Badge, Card, Empty, HealthBadge, Page, Result, Stats, html, toast } from '../lib/ui.js';
@@ -32,7 +32,7 @@ const LAB_ACTIONS = {
 
 export function ClusterPage() {
   const { status, nodes, controllerId, topics, changeCount, connection, lab } = useLive();
-  const partitions = useMemo(() => allPartitions(topics), [topics, changeCount]);
+  const partitions = usePartitions();
   const unhealthy = useMemo(() => countUnhealthy(partitions), [partitions]);
   const activity = useQuery(loadActivity, [], { intervalMs: ACTIVITY_INTERVAL_MS, version: changeCount });
   const faults = new Map(lab?.nodes.filter((it) => it.state !== 'running').map((it) => [it.node_id, it.state]));

@@ -1,10 +1,9 @@
 // The metadata history: a filtered list of changes, and the cluster map at the time of any of them.
 
-import { useMemo, useState } from 'preact/hooks';
+import { useState } from 'preact/hooks';
 import { list, open, sleep } from '../lib/api.js';
 import { capitalize, formatCount, formatDateTime, formatTime, pluralize } from '../lib/format.js';
-import { linkTo, setParams, useLive, useQuery } from '../lib/hooks.js';
-import { allPartitions } from '../lib/live.js';
+import { linkTo, setParams, useLive, usePartitions, useQuery } from '../lib/hooks.js';
 import { ClusterMap } from '../lib/map.js';
 import { Card, Empty, Field, Notice, Page, Result, html } from '../lib/ui.js';
 
@@ -59,8 +58,8 @@ export function HistoryPage({ params: { topic, node, since = '24', at } }) {
 
 /** The slider has one step for each listed change, and ends at the present. */
 function TimeTravel({ at, entries }) {
-  const { nodes, controllerId, topics, changeCount } = useLive();
-  const partitions = useMemo(() => allPartitions(topics), [topics, changeCount]);
+  const { nodes, controllerId } = useLive();
+  const partitions = usePartitions();
   const past = useQuery(
     async (signal) => {
       if (at === undefined) return undefined;

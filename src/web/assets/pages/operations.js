@@ -6,8 +6,8 @@
 import { useMemo, useState } from 'preact/hooks';
 import { call, list, sleep } from '../lib/api.js';
 import { formatBytes, formatCount, pluralize, sum } from '../lib/format.js';
-import { useLive, useQuery } from '../lib/hooks.js';
-import { allPartitions, live, update } from '../lib/live.js';
+import { useLive, usePartitions, useQuery } from '../lib/hooks.js';
+import { live, update } from '../lib/live.js';
 import { NodeStateBadge } from '../lib/map.js';
 import { Table, numberColumn, textColumn } from '../lib/table.js';
 import {
@@ -41,8 +41,8 @@ let job;
 addEventListener('beforeunload', (event) => job?.isRunning && job.waiting.length > 0 && event.preventDefault());
 
 export function OperationsPage() {
-  const { nodes, status, topics, changeCount } = useLive();
-  const partitions = useMemo(() => allPartitions(topics), [topics, changeCount]);
+  const { nodes, status } = useLive();
+  const partitions = usePartitions();
   const counts = useMemo(
     () =>
       new Map(

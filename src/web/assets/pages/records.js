@@ -200,12 +200,12 @@ function describeResult({ records, progress, isRunning, isStopped, isFull }, fro
 
 function Selection({ partitionCount, onSame, ...initial }) {
   const [from, setFrom] = useState(initial.from);
-  const [[current], start] = [useState(initial), from === initial.from ? initial.at : undefined];
+  const start = from === initial.from ? initial.at : undefined;
   const apply = ({ offset, time, ...values }) => {
     // A search among only the newest records would miss most of the topic.
     const from = values.search && values.from === 'newest' ? 'oldest' : values.from;
     const changed = { ...values, from, at: offset ?? (time && String(new Date(time).getTime())) };
-    if (Object.keys(current).every((name) => (current[name] ?? '') === (changed[name] ?? ''))) onSame();
+    if (Object.keys(initial).every((name) => (initial[name] ?? '') === (changed[name] ?? ''))) onSame();
     else setParams(changed);
   };
   const time = formatDateTime(start ?? Date.now() - 600_000).slice(0, 19);
