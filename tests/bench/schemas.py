@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Measures the schema registry on one node. See docs/performance.md. The script needs Linux, two cores and wrk."""
 
-import argparse, contextlib, http.client, json, os, re, statistics, subprocess, tempfile, threading, time
-from pathlib import Path
+import argparse, contextlib, http.client, json, re, subprocess, tempfile, threading, time
+
+from harness import resident_mib, spread
 
 KAFKA, PEER, ADMIN, REGISTRY = (f"127.0.0.1:{port}" for port in range(21900, 21904))
 SCHEMAS, ROUNDS = 10_000, 7
@@ -36,12 +37,8 @@ def seconds_until_found(path):
     raise TimeoutError(f"the registry did not serve {path}")
 
 
-def resident_mib(pid):
-    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
-
-
 def report(title, values):
-    print(f"{title:58} {statistics.median(values):.4g} ({min(values):.4g} to {max(values):.4g})", flush=True)
+    print(f"{title:58} {spread(values)}", flush=True)
 
 
 def bench(pid):

@@ -4,6 +4,7 @@
 #   DOHLE_TEST_SERVER=tests/clients/kafka-server.sh cargo test --test it clients
 #
 # As in Dohle, a node's id is its position in the seed list. The controller uses the peer port. There is no admin port.
+# KAFKA_SERVER_JVM replaces the JVM's flags, and KAFKA_SERVER_LOG sets the log level.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
@@ -45,7 +46,9 @@ offsets.topic.replication.factor=$replication_factor
 transaction.state.log.replication.factor=$replication_factor
 $(printf '%s\n' "${settings[@]}")
 SETTINGS
-"$here/kafka-tools.sh" kafka-storage format --ignore-formatted -t AAAAAAAAQACAAAAAAAAAAA \
-    -c "$data_dir/server.properties" >&2
-export KAFKA_TOOLS_JVM='-Xms256m -Xmx1g -XX:+UseG1GC' KAFKA_TOOLS_LOG=info
+if [ ! -e "$data_dir/log/meta.properties" ]; then
+    "$here/kafka-tools.sh" kafka-storage format --ignore-formatted -t AAAAAAAAQACAAAAAAAAAAA \
+        -c "$data_dir/server.properties" >&2
+fi
+export KAFKA_TOOLS_JVM=${KAFKA_SERVER_JVM:--Xms256m -Xmx1g -XX:+UseG1GC} KAFKA_TOOLS_LOG=${KAFKA_SERVER_LOG:-info}
 exec "$here/kafka-tools.sh" kafka-server-start "$data_dir/server.properties" >&2
