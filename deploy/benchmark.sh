@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# Compares Dohle with Apache Kafka on this machine, and writes docs/benchmark.md and its charts.
+#
+#   deploy/benchmark.sh                        builds a release binary and runs every case
+#   deploy/benchmark.sh --dohle PROGRAM CASE…  runs some cases with an existing binary, and keeps the other results
+#   deploy/benchmark.sh --help                 lists the cases and the other options
+#
+# Run it on an otherwise idle Linux machine with 16 GiB of memory and 20 GB of free space in TMPDIR.
+set -euo pipefail
+repository=$(cd "$(dirname "$0")/.." && pwd)
+compare=$repository/tests/bench/compare.py
+
+packages=(python3 build-essential openssl default-jre-headless maven)
+case " $* " in
+    *" --help "* | *" -h "* | *" --render "*) exec "$compare" "$@" ;;
+    *" --dohle"[\ =]*)
+        source "$repository/deploy/packages.sh"
+        install_packages "${packages[@]}"
+        exec "$compare" "$@"
+        ;;
+esac
+pushd "$repository" >/dev/null
+cargo_profile=release
+source deploy/setup.sh
+build --bin dohle
+dohle=$(realpath "${CARGO_TARGET_DIR:-target}/release/dohle")
+popd >/dev/null
+exec "$compare" --dohle "$dohle" "$@"
