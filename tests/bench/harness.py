@@ -1,7 +1,7 @@
 """The parts that the benchmark scripts share: local clusters, a minimal Kafka client, and measurement helpers."""
 
-import contextlib, functools, itertools, json, mmap, os, shutil, socket, ssl, statistics, struct, subprocess
-import tempfile, time
+import contextlib, ctypes, fcntl, functools, itertools, json, mmap, os, shutil, socket, ssl, statistics, struct
+import subprocess, tempfile, time
 from pathlib import Path
 
 KAFKA = Path(__file__).resolve().parent.parent / "clients/kafka-server.sh"
@@ -9,7 +9,6 @@ TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE  # the clients should use as little CPU as possible
 TLS.set_ecdh_curve("X25519")  # the usual choice of Kafka clients; some systems default to a much slower curve
 ports = itertools.count(21000 + os.getpid() % 40 * 250)  # below the range that outgoing connections use
-pinned_pages = []
 
 
 def encode(layout, *values):
@@ -181,9 +180,10 @@ def prefault(gib):
     Some virtual machines return free 2 MiB blocks to the host after two seconds. Touching such a block again costs
     more CPU time than everything that a broker does with the data. This function touches the memory and frees it,
     except for one page of each block. The kernel cannot return the rest, and allocates it before any whole block.
+    Call the function only once.
     """
     block, madv_cold = 2 << 20, 20
-    pinned_pages.clear()
+    libc, pages_per_pipe = ctypes.CDLL(None), 256
     memory = mmap.mmap(-1, gib << 30, flags=mmap.MAP_PRIVATE)
     memory.madvise(mmap.MADV_HUGEPAGE)
     for start in range(0, len(memory), block):
@@ -192,7 +192,12 @@ def prefault(gib):
     for start in range(0, len(memory), block):
         memory.madvise(madv_cold, start, mmap.PAGESIZE)  # splits the huge page, so that a part of it can be freed
         memory.madvise(mmap.MADV_DONTNEED, start + mmap.PAGESIZE, block - mmap.PAGESIZE)
-    pinned_pages.append(memory)
+        # Memory compaction would move the remaining page away, but it cannot move a page that a pipe refers to.
+        if start // block % pages_per_pipe == 0:
+            _, pipe = os.pipe()
+            fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, pages_per_pipe * mmap.PAGESIZE)
+        vector = (ctypes.c_size_t * 2)(ctypes.addressof(ctypes.c_char.from_buffer(memory, start)), 1)
+        assert libc.vmsplice(pipe, vector, 1, os.SPLICE_F_NONBLOCK) == 1, "vmsplice failed"
 
 
 def cpu_seconds(pids):
