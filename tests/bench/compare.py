@@ -291,12 +291,12 @@ CASES = {
     "r3-record": raw_case("3 replicas, one-record requests", 3, 1, 100),
     "r3-16k": raw_case("3 replicas, 16 KiB requests", 3, 16),
     "r3-1m": raw_case("3 replicas, 1 MB requests", 3, 1000),
-    "java-100b": java_case("100 B records", 750_000, record_bytes=100),
-    "java-lz4": java_case("1 KB records, lz4", 150_000, record_bytes=1000, compression="lz4"),
+    "java-100b": java_case("100 B records", 500_000, record_bytes=100),
+    "java-lz4": java_case("1 KB records, lz4", 100_000, record_bytes=1000, compression="lz4"),
     "java-steady": java_case("steady 10,000 records/s", 10_000, record_bytes=1000, rate=10_000),
     "end-to-end": Case("3 replicas, end to end at half of the maximum rate", 3, end_to_end),
     "cold-reads": Case("3 replicas, producer and cold reads", 3, cold_reads, is_slow=True),
-    "java-partitions": java_case("1,000 partitions", 750_000, is_slow=True, record_bytes=100, partitions=1000),
+    "java-partitions": java_case("1,000 partitions", 500_000, is_slow=True, record_bytes=100, partitions=1000),
     "failover": Case("3 replicas, kill -9 of a node", 3, failover, is_slow=True),  # last, because it restarts the JVMs
 }
 
@@ -330,7 +330,7 @@ def run_case(case, result):
             clusters[variant] = start_cluster(variant, case.nodes)
 
     print("  warm-up", flush=True)
-    end = time.monotonic() + args.warm_up * (case.measure != failover) * (2 * case.nodes if is_new_jvm else 1)
+    end = time.monotonic() + args.warm_up * (case.measure != failover) * (4 * case.nodes if is_new_jvm else 1)
     while time.monotonic() < end:
         result["warm_up"].append(run_round(case, variants[0], result))
     if case.measure == end_to_end:
