@@ -2,6 +2,7 @@
 //!
 //! Ids are only compared and printed. Only [`Offset`] and the epochs support arithmetic.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -118,8 +119,21 @@ impl PartitionEpoch {
 }
 
 /// A 128-bit id, formatted as in Kafka: 22 characters of URL-safe base64 without padding.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Uuid(pub [u8; 16]);
+
+/// Orders ids by their bytes. A derived implementation would call `memcmp` at each step of a map lookup.
+impl Ord for Uuid {
+    fn cmp(&self, other: &Self) -> Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for Uuid {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 /// Declares a [`Uuid`] newtype.
 macro_rules! uuid {
@@ -370,6 +384,12 @@ mod tests {
             [1; 16].as_slice(),
             "a legacy identity should encode as the plain cluster id that older releases expect"
         );
+    }
+
+    #[test]
+    fn uuids_are_ordered_by_their_bytes() {
+        let ids = (0..16).map(|position| Uuid(std::array::from_fn(|index| if index == position { 0x80 } else { 1 })));
+        assert!(ids.rev().is_sorted_by(|lower, higher| lower < higher && lower.0 < higher.0));
     }
 
     #[test]

@@ -42,6 +42,9 @@ pub(super) async fn run(broker: Broker) {
         in_flight: FuturesUnordered::new(),
         round: None,
     };
+    // At startup, the effects wait until all logs are open, instead of waking this task once per log. The broker is
+    // fenced until then, so no client or leader depends on them.
+    runner.broker.wait_until_caught_up().await;
     let mut checkpoints = interval(CHECKPOINT_INTERVAL);
     loop {
         let next_timer = runner.next_timer();

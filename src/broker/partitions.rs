@@ -3,6 +3,7 @@
 //! Every replica that is assigned to this broker is in the table, in the directory queue, or offline. The cost of
 //! applying metadata is proportional to the size of the change.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,9 @@ pub(super) struct OpenedLog {
 
 /// The result of opening a partition: `None` if its directory is missing and must not be created yet.
 type OpenResult = Result<Option<Arc<Partition>>, PartitionError>;
+
+/// The settings of one topic, which are resolved only once for all logs that are opened together.
+type SettingsCache = OnceCell<TopicSettings>;
 
 /// An assigned replica whose log is unusable because of a failed disk, a full disk or corrupt data. The replica's files
 /// are left untouched.
@@ -166,13 +170,13 @@ impl Partitions {
     /// Makes this broker the leader or a follower of each changed partition, opening its log first if necessary.
     /// Returns the number of partitions that this broker has become the leader of. Blocks on disk I/O.
     pub fn apply_metadata(&self, image: &Image, changed: &[(TopicId, PartitionIndex)]) -> usize {
-        let is_leader = |partition: Arc<Partition>| partition.epoch_if_leader().is_some();
         let mut new_leaders = 0;
-        for (id, index) in changed {
-            let Some(topic) = image.topics().get(*id) else { continue };
-            let was_leader = self.get(*id, *index).is_some_and(is_leader);
-            self.assign(image, topic, *index);
-            new_leaders += usize::from(!was_leader && self.get(*id, *index).is_some_and(is_leader));
+        for keys in changed.chunk_by(|one, other| one.0 == other.0) {
+            let Some(topic) = image.topics().get(keys[0].0) else { continue };
+            let settings = OnceCell::new();
+            for (_, index) in keys {
+                new_leaders += usize::from(self.assign(image, topic, *index, &settings));
+            }
         }
         new_leaders
     }
@@ -209,13 +213,15 @@ impl Partitions {
         }
     }
 
-    fn assign(&self, image: &Image, topic: &Topic, index: PartitionIndex) {
+    /// Gives a replica its role, and returns whether it has become the leader.
+    fn assign(&self, image: &Image, topic: &Topic, index: PartitionIndex, settings: &SettingsCache) -> bool {
         let Some(role) = target_role(image, topic, index, self.context.me) else {
-            return self.remove_all(image, (topic.id, index)..=(topic.id, index), Disposal::Delete);
+            self.remove_all(image, (topic.id, index)..=(topic.id, index), Disposal::Delete);
+            return false;
         };
         let (key, name) = ((topic.id, index), &topic.name);
         if self.needs_restart(key) {
-            return;
+            return false;
         }
         let is_compared = |it: &Assigned| it.replicas.len() > 1 || it.awaits_recovery() || it.awaits_restore();
         let reports_log_end = topic.partition(index).is_some_and(is_compared);
@@ -224,14 +230,17 @@ impl Partitions {
             _ => self.leaderless().remove(&key),
         };
         let partition = match self.get(topic.id, index) {
-            None if self.directories.push_open(key) => return,
-            None => self.insert(key, name, self.open(image, topic, index)),
+            None if self.directories.push_open(key) => None,
+            None => self.insert(key, name, self.open(image, topic, index, settings)),
             known => known,
         };
-        let partition = partition.inspect(|partition| pass_restored_epoch(image, partition));
-        if let Some(Err(error)) = partition.map(|partition| partition.apply_role(&role)) {
+        let Some(partition) = partition else { return false };
+        let was_leader = partition.epoch_if_leader().is_some();
+        pass_restored_epoch(image, &partition);
+        if let Err(error) = partition.apply_role(&role) {
             log_failure(name, index, &error);
         }
+        !was_leader && partition.epoch_if_leader().is_some()
     }
 
     /// Opens a log that was queued for opening. Skips logs that are already open or no longer assigned to this node.
@@ -242,7 +251,8 @@ impl Partitions {
         if self.get(key.0, key.1).is_some() || self.needs_restart(key) {
             return None;
         }
-        Some(OpenedLog { key, name: Arc::clone(&topic.name), result: self.open(image, topic, key.1) })
+        let result = self.open(image, topic, key.1, &OnceCell::new());
+        Some(OpenedLog { key, name: Arc::clone(&topic.name), result })
     }
 
     /// Registers logs that were opened in the background as replicas. The metadata may have changed in the meantime.
@@ -269,7 +279,7 @@ impl Partitions {
         self.offline.send_modify(|_| {});
     }
 
-    fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> OpenResult {
+    fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex, settings: &SettingsCache) -> OpenResult {
         let Some(assigned) = topic.partition(index) else { return Ok(None) };
         // Restore a stray copy, unless a reassignment adds this replica: it would be truncated to match the leader.
         // In a restored topic, the copy is from the deletion, and a reassignment continues with it.
@@ -290,7 +300,7 @@ impl Partitions {
             return Ok(None);
         }
         check_not_wiped(topic, index, self.context.me, &self.log_dirs)?;
-        let settings = TopicSettings::resolve(topic.id, image, self.context.me, &self.node);
+        let settings = *settings.get_or_init(|| TopicSettings::resolve(topic.id, image, self.context.me, &self.node));
         let partition =
             self.log_dirs.open_partition(&self.context, (topic.id, Arc::clone(&topic.name), index), settings)?;
         // Reject a log that is newer than the metadata: replication would truncate it, or reuse its leader epochs.
@@ -455,13 +465,15 @@ impl Partitions {
         }
     }
 
-    /// Reports a status change of broker `node`, such as fencing, to the local partitions that it also replicates.
+    /// Reports a status change of broker `node`, such as fencing, to the leaders here whose partitions it replicates.
     fn on_node_changed(&self, old: &Image, new: &Image, node: NodeId) {
         if broker_status(new, node) == broker_status(old, node) {
             return;
         }
         for (topic, index, assigned) in new.topics().hosted_by(node) {
-            if let Some(partition) = self.get(topic.id, index) {
+            if assigned.state.leader == Some(self.context.me)
+                && let Some(partition) = self.get(topic.id, index)
+            {
                 partition.on_broker_changed(node, replica_status(new, assigned, node));
             }
         }

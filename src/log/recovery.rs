@@ -92,8 +92,11 @@ impl Log {
         now: WallMillis,
     ) -> Result<RecoveredLog, LogError> {
         let dir = SegmentDir::new(disk, path);
-        dir.complete_swaps()?;
-        let files = dir.list_files()?;
+        let mut files = dir.list_files()?;
+        if !files.swaps.is_empty() {
+            dir.complete_swaps(&files.swaps)?;
+            files = dir.list_files()?;
+        }
         let mut recovery = Recovery::new(&dir, options, params, &files, now)?;
         recovery.validate(&files)?;
         let truncated = recovery.truncated.take();
@@ -167,7 +170,7 @@ impl<'a> Recovery<'a> {
         let load = |base: &Offset| Segment::load(dir, *base, files.txn_indexes.binary_search(base).is_ok(), now);
         let segments = files.logs[deleted..].iter().map(load).collect::<Result<Vec<_>, _>>()?;
 
-        let stored = read_epochs(dir)?;
+        let stored = if files.has_epochs { read_epochs(dir)? } else { None };
         let last = segments.len().saturating_sub(1);
         let (first, rebuild) = match (&stored, params.shutdown) {
             // Without the epoch checkpoint, the epochs must be rebuilt from all batches.

@@ -133,17 +133,13 @@ impl Log {
 impl SegmentDir {
     /// Completes the swaps that a crash interrupted. Deletes the swapped segments' offset and time indexes, so that
     /// recovery rebuilds them.
-    pub(in crate::log) fn complete_swaps(&self) -> Result<(), LogError> {
+    pub(in crate::log) fn complete_swaps(&self, staged: &[(Offset, FileKind)]) -> Result<(), LogError> {
         let swaps = self.with_suffix(SWAP);
-        let staged = self.list_swap_files()?;
-        if staged.is_empty() {
-            return Ok(());
-        }
         for (base, _) in staged.iter().copied().filter(|(_, kind)| *kind == FileKind::Log) {
             let has_aborted = staged.contains(&(base, FileKind::TxnIndex)); // false if the index was already renamed
             self.complete_swap(&swaps, base, has_aborted)?;
         }
-        for (base, kind) in staged {
+        for &(base, kind) in staged {
             swaps.remove(base, kind)?; // delete leftover index files; the `.log.swap` files were renamed above
         }
         self.sync()

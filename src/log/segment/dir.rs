@@ -60,6 +60,9 @@ pub(crate) struct DirListing {
     pub time_indexes: Vec<Offset>,
     pub txn_indexes: Vec<Offset>,
     pub snapshots: Vec<Offset>,
+    /// The `.swap` files, which hold compacted segments that are about to replace the originals.
+    pub swaps: Vec<(Offset, FileKind)>,
+    pub has_epochs: bool,
 }
 
 impl SegmentDir {
@@ -89,17 +92,6 @@ impl SegmentDir {
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), LogError> {
         self.disk.rename(from, to).map_err(LogError::io(from))
-    }
-
-    /// Lists the `.swap` files, which hold compacted segments that are about to replace the originals.
-    pub(crate) fn list_swap_files(&self) -> Result<Vec<(Offset, FileKind)>, LogError> {
-        let mut staged = Vec::new();
-        for entry in self.disk.list(&self.path).map_err(LogError::io(&self.path))? {
-            let Some(name) = entry.name.to_str().and_then(|name| name.strip_suffix(SWAP)) else { continue };
-            let Some((base, suffix)) = parse_name(name) else { continue };
-            staged.extend(FileKind::ALL.into_iter().find(|kind| kind.suffix() == suffix).map(|kind| (base, kind)));
-        }
-        Ok(staged)
     }
 
     pub(crate) fn open(&self, base: Offset, kind: FileKind, mode: OpenMode) -> Result<Arc<dyn File>, LogError> {
@@ -141,8 +133,10 @@ impl SegmentDir {
                 remove_if_exists(&*self.disk, &path).map_err(LogError::io(path))?;
                 continue;
             }
-            let Some((base, suffix)) = parse_name(name) else { continue };
+            listing.has_epochs |= name == EPOCHS_FILE;
+            let Some((base, suffix)) = parse_name(name.strip_suffix(SWAP).unwrap_or(name)) else { continue };
             match FileKind::ALL.into_iter().find(|kind| kind.suffix() == suffix) {
+                Some(kind) if name.ends_with(SWAP) => listing.swaps.push((base, kind)),
                 Some(FileKind::Log) => listing.logs.push(base),
                 Some(FileKind::OffsetIndex) => listing.offset_indexes.push(base),
                 Some(FileKind::TimeIndex) => listing.time_indexes.push(base),
@@ -151,7 +145,7 @@ impl SegmentDir {
                 None => {}
             }
         }
-        let DirListing { logs, offset_indexes, time_indexes, txn_indexes, snapshots } = &mut listing;
+        let DirListing { logs, offset_indexes, time_indexes, txn_indexes, snapshots, .. } = &mut listing;
         for list in [logs, offset_indexes, time_indexes, txn_indexes, snapshots] {
             list.sort_unstable();
         }
