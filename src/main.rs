@@ -2,6 +2,10 @@
 
 use std::process::ExitCode;
 
+/// A background thread of jemalloc returns memory to the operating system once it has been free for ten seconds.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> ExitCode {
     dohle::cli::main()
 }

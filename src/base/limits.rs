@@ -359,8 +359,9 @@ pub(crate) const FLUSH_THREADS: usize = 4;
 /// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
 pub(crate) const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a partition must be idle before it releases its memory and file descriptors.
-pub(crate) const PARTITION_IDLE: Duration = Duration::from_secs(60);
+/// How long a partition must be idle before it releases its memory and file descriptors. Noticing that can take twice
+/// as long, and the allocator needs another 10 s, so a node's memory shrinks within a minute of the end of a load.
+pub(crate) const PARTITION_IDLE: Duration = Duration::from_secs(20);
 
 /// The longest interval between maintenance checks of a non-empty partition, in case the wall clock jumps.
 pub(crate) const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;

@@ -53,6 +53,8 @@ const MAX_SNAPPY_EXPANSION: usize = 22;
 
 /// The size of each decompressed chunk. For snappy, a chunk is one block, whose size the producer chose.
 const CHUNK_BYTES: usize = 64 << 10;
+/// The largest decompressed size for which one pass is enough.
+const MAX_GROWING_BUFFER_BYTES: usize = 7 << 20;
 /// The largest zstd decompression context to keep for reuse. Its size depends on the producer's zstd settings.
 const MAX_ZSTD_CONTEXT_BYTES: usize = 4 << 20;
 
@@ -62,8 +64,26 @@ thread_local! {
 }
 
 /// Decompresses the records of a batch. Fails if they expand beyond `max_bytes`.
+///
+/// Unusually large records are decompressed twice: once to find their size, and once into a buffer of that size. A
+/// growing buffer would use twice the memory, because the allocator keeps the smaller buffers for some seconds.
 pub(super) fn decompress(codec: Codec, bytes: &[u8], max_bytes: usize) -> Result<Vec<u8>, RecordError> {
-    decompress_in_chunks(codec, bytes, max_bytes, &mut |_| Ok(()))
+    let mut discarded = 0;
+    let rest = decompress_in_chunks(codec, bytes, max_bytes, &mut |buffer| {
+        if buffer.len() > MAX_GROWING_BUFFER_BYTES {
+            discarded += buffer.len();
+            buffer.clear();
+        }
+        Ok(())
+    })?;
+    if discarded == 0 {
+        return Ok(rest);
+    }
+    let size = discarded + rest.len();
+    decompress_in_chunks(codec, bytes, size, &mut |buffer| {
+        buffer.reserve_exact(size - buffer.len());
+        Ok(())
+    })
 }
 
 /// Decompresses records into a buffer and calls `on_chunk` after each chunk. The callback may remove the bytes that it

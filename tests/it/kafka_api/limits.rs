@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::rng::Rng;
-use dohle::record::BatchBuilder;
+use dohle::record::{BatchBuilder, Codec, compression};
 use dohle::wire::ErrorCode;
 use dohle::wire::messages::api_versions::ApiVersionsRequest;
 use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
@@ -81,6 +81,39 @@ fn declared_frame_length_allocates_no_memory() {
     assert!(grown <= 64 * MIB, "{} MiB", grown / MIB);
     // A well-behaved client is still served.
     ping(&mut attackers.pop().map(|_| WireClient::connect(&cluster.bootstrap())).unwrap());
+}
+
+/// The newest connections stay open, because glibc's allocator returns only the memory above its last allocation.
+#[test]
+fn memory_of_closed_connections_returns_to_the_operating_system() {
+    let cluster = Cluster::start(1, &[]);
+    settle(&cluster);
+    let before = resident(cluster.pid(1));
+    let growth_mib = || resident(cluster.pid(1)).saturating_sub(before) / MIB;
+    let mut wires: Vec<_> = (0..500).map(|_| WireClient::connect(&cluster.bootstrap())).collect();
+    for wire in &mut wires {
+        wire.send_bytes(&[&61_000_i32.to_be_bytes()[..], &vec![0; 60_000]].concat()).unwrap();
+    }
+    poll_until("the server has read the partial requests", growth_mib, |mib| *mib >= 25);
+    settle(&cluster);
+    wires.drain(..470);
+    poll_until("the memory is returned", growth_mib, |mib| *mib < 15);
+}
+
+#[test]
+fn idle_partition_closes_its_files() {
+    let cluster = Cluster::start(1, &[]);
+    create(&cluster, "idle", 1);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let topic_id = wire.topic_id("idle");
+    wire.produce(topic_id, 0, b"value");
+    let open_files = || {
+        let descriptors = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(1))).unwrap();
+        let paths = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
+        Vec::from_iter(paths.filter(|path| path.parent().is_some_and(|dir| dir.ends_with("idle-0"))))
+    };
+    assert!(!open_files().is_empty());
+    poll_until("the partition has closed its files", open_files, Vec::is_empty);
 }
 
 #[test]
@@ -205,6 +238,17 @@ fn recompressing_a_decompression_bomb_is_rejected() {
     );
     assert!(peak <= MAX_PEAK_BYTES && end <= 64 * MIB, "{} MiB at peak, {} MiB afterwards", peak / MIB, end / MIB);
     wire.produce(topic_id, 0, b"and goes on");
+}
+
+#[test]
+fn large_batch_is_decompressed_completely() {
+    let value = Vec::from_iter((0..9 * MIB).map(|index| (index % 251) as u8));
+    let plain = BatchBuilder::new().record(WallMillis(0), None, Some(&value), &[]).build();
+    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+        let compressed = plain.recompress(compression::Compression::new(codec), 10 * MIB).unwrap();
+        let record = compressed.decode_records(10 * MIB).unwrap().next().unwrap().unwrap();
+        assert!(record.value.is_some_and(|found| found == value), "{codec:?}");
+    }
 }
 
 /// A batch that expands to gigabytes must be decompressed incrementally on a worker thread, up to a size limit.
