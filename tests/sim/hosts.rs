@@ -58,6 +58,10 @@ impl Host {
         self.state.lock().expect("lock poisoned")
     }
 
+    pub fn name(&self) -> &str {
+        &self.machine.name
+    }
+
     pub fn broker(&self) -> Option<Broker> {
         self.state().broker.clone()
     }
@@ -159,6 +163,11 @@ pub struct Hosts<'a> {
 
 impl Hosts<'_> {
     pub fn new(rng: &SharedRng, trace: &Trace) -> Self {
+        Self::with_count(NAMES.len(), rng, trace)
+    }
+
+    /// Creates the hosts `n1`, `n2` and so on.
+    pub fn with_count(count: usize, rng: &SharedRng, trace: &Trace) -> Self {
         let mut sim = turmoil::Builder::new()
             .rng_seed(rng.next_u64())
             .simulation_duration(Duration::from_secs(600))
@@ -168,8 +177,8 @@ impl Hosts<'_> {
             .tcp_capacity(1 << 16)
             .build();
         let mut all = Vec::new();
-        for name in NAMES {
-            let machine = Machine::new(name, &rng.fork(), trace).with_disk_stalls();
+        for name in (1..=count).map(|number| format!("n{number}")) {
+            let machine = Machine::new(&name, &rng.fork(), trace).with_disk_stalls();
             let host = Arc::new(Host { machine, flags: Mutex::default(), state: Mutex::default() });
             let shared = Arc::clone(&host);
             sim.host(name, move || Arc::clone(&shared).run_process());
@@ -182,23 +191,24 @@ impl Hosts<'_> {
     pub fn start(&mut self, index: usize, flags: &str) {
         self.kill(index);
         *self.all[index].flags.lock().expect("lock poisoned") = Some(flags.to_owned());
-        self.sim.bounce(NAMES[index]);
+        self.sim.bounce(self.all[index].name());
     }
 
     pub fn kill(&mut self, index: usize) {
         *self.all[index].state() = ProcessState::default();
-        if self.sim.is_host_running(NAMES[index]) {
-            self.sim.crash(NAMES[index]);
+        if self.sim.is_host_running(self.all[index].name()) {
+            self.sim.crash(self.all[index].name());
         }
     }
 
     pub fn address(&self, index: usize) -> String {
-        self.sim.lookup(NAMES[index]).to_string()
+        self.sim.lookup(self.all[index].name()).to_string()
     }
 
     fn step(&mut self) -> Result<(), String> {
         self.sim.step().map_err(|error| format!("the simulation failed: {error}"))?;
-        for (host, name) in self.all.iter().zip(NAMES) {
+        for host in &self.all {
+            let name = host.name();
             // Crash the host after its process exits, so that its ports reject connections.
             if host.exit_error().is_some() && self.sim.is_host_running(name) {
                 self.sim.crash(name);

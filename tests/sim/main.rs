@@ -13,6 +13,7 @@
 //!     cargo sim --quorum …             Simulate only the metadata quorum
 //!     cargo sim --bootstrap …          Simulate cluster bootstrap, one scenario per seed
 //!     cargo sim --accidents …          Simulate lost majorities, restores, power loss and slow hardware
+//!     cargo sim --scale --seeds 4      Count the network traffic of clusters with 3 to 30 brokers
 //!     cargo sim --mutants              Report which seed and check detects each bug in `src/base/mutants.rs`
 //!     cargo sim --mutants --mutant X   Do the same for one mutant
 //!     cargo sim --mutant X …           Enable that mutant in any of the runs or traces above
@@ -26,6 +27,7 @@ mod failure;
 mod hosts;
 mod quorum;
 mod runner;
+mod scale;
 mod world;
 
 use std::process::ExitCode;

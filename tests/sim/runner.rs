@@ -16,7 +16,7 @@ use crate::cluster::Workload;
 use crate::failure::{self, Failure, trace_excerpt};
 use crate::quorum::Nondeterminism;
 use crate::world::trace::Trace;
-use crate::{accidents, bootstrap, clock, cluster, quorum};
+use crate::{accidents, bootstrap, clock, cluster, quorum, scale};
 
 /// How many seeds are tried by default to detect a mutant (a deliberately injected bug).
 const MAX_MUTANT_SEEDS: u64 = 500;
@@ -39,6 +39,8 @@ enum Suite {
     Bootstrap,
     /// Scripted scenarios in which a cluster must survive operator mistakes, lost disks, power loss or slow hardware.
     Accidents,
+    /// Counts the network traffic of an idle cluster and of a failover. The seed selects the number of brokers.
+    Scale,
 }
 
 /// The event counts and failed checks from simulating one seed.
@@ -83,6 +85,7 @@ impl Suite {
             Self::Quorum => quorum::run(seed, defect, trace),
             Self::Bootstrap => bootstrap::run(seed, trace),
             Self::Accidents => accidents::run(seed, trace),
+            Self::Scale => scale::run(seed, &trace),
         });
         catch_unwind(run)
             .unwrap_or_else(|_| Report { stats: Stats::new(), violations: vec!["the run panicked".to_owned()] })
@@ -96,6 +99,7 @@ impl Suite {
             Self::Quorum => quorum::COVERAGE,
             Self::Bootstrap => bootstrap::COVERAGE,
             Self::Accidents => accidents::COVERAGE,
+            Self::Scale => scale::COVERAGE,
         }
     }
 
@@ -107,6 +111,7 @@ impl Suite {
             Self::Quorum => "--quorum",
             Self::Bootstrap => "--bootstrap",
             Self::Accidents => "--accidents",
+            Self::Scale => "--scale",
         }
     }
 }
@@ -174,6 +179,7 @@ impl Action {
                 "--quorum" => suite = Suite::Quorum,
                 "--bootstrap" => suite = Suite::Bootstrap,
                 "--accidents" => suite = Suite::Accidents,
+                "--scale" => suite = Suite::Scale,
                 "--once" => twice = 0,
                 "--twice" => twice = u64::MAX,
                 "--from" => from = Some(parse_number(value()?)?),
@@ -395,6 +401,7 @@ fn run_default_sets() -> Vec<Failure> {
         SeedSet::first(Suite::Quorum, 2, 2),
         SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
         SeedSet::first(Suite::Accidents, 2 * accidents::COUNT, 1),
+        SeedSet::first(Suite::Scale, 1, 0),
     ];
     let mut failures: Vec<_> = sets.into_iter().flat_map(SeedSet::run).collect();
     for defect in

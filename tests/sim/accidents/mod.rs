@@ -3,7 +3,7 @@
 //! A seed selects a scenario and its details: the cluster size, the victims, and the order in which nodes return.
 //! Every scenario ends by reading back each acknowledged record.
 
-mod test_cluster;
+pub mod test_cluster;
 
 use std::sync::Arc;
 use std::time::Duration;

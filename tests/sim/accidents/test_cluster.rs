@@ -81,7 +81,7 @@ impl TestCluster<'_> {
 
     /// Starts a node with a fixed cluster id, as most Docker Compose files do.
     pub fn start(&mut self, index: usize) {
-        let (roles, name) = (if index < VOTERS { "controller,broker" } else { "broker" }, NAMES[index]);
+        let (roles, name) = (if index < VOTERS { "controller,broker" } else { "broker" }, self.hosts.all[index].name());
         let flags = format!(
             "--seeds {} --node-id {} --roles {roles} --advertise {name}:9092 \
              --set dohle.cluster.id=4L6g3nShT-eMCtK--X86sw --set dohle.quorum.snapshot.entries={} \

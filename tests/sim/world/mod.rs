@@ -31,12 +31,13 @@ pub struct Machine {
     pub gate: Gate,
     /// A switch that, while closed, makes every attempt to create or remove a partition directory hang.
     pub directory_gate: Gate,
+    pub sent: Arc<network::SentCounts>,
     clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,
     stall_rng: Option<Arc<SharedRng>>,
     bytes_per_ms: Option<u64>,
     rng: SharedRng,
-    name: String,
+    pub name: String,
     trace: Trace,
 }
 
@@ -48,6 +49,7 @@ impl Machine {
             disk,
             gate,
             directory_gate: Gate::default(),
+            sent: Arc::default(),
             clock_offset_ms,
             sync_latency_ms: Arc::default(),
             stall_rng: None,
@@ -100,6 +102,7 @@ impl Machine {
                 trace: self.trace.clone(),
                 bytes_per_ms: self.bytes_per_ms,
                 gate: self.gate.clone(),
+                sent: Arc::clone(&self.sent),
             }),
             stores: Arc::new(store::JournalStores { disk: disk.clone() }),
             disk,

@@ -6,6 +6,8 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use turmoil::net::{TcpListener, TcpStream};
 use super::pause::Gate;
 use super::trace::Trace;
 
+#[derive(Clone)]
 pub struct SimNetwork {
     /// The host name of the simulated machine that uses this network handle.
     pub host: String,
@@ -25,14 +28,31 @@ pub struct SimNetwork {
     /// The bandwidth of each connection, or `None` for unlimited.
     pub bytes_per_ms: Option<u64>,
     pub gate: Gate,
+    pub sent: Arc<SentCounts>,
+}
+
+/// The socket writes and the bytes that a machine has sent.
+#[derive(Default)]
+pub struct SentCounts([AtomicU64; 2]);
+
+impl SentCounts {
+    /// Returns the numbers of writes and bytes since the last call.
+    pub fn take(&self) -> [u64; 2] {
+        self.0.each_ref().map(|count| count.swap(0, Ordering::Relaxed))
+    }
+
+    fn record(&self, bytes: usize) {
+        let [writes, total] = &self.0;
+        writes.fetch_add(1, Ordering::Relaxed);
+        total.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
 }
 
 impl Network for SimNetwork {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let address = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
-        let (bytes_per_ms, gate) = (self.bytes_per_ms, self.gate.clone());
         Box::pin(async move {
-            Ok(Box::new(SimListener(TcpListener::bind(address).await?, bytes_per_ms, gate)) as Box<dyn Listener>)
+            Ok(Box::new(SimListener(TcpListener::bind(address).await?, self.clone())) as Box<dyn Listener>)
         })
     }
 
@@ -40,7 +60,7 @@ impl Network for SimNetwork {
         Box::pin(async move {
             let connected = TcpStream::connect(to).await;
             self.trace.event(format_args!("connect {to} {}", if connected.is_ok() { "ok" } else { "refused" }));
-            Ok(SimStream::wrap(connected?, self.bytes_per_ms, &self.gate))
+            Ok(SimStream::wrap(connected?, self))
         })
     }
 
@@ -49,11 +69,11 @@ impl Network for SimNetwork {
     }
 }
 
-struct SimListener(TcpListener, Option<u64>, Gate);
+struct SimListener(TcpListener, SimNetwork);
 
 impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
-        Box::pin(async move { Ok(SimStream::wrap(self.0.accept().await?.0, self.1, &self.2)) })
+        Box::pin(async move { Ok(SimStream::wrap(self.0.accept().await?.0, &self.1)) })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -61,13 +81,13 @@ impl Listener for SimListener {
     }
 }
 
-struct SimStream(TcpStream, Option<Throttle>, Gate);
+struct SimStream(TcpStream, Option<Throttle>, Gate, Arc<SentCounts>);
 
 impl SimStream {
-    fn wrap(stream: TcpStream, bytes_per_ms: Option<u64>, gate: &Gate) -> Connection {
+    fn wrap(stream: TcpStream, network: &SimNetwork) -> Connection {
         let throttle =
             |bytes_per_ms| Throttle { bytes_per_ms, idle_at: Instant::now(), wait: Box::pin(sleep(Duration::ZERO)) };
-        Box::new(Self(stream, bytes_per_ms.map(throttle), gate.clone()))
+        Box::new(Self(stream, network.bytes_per_ms.map(throttle), network.gate.clone(), Arc::clone(&network.sent)))
     }
 }
 
@@ -127,12 +147,18 @@ impl AsyncRead for SimStream {
 
 impl AsyncWrite for SimStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let Self(stream, throttle, gate) = &mut *self;
+        let Self(stream, throttle, gate, counts) = &mut *self;
         ready!(gate.poll_open(cx));
-        let Some(throttle) = throttle else { return Pin::new(stream).poll_write(cx, bytes) };
+        let Some(throttle) = throttle else {
+            return Pin::new(stream).poll_write(cx, bytes).map_ok(|sent| {
+                counts.record(sent);
+                sent
+            });
+        };
         ready!(throttle.poll_ready(cx));
         let sent = ready!(Pin::new(stream).poll_write(cx, &bytes[..bytes.len().min(MAX_THROTTLED_WRITE_BYTES)]))?;
         throttle.on_sent(sent);
+        counts.record(sent);
         Poll::Ready(Ok(sent))
     }
 
