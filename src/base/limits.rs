@@ -12,9 +12,9 @@ pub(crate) use history::*;
 pub(crate) use lab::*;
 pub(crate) use schemas::*;
 
-/// Size of the in-memory cache of recent records for a log without followers. It is small so that appends keep reusing
-/// memory that is in the CPU cache. Consumers read older records from the page cache.
-pub(crate) const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
+/// The size to which a leader's cache of recent records shrinks once they are committed. It is small so that appends
+/// keep reusing memory that is in the CPU cache. Consumers read older records from the page cache.
+pub(crate) const MAX_COMMITTED_TAIL_BYTES: usize = 64 * 1024;
 
 /// Total memory that a node uses to cache the newest records of its logs. Older records are read from the files.
 pub(crate) const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
@@ -353,8 +353,9 @@ pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
 /// How long a broker waits for the directories of new partitions to be created before it publishes new metadata.
 pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
-/// Threads that flush logs. Concurrent flushes share one write of the file system's journal.
-pub(crate) const FLUSH_THREADS: usize = 4;
+/// The maximum number of threads that flush logs. With `durability=fsync`, producers wait for these threads, and
+/// concurrent flushes share one write of the file system's journal.
+pub(crate) const FLUSH_THREADS: usize = 32;
 
 /// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
 pub(crate) const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);

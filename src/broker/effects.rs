@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -29,13 +29,12 @@ use crate::partition::{Partition, PartitionEffect, PartitionError};
 /// Performs the actions that partitions request, for as long as the broker runs.
 pub(super) async fn run(broker: Broker) {
     let executor = &broker.0.context.world.executor;
-    let flushers = (0..FLUSH_THREADS).map(|_| executor.worker("log-flush")).collect();
     let worker = executor.worker("log-checkpoint");
     let mut runner = EffectRunner {
         maintenance: LogMaintenance::new(&broker),
         compactions: CompactionQueue::new(&broker),
         broker,
-        flushers,
+        flushers: [const { OnceLock::new() }; FLUSH_THREADS],
         worker,
         timers: BinaryHeap::new(),
         timer_sequence: 0,
@@ -82,7 +81,8 @@ async fn wait_for_round(
 struct EffectRunner {
     broker: Broker,
     /// The workers for flushes and truncations. A partition always uses the same worker, so its jobs never overlap.
-    flushers: Vec<Arc<dyn Worker>>,
+    /// Each worker starts when it is first needed.
+    flushers: [OnceLock<Arc<dyn Worker>>; FLUSH_THREADS],
     /// The worker that writes checkpoints and handles failed log directories.
     worker: Arc<dyn Worker>,
     maintenance: LogMaintenance,
@@ -170,7 +170,6 @@ impl EffectRunner {
                     );
                 }
                 PartitionEffect::Open(partition, after_ms) => self.broker.0.following.open(&partition, after_ms),
-                PartitionEffect::Acknowledge(partition, ack) => self.broker.0.following.acknowledge(&partition, &ack),
                 PartitionEffect::RejectStream(stream) => self.broker.0.leading.reject_stream(stream),
             }
         }
@@ -181,7 +180,7 @@ impl EffectRunner {
 
     fn flusher(&self, partition: &Partition) -> &Arc<dyn Worker> {
         let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
-        &self.flushers[hash % self.flushers.len()]
+        self.flushers[hash % FLUSH_THREADS].get_or_init(|| self.broker.0.context.world.executor.worker("log-flush"))
     }
 
     /// Flushes idle logs one at a time, so that a large number of them cannot delay flushes that clients wait for.

@@ -170,6 +170,11 @@ impl Log {
         self.tail.set_budget(max_bytes.min(self.options.tail_bytes));
     }
 
+    /// Shrinks the cache of recently appended batches towards `max_bytes`, but keeps those that followers still need.
+    pub(crate) fn evict_committed_tail(&mut self, high_watermark: Offset, max_bytes: usize) {
+        self.tail.evict_committed(high_watermark, max_bytes);
+    }
+
     /// Appends batches as the leader, assigning them offsets and `epoch`. Writes either all batches or none.
     ///
     /// A full disk or the open file limit leaves the log's records unchanged. Other I/O errors fail the log.
@@ -489,7 +494,7 @@ impl Default for LogOptions {
             segment_jitter_ms: 0,
             index_interval_bytes: 4096,
             max_index_bytes: 10 << 20,
-            tail_bytes: 1 << 20,
+            tail_bytes: 4 << 20,
         }
     }
 }

@@ -80,6 +80,13 @@ impl TailCache {
         }
     }
 
+    /// Drops the oldest batches below `high_watermark` until the cache holds at most `max_bytes`.
+    pub(super) fn evict_committed(&mut self, high_watermark: Offset, max_bytes: usize) {
+        while self.bytes > max_bytes && self.batches.front().is_some_and(|batch| batch.next <= high_watermark) {
+            self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
+        }
+    }
+
     pub(super) fn clear(&mut self) {
         self.batches = VecDeque::new();
         self.bytes = 0;

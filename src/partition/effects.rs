@@ -43,12 +43,17 @@ pub enum PartitionEffect {
     ResetLog(Arc<Partition>, Offset, LeaderEpoch),
     /// Opens a replication stream to the leader after the given delay in milliseconds.
     Open(Arc<Partition>, u64),
-    /// Sends an acknowledgement to the leader on the replication stream.
-    Acknowledge(Arc<Partition>, Ack),
     /// Closes a follower's stream, which makes the follower reopen it.
     RejectStream(StreamId),
     /// Reports a fault that stopped the replica. The replica keeps its data.
     Fault(Arc<Partition>, ReplicaFault),
+}
+
+/// The connection on which a follower sends acknowledgements to its leader. Producers wait for them, so the thread that
+/// appended or flushed the records queues them directly.
+pub trait AckSink: Send + Sync {
+    /// Queues `ack` without blocking. Ignores it if its stream is closed.
+    fn acknowledge(&self, ack: &Ack);
 }
 
 /// A FIFO queue of the pending effects of all partitions.
@@ -89,6 +94,7 @@ pub(super) struct PostUnlock {
     appends: Vec<(AppendSender, Result<AppendResult, PartitionError>)>,
     watches: Vec<Arc<Watch>>,
     streams: Vec<(Arc<SendQueue>, StreamId, Arc<Partition>)>,
+    ack: Option<(Arc<dyn AckSink>, Ack)>,
     effects: Vec<PartitionEffect>,
 }
 
@@ -125,7 +131,15 @@ impl PostUnlock {
         self.streams.push((queue, stream, Arc::clone(partition)));
     }
 
+    /// Queues an acknowledgement. It replaces any earlier one, because acknowledgements are cumulative.
+    pub(super) fn acknowledge(&mut self, sink: Option<&Arc<dyn AckSink>>, ack: Ack) {
+        self.ack = sink.map(|sink| (Arc::clone(sink), ack));
+    }
+
     pub(super) fn run(self, effects: &PartitionEffects) {
+        if let Some((sink, ack)) = self.ack {
+            sink.acknowledge(&ack);
+        }
         for (queue, stream, partition) in self.streams {
             queue.push(stream, partition);
         }

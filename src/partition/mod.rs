@@ -24,7 +24,7 @@ mod state;
 mod role;
 
 pub use context::{BrokerContext, Moment};
-pub use effects::{PartitionEffect, PartitionEffects};
+pub use effects::{AckSink, PartitionEffect, PartitionEffects};
 pub use error::{NotLeaderReason, PartitionError};
 pub use full_log_dirs::FullLogDirs;
 pub use maintenance::DeleteResult;

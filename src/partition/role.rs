@@ -103,7 +103,7 @@ impl Partition {
 
 impl Role {
     pub(super) fn follower(core: Follower) -> Self {
-        Self::Following(FollowerState { core, effects: FollowerEffects::new() })
+        Self::Following(FollowerState { core, effects: FollowerEffects::new(), acks: None })
     }
 
     /// Returns the leader state machine, or a `NotLeader` error that carries `leader` as a hint for the client.

@@ -11,7 +11,7 @@ use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
-use super::{PartitionError, TopicSettings};
+use super::{AckSink, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::time::Millis;
 use crate::log::Log;
@@ -113,6 +113,8 @@ pub(super) struct FollowerState {
     pub(super) core: Follower,
     /// The state machine's pending effects. Empty whenever the partition lock is free.
     pub(super) effects: FollowerEffects,
+    /// The connection that carries the most recently opened stream.
+    pub(super) acks: Option<Arc<dyn AckSink>>,
 }
 
 /// An adapter that lets the replica state machines look up a log's leader epochs.

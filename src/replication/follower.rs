@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Open effect ────────► the lane's pending opens ─► lane task: connects, opens streams, receives frames
-//!   Acknowledge effect ─► the connection's outbox ──► FollowerFrames (polled by the connection)
+//!   acknowledgements ───► the connection's outbox ──► FollowerFrames (polled by the connection)
 //! ```
 //!
 //! A replica added by a reassignment uses a separate catch-up lane until it is in sync. That lane has its own thread on
@@ -28,9 +28,7 @@ use crate::base::executor::{BoxFuture, Reactor, Task};
 use crate::base::ids::{IncarnationId, NodeId, PartitionIndex, TopicId};
 use crate::net;
 use crate::partition::{BrokerContext, Partition};
-use crate::replica::effect::Ack;
 use lane::FollowerLane;
-use outbox::Outbox;
 
 /// The client that replicates partitions from their leaders to this broker. Dropping it stops replication.
 pub struct ReplicationFollower {
@@ -61,8 +59,6 @@ struct LaneKey {
 struct LaneHandle {
     pending_opens: PendingOpens,
     wakeup: Arc<Notify>,
-    /// The queue of outgoing frames for the connection to the leader, or `None` while disconnected.
-    outbox: Option<Arc<Outbox>>,
     _stop: oneshot::Sender<()>,
     _task: Task,
 }
@@ -78,17 +74,6 @@ impl ReplicationFollower {
     /// may spawn a replication task, which runs on the caller's runtime if the node has no reactor threads.
     pub fn open(&self, partition: &Arc<Partition>, after_ms: u64) {
         self.shared.open(partition, after_ms);
-    }
-
-    /// Executes a [`crate::partition::PartitionEffect::Acknowledge`].
-    pub fn acknowledge(&self, partition: &Arc<Partition>, ack: &Ack) {
-        let Some((leader, _)) = partition.leader() else { return };
-        let outboxes = {
-            let lanes = self.shared.lock();
-            [net::Lane::Live, net::Lane::CatchUp].map(|kind| lanes.get(&LaneKey { leader, kind })?.outbox.clone())
-        };
-        // Send the ack to both lanes. The lane that does not carry the stream ignores it.
-        outboxes.iter().flatten().for_each(|outbox| outbox.acknowledge(ack));
     }
 
     /// Notifies all replication tasks that broker addresses and registrations may have changed.
@@ -152,7 +137,7 @@ impl FollowerShared {
             None => Box::pin(run),
         };
         let task = self.context.world.executor.spawn("replication.follow", start);
-        LaneHandle { pending_opens: PendingOpens::default(), wakeup, outbox: None, _stop: stop, _task: task }
+        LaneHandle { pending_opens: PendingOpens::default(), wakeup, _stop: stop, _task: task }
     }
 
     /// Runs `act` on the handle of the replication task that `route` identifies, if that task exists.

@@ -7,6 +7,7 @@ use std::cell::Cell;
 
 thread_local! {
     static ALLOCATED: Cell<usize> = const { Cell::new(0) };
+    static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
 }
 
 #[global_allocator]
@@ -19,9 +20,15 @@ pub fn allocated_by<T>(work: impl FnOnce() -> T) -> (T, usize) {
     (result, ALLOCATED.get() - before)
 }
 
+/// Returns the number and the total size of this thread's allocations so far, including freed ones.
+pub fn thread_totals() -> (usize, usize) {
+    (ALLOCATIONS.get(), ALLOCATED.get())
+}
+
 struct CountingAllocator;
 
 fn count(bytes: usize) {
+    ALLOCATIONS.set(ALLOCATIONS.get().wrapping_add(1));
     ALLOCATED.set(ALLOCATED.get().wrapping_add(bytes));
 }
 

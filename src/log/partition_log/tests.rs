@@ -567,6 +567,18 @@ fn tail_cache_does_not_retain_request_buffers() {
 }
 
 #[test]
+fn tail_cache_evicts_only_committed_batches_and_only_beyond_the_limit() {
+    let (_, mut log) = create_on_new_disk(LogOptions::default());
+    for _ in 0..10 {
+        append(&mut log, batch(1000));
+    }
+    log.evict_committed_tail(Offset(4), 2500);
+    assert_eq!(log.tail_bytes(), 6000);
+    log.evict_committed_tail(Offset(10), 2500);
+    assert_eq!(log.tail_bytes(), 2000);
+}
+
+#[test]
 fn idle_partition_releases_memory_and_files() {
     let (_, mut log) = create_on_new_disk(LogOptions::default());
     for _ in 0..1000 {

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
-use crate::base::limits::MAX_UNREPLICATED_TAIL_BYTES;
+use crate::base::limits::MAX_COMMITTED_TAIL_BYTES;
 use crate::log::{EpochStart, LogRead, LogSlice, ReadOutcome, ReadRequest};
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{FollowerState, LeaderStream, LogEpochs, Partition, PartitionInner, Role, SendQueue};
-use crate::partition::{NotLeaderReason, PartitionError, ProducerLoader};
+use crate::partition::{AckSink, NotLeaderReason, PartitionError, ProducerLoader};
 use crate::record::Batch;
 use crate::replica::StreamId;
 use crate::replica::effect::{Ack, FollowerEffect, FollowerId, LeaderEffect, OpenRequest, OpenResponse};
@@ -139,9 +139,14 @@ impl Partition {
     }
 
     /// Returns the `Open` request to send to the leader for `stream`, or `None` if no stream should be opened now.
-    pub fn open(self: &Arc<Self>, stream: StreamId) -> Option<OpenRequest> {
+    /// The stream's acknowledgements go to `acks`.
+    pub fn open(self: &Arc<Self>, stream: StreamId, acks: Arc<dyn AckSink>) -> Option<OpenRequest> {
         self.with_state(|state, _| match &mut state.role {
-            Role::Following(follower) if !state.is_disk_full => follower.core.open(stream, &LogEpochs(&state.log)),
+            Role::Following(follower) if !state.is_disk_full => {
+                let open = follower.core.open(stream, &LogEpochs(&state.log))?;
+                follower.acks = Some(acks);
+                Some(open)
+            }
             _ => None,
         })
     }
@@ -280,7 +285,8 @@ impl PartitionInner {
 
     pub(crate) fn run_leader_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         let Role::Leading(leader) = &mut self.role else {
-            return self.tail.limit(&mut self.log, MAX_UNREPLICATED_TAIL_BYTES);
+            // No follower or consumer reads from this replica, so caching its batches would only add a copy.
+            return self.tail.limit(&mut self.log, 0);
         };
         let mut effects = std::mem::take(&mut leader.effects);
         for effect in effects.drain(..) {
@@ -288,7 +294,8 @@ impl PartitionInner {
         }
         if let Role::Leading(leader) = &mut self.role {
             leader.effects = effects; // reuse the allocation
-            let max_bytes = if leader.streams.is_empty() { MAX_UNREPLICATED_TAIL_BYTES } else { usize::MAX };
+            self.log.evict_committed_tail(leader.core.high_watermark(), MAX_COMMITTED_TAIL_BYTES);
+            let max_bytes = if leader.streams.is_empty() { MAX_COMMITTED_TAIL_BYTES } else { usize::MAX };
             self.tail.limit(&mut self.log, max_bytes);
         }
     }
@@ -356,7 +363,7 @@ impl PartitionInner {
                 records = high_watermark.0 - from.0, %from, %diverged_at, %high_watermark,
                 "truncating committed records after an unclean leader election"
             ),
-            FollowerEffect::Ack(ack) => after.effect(PartitionEffect::Acknowledge(Arc::clone(partition), ack)),
+            FollowerEffect::Ack(ack) => after.acknowledge(self.follower().acks.as_ref(), ack),
             // Producers from this replica's time as leader may still be waiting for a commit. Consumers only read from
             // the leader, but a standby coordinator replays committed records from this replica.
             FollowerEffect::HighWatermark(committed) => {

@@ -141,7 +141,7 @@ impl LeaderConnection {
             self.close(handle, true);
         }
         let stream = lane.shared.context.next_stream_id();
-        let Some(open) = partition.open(stream) else { return };
+        let Some(open) = partition.open(stream, self.outbox.clone()) else { return };
         let handle = self.next_handle();
         self.outbox.open(stream, handle, frames::encode_open(handle, partition.topic, partition.index, &open));
         self.streams.insert(handle, (stream, Arc::clone(partition)));

@@ -87,7 +87,6 @@ impl FollowerLane {
                     if connection.serve(&mut self, &target).await {
                         self.shared.context.suspects.on_disconnected(leader, self.shared.context.now());
                     }
-                    self.shared.with_lane(self.route, |entry| entry.outbox = None);
                 }
                 Err(error) => {
                     debug!(
@@ -156,7 +155,6 @@ impl FollowerLane {
         if wanted != found || hello_ack.broker_epoch < target.leader_broker_epoch.0 {
             return Err(DialError::WrongBroker { address: target.address.clone(), wanted, found });
         }
-        self.shared.with_lane(self.route, |entry| entry.outbox = Some(Arc::clone(&outbox)));
         Ok(LeaderConnection::new(peer, frames, outbox))
     }
 

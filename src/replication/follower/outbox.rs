@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 use crate::base::limits::{MAX_PARTITIONS_PER_FRAME, REPLICATION_CREDIT_BYTES};
+use crate::partition::AckSink;
 use crate::replica::effect::Ack;
 use crate::replica::{LogOffsets, StreamId};
 use crate::replication::frames::{self, StreamHandle};
@@ -74,14 +75,6 @@ impl Outbox {
         }
     }
 
-    pub(super) fn acknowledge(&self, ack: &Ack) {
-        let mut pending = self.lock();
-        if let Some(handle) = pending.handles.get(&ack.stream).copied() {
-            pending.acks.entry(handle).and_modify(|ends| *ends = ends.merge(ack.offsets)).or_insert(ack.offsets);
-            self.changed.notify_one();
-        }
-    }
-
     /// Returns flow control credit to the leader for `bytes` of processed records.
     pub(super) fn grant_credit(&self, bytes: usize) {
         let mut pending = self.lock();
@@ -91,13 +84,24 @@ impl Outbox {
         }
     }
 
+    /// Ends the connection. Frees the queues now, because partitions keep the outbox until they open another stream.
     pub(super) fn end(&self) {
-        self.lock().ended = true;
+        *self.lock() = PendingFrames { ended: true, ..PendingFrames::default() };
         self.changed.notify_one();
     }
 
     fn lock(&self) -> MutexGuard<'_, PendingFrames> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl AckSink for Outbox {
+    fn acknowledge(&self, ack: &Ack) {
+        let mut pending = self.lock();
+        if let Some(handle) = pending.handles.get(&ack.stream).copied() {
+            pending.acks.entry(handle).and_modify(|ends| *ends = ends.merge(ack.offsets)).or_insert(ack.offsets);
+            self.changed.notify_one();
+        }
     }
 }
 

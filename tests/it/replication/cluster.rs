@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dohle::base::World;
 use dohle::base::clock::WallMillis;
+use dohle::base::executor::Reactor;
 use dohle::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, IncarnationId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionEpoch,
     PartitionIndex, TopicId, Uuid,
@@ -62,6 +63,8 @@ pub struct Broker {
 
 pub struct BrokerParts {
     pub context: Arc<BrokerContext>,
+    /// The thread that runs all replication connections of the broker.
+    pub reactor: Arc<dyn Reactor>,
     view: Arc<TestBrokerView>,
     leading: Arc<ReplicationLeader>,
     following: ReplicationFollower,
@@ -358,7 +361,8 @@ impl Drop for Broker {
 
 impl BrokerParts {
     async fn start(world: World, id: NodeId, incarnation: IncarnationId) -> (Arc<Self>, String) {
-        let reactors = vec![world.executor.reactor("reactor")];
+        let reactor = world.executor.reactor("reactor");
+        let reactors = vec![Arc::clone(&reactor)];
         let context = Arc::new(BrokerContext::new(id, world.clone()).with_reactors(&reactors));
         let view = Arc::new(TestBrokerView::default());
         let leading = ReplicationLeader::new(Arc::clone(&context), Arc::clone(&view) as Arc<dyn BrokerView>);
@@ -373,7 +377,8 @@ impl BrokerParts {
         let port = PeerPort::open(&world, listener, services, Default::default());
         std::mem::forget(port); // keep the port open until the runtime shuts down
         let (reopened, truncated, is_disk_blocked, queued_flushes) = Default::default();
-        let parts = Self { context, view, leading, following, reopened, truncated, is_disk_blocked, queued_flushes };
+        let parts =
+            Self { context, reactor, view, leading, following, reopened, truncated, is_disk_blocked, queued_flushes };
         (Arc::new(parts), address)
     }
 
@@ -385,7 +390,6 @@ impl BrokerParts {
                 self.reopened.fetch_add(usize::from(after_ms > 0), Ordering::Relaxed);
                 self.following.open(&partition, after_ms);
             }
-            PartitionEffect::Acknowledge(partition, ack) => self.following.acknowledge(&partition, &ack),
             PartitionEffect::RejectStream(stream) => self.leading.reject_stream(stream),
             PartitionEffect::Truncate(partition, to, epoch) => {
                 self.truncated.fetch_add(1, Ordering::Relaxed);

@@ -24,6 +24,7 @@ use dohle::replica::{EpochEnd, StreamId};
 use futures_util::FutureExt;
 use tempfile::TempDir;
 
+use super::AckCounter;
 use super::cluster::{batch, settings};
 use crate::mounts;
 use crate::world::Machine;
@@ -469,7 +470,7 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
             is_fully_replicated: false,
         };
         partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
-        partition.open(stream).expect("the replica is a follower");
+        partition.open(stream, Arc::new(AckCounter::default())).expect("the replica is a follower");
         partition.on_opened(stream, OpenResponse::Ok { high_watermark: zero, log_start: zero }, Vec::new());
 
         let mut copied = batch(0, 1, 10);
@@ -492,7 +493,7 @@ fn diverge_at(partition: &Arc<Partition>, end: Offset) {
         is_fully_replicated: false,
     };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
-    partition.open(StreamId(1)).expect("the replica is a follower");
+    partition.open(StreamId(1), Arc::new(AckCounter::default())).expect("the replica is a follower");
     partition.on_opened(StreamId(1), OpenResponse::Diverged(EpochEnd { epoch: LeaderEpoch(0), end }), Vec::new());
 }
 
@@ -506,7 +507,7 @@ fn fall_behind(partition: &Arc<Partition>, log_start: Offset, leader_epoch: Lead
         is_fully_replicated: false,
     };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
-    partition.open(StreamId(1)).expect("the replica is a follower");
+    partition.open(StreamId(1), Arc::new(AckCounter::default())).expect("the replica is a follower");
     partition.on_opened(StreamId(1), OpenResponse::OutOfRange { log_start }, Vec::new());
 }
 

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod coordinator_log;
+mod costs;
 mod grouped_appends;
 mod log_dirs;
 mod removal;
@@ -11,7 +12,7 @@ mod transactions;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
@@ -19,12 +20,31 @@ use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
 use dohle::base::limits::MAX_BATCH_BYTES;
 use dohle::base::time::Millis;
 use dohle::log::{CleanerConfig, Retention};
-use dohle::partition::{FetchSpec, FlushPolicy, Isolation, NotLeaderReason, PartitionError, Watch, WatchQueue};
+use dohle::partition::{
+    AckSink, FetchSpec, FlushPolicy, Isolation, NotLeaderReason, PartitionError, Watch, WatchQueue,
+};
 use dohle::record::BatchBuilder;
 use dohle::replica::Durability;
+use dohle::replica::effect::Ack;
 use dohle::replica::leader::Acks;
 
 use cluster::{Cluster, flush, outcome, wait_until};
+
+/// Counts the acknowledgements of a follower that has no connection to a leader.
+#[derive(Default)]
+struct AckCounter(AtomicUsize);
+
+impl AckCounter {
+    fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl AckSink for AckCounter {
+    fn acknowledge(&self, _: &Ack) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
 
 #[test]
 fn followers_replicate_the_leader_and_acks_all_waits_for_them() {

@@ -25,6 +25,7 @@ use dohle::replica::effect::OpenResponse;
 use dohle::replica::leader::Acks;
 use futures_util::FutureExt;
 
+use super::AckCounter;
 use super::cluster::settings;
 use super::log_dirs::sole_replica;
 use crate::world::Machine;
@@ -387,16 +388,17 @@ fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back()
         let partition = node.partitions.get(OLD, PARTITION).unwrap();
         assert_eq!(partition.log_ends().end, Offset(60), "the leader may be dead, so this may be the only copy");
 
-        partition.open(StreamId(1)).unwrap();
+        let acks = Arc::new(AckCounter::default());
+        partition.open(StreamId(1), acks.clone()).unwrap();
         partition.on_opened(
             StreamId(1),
             OpenResponse::Ok { high_watermark: Offset(60), log_start: Offset(0) },
             Vec::new(),
         );
-        let effects = node.context.effects.next().now_or_never().unwrap();
-        let has = |predicate: fn(&PartitionEffect) -> bool| effects.iter().any(predicate);
-        assert_eq!(has(|it| matches!(it, PartitionEffect::ResetLog(_, Offset(0), _))), is_copied_again);
-        assert_eq!(has(|it| matches!(it, PartitionEffect::Acknowledge(..))), !is_copied_again);
+        let effects = node.context.effects.next().now_or_never().unwrap_or_default();
+        let resets = effects.iter().any(|it| matches!(it, PartitionEffect::ResetLog(_, Offset(0), _)));
+        assert_eq!(resets, is_copied_again);
+        assert_eq!(acks.count() > 0, !is_copied_again);
     }
 }
 
@@ -425,7 +427,7 @@ fn an_epoch_that_commits_older_records_survives_a_crash() {
         partition.append_in_epoch(LeaderEpoch(0), batch).unwrap();
 
         node.partitions.apply_metadata(&assign(Some(leader), 4), &[(OLD, PARTITION)]);
-        if partition.open(StreamId(1)).is_some() {
+        if partition.open(StreamId(1), Arc::new(AckCounter::default())).is_some() {
             let epochs = vec![EpochStart { epoch: LeaderEpoch(4), start: Offset(1) }];
             partition.on_opened(
                 StreamId(1),
