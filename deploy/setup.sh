@@ -33,5 +33,10 @@ if ! command -v cargo >/dev/null; then
     echo "hint: follow the instructions at https://rustup.rs, then run this command again" >&2
     exit 1
 fi
+if [[ $(realpath -m "${CARGO_TARGET_DIR:-target}") = *" "* ]]; then
+    echo "error: jemalloc cannot be built in a directory whose path contains a space" >&2
+    echo "hint: set CARGO_TARGET_DIR to another directory" >&2
+    exit 1
+fi
 install_packages "${packages[@]}"
 build_rocksdb

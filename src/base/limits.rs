@@ -353,8 +353,8 @@ pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
 /// How long a broker waits for the directories of new partitions to be created before it publishes new metadata.
 pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
-/// The maximum number of threads that flush logs. With `durability=fsync`, producers wait for these threads, and
-/// concurrent flushes share one write of the file system's journal.
+/// Threads that flush logs. With `durability=fsync`, producers wait for these threads, and concurrent flushes share
+/// one write of the file system's journal.
 pub(crate) const FLUSH_THREADS: usize = 32;
 
 /// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
@@ -363,6 +363,9 @@ pub(crate) const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 /// How long a partition must be idle before it releases its memory and file descriptors. Noticing that can take twice
 /// as long, and the allocator needs another 10 s, so a node's memory shrinks within a minute of the end of a load.
 pub(crate) const PARTITION_IDLE: Duration = Duration::from_secs(20);
+
+/// The periods of `PARTITION_IDLE` before an idle log is flushed, so that an occasional write does not cost an fsync.
+pub(crate) const IDLE_PERIODS_PER_FLUSH: u8 = 3;
 
 /// The longest interval between maintenance checks of a non-empty partition, in case the wall clock jumps.
 pub(crate) const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;

@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -29,12 +29,13 @@ use crate::partition::{Partition, PartitionEffect, PartitionError};
 /// Performs the actions that partitions request, for as long as the broker runs.
 pub(super) async fn run(broker: Broker) {
     let executor = &broker.0.context.world.executor;
+    let flushers = (0..FLUSH_THREADS).map(|_| executor.worker("log-flush")).collect();
     let worker = executor.worker("log-checkpoint");
     let mut runner = EffectRunner {
         maintenance: LogMaintenance::new(&broker),
         compactions: CompactionQueue::new(&broker),
         broker,
-        flushers: [const { OnceLock::new() }; FLUSH_THREADS],
+        flushers,
         worker,
         timers: BinaryHeap::new(),
         timer_sequence: 0,
@@ -81,8 +82,7 @@ async fn wait_for_round(
 struct EffectRunner {
     broker: Broker,
     /// The workers for flushes and truncations. A partition always uses the same worker, so its jobs never overlap.
-    /// Each worker starts when it is first needed.
-    flushers: [OnceLock<Arc<dyn Worker>>; FLUSH_THREADS],
+    flushers: Vec<Arc<dyn Worker>>,
     /// The worker that writes checkpoints and handles failed log directories.
     worker: Arc<dyn Worker>,
     maintenance: LogMaintenance,
@@ -180,7 +180,7 @@ impl EffectRunner {
 
     fn flusher(&self, partition: &Partition) -> &Arc<dyn Worker> {
         let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
-        self.flushers[hash % FLUSH_THREADS].get_or_init(|| self.broker.0.context.world.executor.worker("log-flush"))
+        &self.flushers[hash % self.flushers.len()]
     }
 
     /// Flushes idle logs one at a time, so that a large number of them cannot delay flushes that clients wait for.

@@ -170,7 +170,7 @@ impl Log {
         self.tail.set_budget(max_bytes.min(self.options.tail_bytes));
     }
 
-    /// Shrinks the cache of recently appended batches towards `max_bytes`, but keeps those that followers still need.
+    /// Shrinks the cache of recently appended batches towards `max_bytes`, but keeps those that are not committed.
     pub(crate) fn evict_committed_tail(&mut self, high_watermark: Offset, max_bytes: usize) {
         self.tail.evict_committed(high_watermark, max_bytes);
     }

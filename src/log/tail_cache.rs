@@ -1,4 +1,4 @@
-//! Caches the most recently appended batches, so that caught-up followers and consumers never read from disk.
+//! Caches the most recently appended batches, so that caught-up followers and consumers need not read from a file.
 //!
 //! Batches are copied, because a slice would keep the whole produce request or replication message in memory. The cache
 //! always holds a contiguous suffix of the log and never exceeds its budget.
@@ -80,9 +80,10 @@ impl TailCache {
         }
     }
 
-    /// Drops the oldest batches below `high_watermark` until the cache holds at most `max_bytes`.
+    /// Drops the oldest batches below `high_watermark` until the cache holds at most `max_bytes`. Keeps the newest
+    /// of them, which waiting consumers are about to read.
     pub(super) fn evict_committed(&mut self, high_watermark: Offset, max_bytes: usize) {
-        while self.bytes > max_bytes && self.batches.front().is_some_and(|batch| batch.next <= high_watermark) {
+        while self.bytes > max_bytes && self.batches.get(1).is_some_and(|second| second.next <= high_watermark) {
             self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
         }
     }

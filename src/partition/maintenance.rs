@@ -19,7 +19,7 @@ use super::state::{DeleteWaiter, Partition, PartitionInner, Role};
 use super::{BrokerContext, Moment, PartitionError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
-use crate::base::limits::{MAX_MAINTENANCE_INTERVAL_MS, PARTITION_IDLE};
+use crate::base::limits::{IDLE_PERIODS_PER_FLUSH, MAX_MAINTENANCE_INTERVAL_MS, PARTITION_IDLE};
 use crate::base::time::Millis;
 use crate::log::{CleanedSegment, CleanerInput, Compaction, DeletedFiles, DirtyRange, Flush, LastBatch, LogError};
 use crate::replica::Durability;
@@ -96,10 +96,10 @@ impl Partition {
         Duration::from_millis(self.lock().settings.cleanup.delete_delay_ms)
     }
 
-    /// Returns whether the log is idle but has unflushed data. An idle log must be flushed before its files are closed.
+    /// Returns whether the log has been idle for long but has unflushed data, which keeps its files open.
     pub fn is_idle_and_unflushed(&self) -> bool {
         let state = self.lock();
-        !state.maintenance.used && !state.log.is_flushed()
+        !state.maintenance.used && state.maintenance.idle_runs + 1 == IDLE_PERIODS_PER_FLUSH && !state.log.is_flushed()
     }
 
     /// Expires idle producers and releases the resources of an idle log. Returns the delay until the next maintenance
@@ -113,6 +113,8 @@ impl Partition {
             // Closed segments may not be flushed or old enough for compaction yet, so check them again later.
             let is_dirty = state.settings.cleanup.compact.is_some() && state.log.cleaned_to() < state.log.active_base();
             let was_used = std::mem::take(&mut state.maintenance.used);
+            state.maintenance.idle_runs =
+                if was_used { 0 } else { (state.maintenance.idle_runs + 1) % IDLE_PERIODS_PER_FLUSH };
             if !was_used && let Err(error) = state.log.release() {
                 tracing::debug!(event = "log.release_failed", %error, "failed to release the memory of an idle log");
             }

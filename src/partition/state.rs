@@ -85,6 +85,8 @@ pub(super) struct MaintenanceState {
     pub(super) run_scheduled: bool,
     /// Whether the log was used since the last maintenance run.
     pub(super) used: bool,
+    /// The number of consecutive runs that found the log unused, modulo `IDLE_PERIODS_PER_FLUSH`.
+    pub(super) idle_runs: u8,
     /// The time of the next retention check, if there may be something to delete.
     pub(super) retention_check_at: Option<Millis>,
     /// The base offset of the active segment when compaction last failed or made no progress.

@@ -80,6 +80,7 @@ pub(super) fn decompress(codec: Codec, bytes: &[u8], max_bytes: usize) -> Result
         return Ok(rest);
     }
     let size = discarded + rest.len();
+    drop(rest); // a single snappy block leaves it with the capacity for all records
     decompress_in_chunks(codec, bytes, size, &mut |buffer| {
         buffer.reserve_exact(size - buffer.len());
         Ok(())

@@ -573,7 +573,7 @@ fn tail_cache_evicts_only_committed_batches_and_only_beyond_the_limit() {
         append(&mut log, batch(1000));
     }
     log.evict_committed_tail(Offset(4), 2500);
-    assert_eq!(log.tail_bytes(), 6000);
+    assert_eq!(log.tail_bytes(), 7000, "the newest committed batch stays too");
     log.evict_committed_tail(Offset(10), 2500);
     assert_eq!(log.tail_bytes(), 2000);
 }

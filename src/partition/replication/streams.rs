@@ -285,7 +285,7 @@ impl PartitionInner {
 
     pub(crate) fn run_leader_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         let Role::Leading(leader) = &mut self.role else {
-            // No follower or consumer reads from this replica, so caching its batches would only add a copy.
+            // Only a standby coordinator reads from a follower, and it can use the page cache.
             return self.tail.limit(&mut self.log, 0);
         };
         let mut effects = std::mem::take(&mut leader.effects);

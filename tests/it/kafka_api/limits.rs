@@ -102,7 +102,7 @@ fn memory_of_closed_connections_returns_to_the_operating_system() {
 
 #[test]
 fn idle_partition_closes_its_files() {
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &["dohle.durability=fsync"]); // an unflushed log would stay open for longer
     create(&cluster, "idle", 1);
     let mut wire = WireClient::connect(&cluster.bootstrap());
     let topic_id = wire.topic_id("idle");

@@ -487,6 +487,21 @@ fn an_idle_partition_keeps_no_file_open() {
 }
 
 #[test]
+fn a_briefly_idle_partition_is_not_flushed() {
+    let cluster = Cluster::new(1);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    cluster.broker(1).produce_committed(0, 1, 100);
+    let partition = cluster.broker(1).partition(0);
+    let flushes = [(); 5].map(|()| {
+        let is_due = partition.is_idle_and_unflushed();
+        partition.finish_maintenance(Duration::ZERO, Duration::ZERO);
+        is_due
+    });
+    assert_eq!(flushes, [false, false, false, true, false]);
+}
+
+#[test]
 fn idle_replicas_expire_their_producer_state() {
     let mut cluster = Cluster::new(2);
     cluster.settings.producer_idle_ms = 500;
