@@ -3,7 +3,7 @@
 //! Each run gets its own process, because runs in the same process were seen to affect each other. Two runs of a seed
 //! must write byte-identical traces. A set of runs passes only if it meets its coverage requirements.
 //!
-//!     cargo test --test sim            Run 24 cluster seeds and some of each other suite (part of `cargo test`)
+//!     cargo test --test sim            Run 32 cluster seeds and some of each other suite (part of `cargo test`)
 //!     cargo sim --seeds 1000           Run more seeds in an optimised build; the first ten run twice
 //!     cargo sim --once …, --twice …    Run every seed once, or every seed twice
 //!     cargo sim --from 7               Rerun one seed

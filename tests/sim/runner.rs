@@ -395,7 +395,7 @@ fn describe_difference(first: &[u8], second: &[u8]) -> String {
 /// Runs enough seeds of each kind of simulation to cover every kind of fault, and checks that seeds replay exactly.
 fn run_default_sets() -> Vec<Failure> {
     let sets = [
-        SeedSet::first(Suite::Cluster, 24, 2),
+        SeedSet::first(Suite::Cluster, 32, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
         SeedSet::first(Suite::Security, 2, 0),
         SeedSet::first(Suite::Quorum, 2, 2),
