@@ -42,7 +42,7 @@ use tokio::time::{interval, timeout};
 use tonic::transport::Server;
 
 pub const TOPIC: TopicId = TopicId(Uuid([7; 16]));
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A set of running brokers, together with the cluster metadata that a controller would normally provide.
 pub struct Cluster {

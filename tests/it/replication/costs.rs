@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use dohle::replica::leader::Acks;
 use futures_util::FutureExt;
 
-use super::cluster::{Broker, Cluster, batch};
+use super::cluster::{Broker, Cluster, TIMEOUT, batch};
 use crate::allocations::thread_totals;
 
 /// The counters of a thread. A write is a system call that writes to a file or a socket, or that wakes another event
@@ -44,20 +44,21 @@ fn replicating_a_batch_stays_within_its_budget() {
 
 /// Commits one batch, and returns the counts of the leader and of one follower. They include the test's own tasks.
 fn replicate_one_batch(cluster: &Cluster, bytes: usize) -> [Counts; 2] {
-    let read_counters = || [1, 2].map(|id| run_on_reactor(cluster.broker(id), thread_counts));
+    let read_counters = || [1, 2].map(|id| run_on_reactor(cluster.broker(id), async { thread_counts() }));
     let (partition, batches) = (cluster.broker(1).partition(0), vec![batch(0, 1, bytes)]);
     let before = read_counters();
-    let produced = run_on_reactor(cluster.broker(1), move || partition.produce(batches, Acks::All)).unwrap();
-    cluster.broker(1).wait_for(produced.committed.unwrap());
+    // The reactor itself waits for the commit. Waking an event loop of the test would count as a write of the leader.
+    let produce = async move { partition.produce(batches, Acks::All).unwrap().committed.unwrap().await };
+    run_on_reactor(cluster.broker(1), produce).unwrap().unwrap();
     let after = read_counters();
     [0, 1].map(|role| std::array::from_fn(|counter| after[role][counter] - before[role][counter]))
 }
 
-fn run_on_reactor<T: Send + 'static>(broker: &Broker, work: impl FnOnce() -> T + Send + 'static) -> T {
+fn run_on_reactor<T: Send + 'static>(broker: &Broker, work: impl Future<Output = T> + Send + 'static) -> T {
     let (sender, receiver) = mpsc::sync_channel(1);
-    let task = broker.parts().reactor.run(Box::new(move || Box::pin(async move { drop(sender.send(work())) })));
+    let task = broker.parts().reactor.run(Box::new(move || Box::pin(async move { drop(sender.send(work.await)) })));
     task.now_or_never().expect("the reactor's queue has room");
-    receiver.recv().unwrap()
+    receiver.recv_timeout(TIMEOUT).expect("the reactor did not finish the task")
 }
 
 fn thread_counts() -> Counts {
