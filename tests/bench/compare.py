@@ -207,8 +207,7 @@ def cold_reads(cluster):
     disk_bytes = lambda: sum(int(Path(f"/proc/{pid}/io").read_text().split()[9]) for pid in cluster.pids)
 
     def write_and_evict():
-        assignments = [encode("ia", node, [encode("i", node + 1)]) for node in nodes]
-        clients[0].call(frame(19, 2, encode("aib", [encode("sihaa", topic, -1, -1, assignments, [])], 30000, 0)))
+        cluster.create_topic(topic, leaders=nodes)
         for node, client in enumerate(clients):
             wait_until(lambda: client.produce(topic, node, COLD_BATCH_RECORDS) == 0, seconds=30)
             assert all(client.produce(topic, node, COLD_BATCH_RECORDS) == 0 for _ in range(batches))

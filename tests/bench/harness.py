@@ -135,6 +135,13 @@ class Cluster:
 
         wait_until(lists_every_node)
 
+    def create_topic(self, name, partitions=-1, leaders=()):
+        """Creates `partitions` with a replica on every node, or one unreplicated partition on each of `leaders`."""
+        assignments = [encode("ia", index, [encode("i", node + 1)]) for index, node in enumerate(leaders)]
+        topic = encode("sihaa", name, partitions, -1 if leaders else len(self.ports), assignments, [])
+        response = Client(self).call(frame(19, 2, encode("aib", [topic], 60000, 0)))
+        assert struct.unpack_from(">h", response, 10 + len(name))[0] == 0, response
+
     def bench(self, dohle, flags, protocol="PLAINTEXT"):
         """Runs `dohle bench` with the given binary, and returns its report."""
         command = [dohle, "bench", "-o", "json", "--bootstrap", self.address(protocol)]

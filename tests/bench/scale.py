@@ -14,12 +14,6 @@ PROBE, PROBE_PARTITIONS = "probe", 6
 PARTITIONS_PER_TOPIC = 1000
 
 
-def create_topic(cluster, name, partitions):
-    topic = encode("sihaa", name, partitions, len(cluster.ports), [], [])
-    response = Client(cluster).call(frame(19, 2, encode("aib", [topic], 60000, 0)))
-    assert struct.unpack_from(">h", response, 10 + len(name))[0] == 0, response
-
-
 def wait_until_healthy(cluster):
     """Waits until every node is active and every replica is in sync."""
     command = [cluster.program, "cluster", "status", "--wait", "--timeout", "300", "--admin", cluster.address("admin")]
@@ -61,10 +55,10 @@ def is_ready(cluster, node):
 def create_partitions(cluster, total):
     """Creates the topics, and returns the seconds until every replica has its directory."""
     start = time.monotonic()
-    create_topic(cluster, PROBE, PROBE_PARTITIONS)
+    cluster.create_topic(PROBE, PROBE_PARTITIONS)
     for first in range(PROBE_PARTITIONS, total, PARTITIONS_PER_TOPIC):
         partitions = min(PARTITIONS_PER_TOPIC, total - first)
-        create_topic(cluster, f"topic-{first}", partitions)
+        cluster.create_topic(f"topic-{first}", partitions)
         for node in NODES:
             wait_until((cluster.directory / f"{node}/log/topic-{first}-{partitions - 1}").exists, interval=0.002)
     return time.monotonic() - start
@@ -119,7 +113,7 @@ def partitions():
 
 def memory():
     with Cluster(args.dohle, len(NODES)) as cluster:
-        create_topic(cluster, PROBE, 1000)
+        cluster.create_topic(PROBE, 1000)
         wait_until_quiet(cluster)
         results = {"idle": memory_per_node(cluster)}
         clients = [Client(cluster, node=node) for node in NODES]
@@ -151,7 +145,7 @@ def connections():
         show_rounds("  One active client", [latencies() for _ in range(5)])
 
     with Cluster(args.dohle) as cluster:
-        create_topic(cluster, PROBE, PROBE_PARTITIONS)
+        cluster.create_topic(PROBE, PROBE_PARTITIONS)
         active = Client(cluster)
         measure("1 connection")
         idle = [Client(cluster) for _ in range(10000)]
