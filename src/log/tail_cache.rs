@@ -75,17 +75,15 @@ impl TailCache {
 
     /// Drops the batches that start before `offset`.
     pub(super) fn evict_before(&mut self, offset: Offset) {
-        while self.batches.front().is_some_and(|batch| batch.base < offset) {
-            self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
-        }
+        self.evict_while(|cache| cache.batches.front().is_some_and(|batch| batch.base < offset));
     }
 
     /// Drops the oldest batches below `high_watermark` until the cache holds at most `max_bytes`. Keeps the newest
     /// of them, which waiting consumers are about to read.
     pub(super) fn evict_committed(&mut self, high_watermark: Offset, max_bytes: usize) {
-        while self.bytes > max_bytes && self.batches.get(1).is_some_and(|second| second.next <= high_watermark) {
-            self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
-        }
+        self.evict_while(|cache| {
+            cache.bytes > max_bytes && cache.batches.get(1).is_some_and(|second| second.next <= high_watermark)
+        });
     }
 
     pub(super) fn clear(&mut self) {
@@ -98,8 +96,15 @@ impl TailCache {
     }
 
     fn shrink(&mut self) {
-        while self.bytes > self.budget {
-            self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
+        self.evict_while(|cache| cache.bytes > cache.budget);
+    }
+
+    /// Drops the oldest batch for as long as `condition` holds.
+    fn evict_while(&mut self, condition: impl Fn(&Self) -> bool) {
+        while condition(self)
+            && let Some(batch) = self.batches.pop_front()
+        {
+            self.bytes -= batch.bytes.len();
         }
     }
 }
