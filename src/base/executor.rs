@@ -143,6 +143,11 @@ pub trait Reactor: Send + Sync + 'static {
 pub trait Worker: Send + Sync + 'static {
     /// Queues a job, waiting while the queue is full.
     fn submit(&self, job: Job) -> BoxFuture<'_, ()>;
+
+    /// Queues a job if that is possible without waiting, and returns whether it did. Otherwise the job is dropped.
+    fn try_submit(&self, _job: Job) -> bool {
+        false
+    }
 }
 
 impl dyn Worker {

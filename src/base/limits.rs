@@ -360,8 +360,8 @@ pub(crate) const FLUSH_THREADS: usize = 32;
 /// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
 pub(crate) const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a partition must be idle before it releases its memory and file descriptors. Noticing that can take twice
-/// as long, and the allocator needs another 10 s, so a node's memory shrinks within a minute of the end of a load.
+/// How long a partition must be idle before it releases its memory and closes its flushed files. Noticing that can take
+/// twice as long, and the allocator needs another 10 s, so a node's memory shrinks within a minute after a load.
 pub(crate) const PARTITION_IDLE: Duration = Duration::from_secs(20);
 
 /// The periods of `PARTITION_IDLE` before an idle log is flushed, so that an occasional write does not cost an fsync.
@@ -593,8 +593,9 @@ pub(crate) const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 pub(crate) const REPLICATION_STREAM_WINDOW_BYTES: u32 = REPLICATION_CREDIT_BYTES;
 pub(crate) const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STREAM_WINDOW_BYTES;
 
-/// HTTP/2 frame size on a replication connection. The default of 16 KiB uses 25% more CPU.
-pub(crate) const REPLICATION_HTTP2_FRAME_BYTES: u32 = 1024 * 1024;
+/// HTTP/2 frame size on a replication connection. A follower must copy records that span several frames, so one frame
+/// holds a batch of the default `message.max.bytes`, which is slightly more than 1 MiB.
+pub(crate) const REPLICATION_HTTP2_FRAME_BYTES: u32 = 2 * 1024 * 1024;
 
 /// A replication connection is pinged after being idle for this long.
 pub(crate) const REPLICATION_KEEPALIVE: Duration = Duration::from_secs(1);

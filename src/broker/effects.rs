@@ -19,17 +19,18 @@ use super::controller_client::isr_proposals::propose;
 use super::storage::compaction::CompactionQueue;
 use super::storage::maintenance;
 use super::storage::maintenance::LogMaintenance;
-use crate::base::executor::Worker;
+use crate::base::executor::{Job, Worker};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{CHECKPOINT_INTERVAL, FLUSH_THREADS};
 use crate::base::time::Millis;
 use crate::log::LogError;
-use crate::partition::{Partition, PartitionEffect, PartitionError};
+use crate::partition::{Flusher, Partition, PartitionEffect, PartitionError};
 
 /// Performs the actions that partitions request, for as long as the broker runs.
 pub(super) async fn run(broker: Broker) {
     let executor = &broker.0.context.world.executor;
-    let flushers = (0..FLUSH_THREADS).map(|_| executor.worker("log-flush")).collect();
+    let workers = (0..FLUSH_THREADS).map(|_| executor.worker("log-flush")).collect();
+    let flushers = Arc::new(FlushWorkers { broker: broker.clone(), workers });
     let worker = executor.worker("log-checkpoint");
     let mut runner = EffectRunner {
         maintenance: LogMaintenance::new(&broker),
@@ -45,6 +46,7 @@ pub(super) async fn run(broker: Broker) {
     // At startup, the effects wait until all logs are open, instead of waking this task once per log. The broker is
     // fenced until then, so no client or leader depends on them.
     runner.broker.wait_until_caught_up().await;
+    runner.broker.0.context.effects.set_flusher(Arc::<FlushWorkers>::downgrade(&runner.flushers));
     let mut checkpoints = interval(CHECKPOINT_INTERVAL);
     loop {
         let next_timer = runner.next_timer();
@@ -55,10 +57,10 @@ pub(super) async fn run(broker: Broker) {
             effects = runner.broker.0.context.effects.next() => runner.start(effects),
             () = sleep_until(next_timer) => runner.fire_timers(),
             _ = checkpoints.tick() => runner.checkpoint(),
-            outcome = wait_for_round(&mut runner.round), if runner.round.is_some() => {
+            mut outcome = wait_for_round(&mut runner.round), if runner.round.is_some() => {
                 runner.round = None;
                 outcome.dirty.iter().for_each(|(partition, ppm)| runner.compactions.enqueue(partition, *ppm));
-                runner.flush_sequentially(&outcome.unflushed);
+                runner.flush_sequentially(std::mem::take(&mut outcome.unflushed));
                 runner.maintenance.finish_round(outcome);
             }
             obsolete = runner.compactions.next() => runner.maintenance.remove_later(obsolete),
@@ -81,8 +83,7 @@ async fn wait_for_round(
 
 struct EffectRunner {
     broker: Broker,
-    /// The workers for flushes and truncations. A partition always uses the same worker, so its jobs never overlap.
-    flushers: Vec<Arc<dyn Worker>>,
+    flushers: Arc<FlushWorkers>,
     /// The worker that writes checkpoints and handles failed log directories.
     worker: Arc<dyn Worker>,
     maintenance: LogMaintenance,
@@ -131,10 +132,7 @@ impl EffectRunner {
                     self.timer_sequence += 1;
                     self.timers.push(Reverse((at, self.timer_sequence, TimerTarget(partition))));
                 }
-                PartitionEffect::Flush(partition) => {
-                    let flushing = flush(self.broker.clone(), Arc::clone(self.flusher(&partition)), partition);
-                    self.in_flight.push(Box::pin(flushing));
-                }
+                PartitionEffect::Flush(partition) => self.flush_sequentially(vec![partition]),
                 PartitionEffect::DiskFailed(partition, cause) => {
                     let (broker, worker) = (self.broker.clone(), Arc::clone(&self.worker));
                     let job = move || broker.fail_log_dir(partition.log_dir(), &cause);
@@ -150,12 +148,12 @@ impl EffectRunner {
                 }
                 PartitionEffect::Maintenance(partition) => self.maintenance.schedule_now(&partition),
                 PartitionEffect::Truncate(partition, to, epoch) => {
-                    let worker = Arc::clone(self.flusher(&partition));
+                    let worker = Arc::clone(self.flushers.worker(&partition));
                     let truncating = truncate(self.broker.clone(), partition, to, epoch, worker);
                     self.in_flight.push(Box::pin(truncating));
                 }
                 PartitionEffect::ResetLog(partition, at, epoch) => {
-                    let worker = Arc::clone(self.flusher(&partition));
+                    let worker = Arc::clone(self.flushers.worker(&partition));
                     let resetting = reset_log(self.broker.clone(), partition, at, epoch, worker);
                     self.in_flight.push(Box::pin(resetting));
                 }
@@ -178,19 +176,12 @@ impl EffectRunner {
         }
     }
 
-    fn flusher(&self, partition: &Partition) -> &Arc<dyn Worker> {
-        let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
-        &self.flushers[hash % self.flushers.len()]
-    }
-
-    /// Flushes idle logs one at a time, so that a large number of them cannot delay flushes that clients wait for.
-    fn flush_sequentially(&mut self, idle: &[Arc<Partition>]) {
-        let with_flusher = |partition: &Arc<Partition>| (Arc::clone(self.flusher(partition)), Arc::clone(partition));
-        let idle: Vec<_> = idle.iter().map(with_flusher).collect();
-        let broker = self.broker.clone();
+    /// Flushes logs one at a time, so that a large number of idle logs cannot delay flushes that clients wait for.
+    fn flush_sequentially(&mut self, partitions: Vec<Arc<Partition>>) {
+        let flushers = Arc::clone(&self.flushers);
         self.in_flight.push(Box::pin(async move {
-            for (flusher, partition) in idle {
-                flush(broker.clone(), flusher, partition).await;
+            for partition in partitions {
+                flushers.worker(&partition).call(flushers.flush_job(&partition)).await;
             }
         }));
     }
@@ -230,30 +221,51 @@ impl EffectRunner {
     }
 }
 
-async fn flush(broker: Broker, worker: Arc<dyn Worker>, partition: Arc<Partition>) {
-    let replica = Arc::clone(&partition);
-    let job = move || {
-        let flush = replica.begin_flush()?;
-        match flush.run() {
+/// The workers for flushes and truncations. A partition always uses the same worker, so its jobs never overlap.
+struct FlushWorkers {
+    broker: Broker,
+    workers: Vec<Arc<dyn Worker>>,
+}
+
+impl FlushWorkers {
+    fn worker(&self, partition: &Partition) -> &Arc<dyn Worker> {
+        let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
+        &self.workers[hash % self.workers.len()]
+    }
+
+    fn flush_job(&self, partition: &Arc<Partition>) -> Job {
+        let (broker, partition) = (self.broker.clone(), Arc::clone(partition));
+        Box::new(move || match flush(&broker, &partition) {
             Ok(()) => {}
-            Err(error @ LogError::TooManyFiles { .. }) => return Err(error.into()),
+            Err(PartitionError::NoSpace) => partition.on_disk_full(),
+            Err(_) if partition.is_removed() => {}
             Err(error) => {
-                broker.fail_log_dir(replica.log_dir(), &error);
-                return Err(PartitionError::Storage(error.to_string()));
+                let (topic, index) = (&partition.name, partition.index);
+                error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "failed to flush a log");
             }
-        }
-        replica.finish_flush(&flush);
-        Ok(())
-    };
-    match worker.call(job).await {
+        })
+    }
+}
+
+impl Flusher for FlushWorkers {
+    fn try_start(&self, partition: &Arc<Partition>) -> bool {
+        self.worker(partition).try_submit(self.flush_job(partition))
+    }
+}
+
+/// Flushes a partition's log. Blocks on disk I/O.
+fn flush(broker: &Broker, partition: &Arc<Partition>) -> Result<(), PartitionError> {
+    let flush = partition.begin_flush()?;
+    match flush.run() {
         Ok(()) => {}
-        Err(PartitionError::NoSpace) => partition.on_disk_full(),
-        Err(_) if partition.is_removed() => {}
+        Err(error @ LogError::TooManyFiles { .. }) => return Err(error.into()),
         Err(error) => {
-            let (topic, index) = (&partition.name, partition.index);
-            error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "failed to flush a log");
+            broker.fail_log_dir(partition.log_dir(), &error);
+            return Err(PartitionError::Storage(error.to_string()));
         }
     }
+    partition.finish_flush(&flush);
+    Ok(())
 }
 
 async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {

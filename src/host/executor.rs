@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::{io, thread};
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, LocalOptions, Runtime};
 use tokio::sync::mpsc;
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::spawn_local;
 
 use crate::base::executor::{BoxFuture, Executor, FailureSignal, Job, LocalTaskFactory, Reactor, Task, Worker};
 use crate::base::limits::{BACKGROUND_NICE_INCREMENT, MAX_QUEUED_JOBS, MAX_QUEUED_REACTOR_TASKS};
@@ -22,8 +22,8 @@ impl ThreadExecutor {
         let failure = self.failure.clone();
         let run = move || {
             prepare();
-            let runtime = Builder::new_current_thread().enable_all().build().expect("failed to build a runtime");
-            LocalSet::new().block_on(&runtime, async move {
+            let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
+            runtime.expect("failed to build a runtime").block_on(async move {
                 while let Some(make) = queue.recv().await {
                     spawn_local(failure.catch_panic(name, async move { make().await }));
                 }
@@ -104,6 +104,10 @@ impl Worker for WorkerHandle {
             let sent = self.jobs.send(job).await;
             assert!(sent.is_ok(), "the worker thread exited because a job panicked");
         })
+    }
+
+    fn try_submit(&self, job: Job) -> bool {
+        self.jobs.try_send(job).is_ok()
     }
 }
 

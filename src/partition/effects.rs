@@ -5,12 +5,13 @@
 //! one flush, one open request, and so on), so the queue size is bounded by the partition count.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use tokio::sync::{Notify, oneshot};
 
 use super::read::watch::{Watch, Watches};
-use super::state::SendQueue;
+use super::replication::send_queue::SendQueue;
+use super::state::LeaderStream;
 use super::write::appends::AppendResult;
 use super::{Partition, PartitionError};
 use crate::base::ids::{LeaderEpoch, Offset};
@@ -56,14 +57,33 @@ pub trait AckSink: Send + Sync {
     fn acknowledge(&self, ack: &Ack);
 }
 
+/// The workers that flush logs. Producers may wait for a flush, so the thread that appended the records starts it.
+pub trait Flusher: Send + Sync {
+    /// Starts a flush of the partition's log. Returns `false` if the worker's queue is full.
+    fn try_start(&self, partition: &Arc<Partition>) -> bool;
+}
+
 /// A FIFO queue of the pending effects of all partitions.
 #[derive(Default)]
 pub struct PartitionEffects {
     queue: Mutex<VecDeque<PartitionEffect>>,
     notify: Notify,
+    /// A weak reference, because the flusher owns the broker, which owns this queue.
+    flusher: OnceLock<Weak<dyn Flusher>>,
 }
 
 impl PartitionEffects {
+    /// Lets flushes bypass the queue whenever `flusher` can start them. Only the first call has an effect.
+    pub(crate) fn set_flusher(&self, flusher: Weak<dyn Flusher>) {
+        self.flusher.get_or_init(|| flusher);
+    }
+
+    /// Starts `effect` if it is a flush that can bypass the queue, and returns whether it did.
+    fn try_start(&self, effect: &PartitionEffect) -> bool {
+        let PartitionEffect::Flush(partition) = effect else { return false };
+        self.flusher.get().and_then(Weak::upgrade).is_some_and(|flusher| flusher.try_start(partition))
+    }
+
     pub(super) fn push(&self, effects: impl IntoIterator<Item = PartitionEffect>) {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner).extend(effects);
         self.notify.notify_one();
@@ -93,7 +113,8 @@ pub(super) struct PostUnlock {
     replies: Vec<(CommitSender, Result<(), PartitionError>)>,
     appends: Vec<(AppendSender, Result<AppendResult, PartitionError>)>,
     watches: Vec<Arc<Watch>>,
-    streams: Vec<(Arc<SendQueue>, StreamId, Arc<Partition>)>,
+    records: Vec<(Arc<SendQueue>, StreamId, Arc<Partition>)>,
+    watermarks: Vec<(Arc<SendQueue>, StreamId, Arc<Partition>)>,
     ack: Option<(Arc<dyn AckSink>, Ack)>,
     effects: Vec<PartitionEffect>,
 }
@@ -126,9 +147,14 @@ impl PostUnlock {
         self.effects.push(PartitionEffect::RejectStream(stream));
     }
 
-    /// Queues a notification that `stream` has data to send.
-    pub(super) fn enqueue_stream(&mut self, queue: Arc<SendQueue>, stream: StreamId, partition: &Arc<Partition>) {
-        self.streams.push((queue, stream, Arc::clone(partition)));
+    /// Queues a notification that `stream` has records to send.
+    pub(super) fn send_records(&mut self, stream: &LeaderStream, partition: &Arc<Partition>) {
+        self.records.push((Arc::clone(&stream.queue), stream.id, Arc::clone(partition)));
+    }
+
+    /// Queues a notification that the watermarks of `stream` have changed.
+    pub(super) fn send_watermarks(&mut self, stream: &LeaderStream, partition: &Arc<Partition>) {
+        self.watermarks.push((Arc::clone(&stream.queue), stream.id, Arc::clone(partition)));
     }
 
     /// Queues an acknowledgement. It replaces any earlier one, because acknowledgements are cumulative.
@@ -136,12 +162,15 @@ impl PostUnlock {
         self.ack = sink.map(|sink| (Arc::clone(sink), ack));
     }
 
-    pub(super) fn run(self, effects: &PartitionEffects) {
+    pub(super) fn run(mut self, effects: &PartitionEffects) {
         if let Some((sink, ack)) = self.ack {
             sink.acknowledge(&ack);
         }
-        for (queue, stream, partition) in self.streams {
-            queue.push(stream, partition);
+        for (queue, stream, partition) in self.records {
+            queue.records.push(stream, partition);
+        }
+        for (queue, stream, partition) in self.watermarks {
+            queue.watermarks.push(stream, partition);
         }
         for (sender, result) in self.replies {
             // The send fails only if the client has stopped waiting.
@@ -151,6 +180,7 @@ impl PostUnlock {
             drop(sender.send(outcome));
         }
         self.watches.iter().for_each(|watch| watch.fire());
+        self.effects.retain(|effect| !effects.try_start(effect));
         if !self.effects.is_empty() {
             effects.push(self.effects);
         }

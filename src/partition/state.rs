@@ -1,14 +1,14 @@
 //! Defines [`Partition`] and the state behind its lock: the log, the replica's role and the waiting requests.
 
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use super::context::BrokerContext;
 use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
+use super::replication::send_queue::SendQueue;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
@@ -21,9 +21,6 @@ use crate::replica::producers::Producers;
 use crate::replica::verifications::Verifications;
 use crate::replica::waiters::ProduceWaiters;
 use crate::replica::{EpochEnd, EpochLookup, LogOffsets, StreamId};
-
-/// The queue of partitions with data to send on one follower connection.
-pub(crate) type SendQueue = ReadyQueue<Arc<Partition>>;
 
 /// A partition replica hosted on this broker.
 pub struct Partition {
@@ -132,8 +129,10 @@ pub(super) struct LeaderStream {
     pub(super) queue: Arc<SendQueue>,
     pub(super) sent_end: Offset,
     pub(super) sent: Watermarks,
-    /// Whether the stream is in the send queue or has a send in progress. Prevents queueing it twice.
+    /// Whether the stream is queued to send records or has a send in progress. Prevents queueing it twice.
     pub(super) is_queued: bool,
+    /// Whether the stream is queued to send its watermarks.
+    pub(super) are_marks_queued: bool,
 }
 
 /// A DeleteRecords request that is waiting for all live replicas to delete the records below `before`.
@@ -273,35 +272,5 @@ impl PartitionInner {
     /// Returns the offset below which all records are replicated and no transaction is open.
     pub(super) fn last_stable_offset(&self) -> Offset {
         self.producers.last_stable_offset(self.role.high_watermark(), self.log.log_start())
-    }
-}
-
-/// The partitions with data to send on one follower connection. Each is queued at most once.
-pub(crate) struct ReadyQueue<P> {
-    queue: Mutex<VecDeque<(StreamId, P)>>,
-    notify: Notify,
-}
-
-impl<P> ReadyQueue<P> {
-    pub fn push(&self, stream: StreamId, partition: P) {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).push_back((stream, partition));
-        self.notify.notify_one();
-    }
-
-    /// Waits for and returns the next stream with data to send.
-    pub async fn next(&self) -> (StreamId, P) {
-        loop {
-            let first = self.queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-            if let Some(first) = first {
-                return first;
-            }
-            self.notify.notified().await;
-        }
-    }
-}
-
-impl<P> Default for ReadyQueue<P> {
-    fn default() -> Self {
-        Self { queue: Mutex::default(), notify: Notify::new() }
     }
 }

@@ -19,11 +19,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures_util::{Stream, StreamExt};
+use http::{Request, Response};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 use tonic::Status;
+use tonic::body::Body;
 use tracing::debug;
 
+use super::codec;
 use super::frames::{self, MalformedFrame, StreamHandle};
 use crate::base::executor::Worker;
 use crate::base::ids::{BrokerEpoch, NodeId};
@@ -78,14 +81,9 @@ impl ReplicationLeader {
         Arc::new(Self { context, broker_view, read_worker, connections: Mutex::default() })
     }
 
-    /// Serves one follower connection: consumes the follower's `frames` and returns the stream of frames to send back.
-    pub(crate) async fn serve<S>(
-        self: &Arc<Self>,
-        mut frames: S,
-    ) -> Result<impl Stream<Item = Result<proto::LeaderFrame, Status>> + Send + use<S>, Status>
-    where
-        S: Stream<Item = Result<proto::FollowerFrame, Status>> + Send + Unpin + 'static,
-    {
+    /// Serves a follower's `Replicate` call. The request and the response stream frames until the connection ends.
+    pub(crate) async fn serve(self: &Arc<Self>, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let mut frames = codec::decode_request(request);
         let hello_timeout = REPLICATION_HELLO_TIMEOUT;
         let first = timeout(hello_timeout, frames.next()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the follower's Hello"))?;
@@ -101,9 +99,9 @@ impl ReplicationLeader {
         let receiving = Box::pin(receive(Arc::clone(&connection), frames, requests));
         let receiving = self.context.world.executor.spawn("replication.receive", receiving);
         let outgoing = FrameSender::new(Arc::clone(self), connection, hello_ack, request_rx, receiving);
-        Ok(futures_util::stream::unfold(outgoing, |mut outgoing| async move {
-            outgoing.next().await.map(|frame| (Ok(frame), outgoing))
-        }))
+        Ok(codec::encode_response(futures_util::stream::unfold(outgoing, |mut outgoing| async move {
+            outgoing.next().await.map(|frame| (frame, outgoing))
+        })))
     }
 
     /// Rejects a follower's replication stream, so that the follower opens a new one. See

@@ -6,8 +6,9 @@
 //!                           └── acks, credit ───┘
 //! ```
 //!
-//! Read `frames` first, then `leader`, then `follower`.
+//! Read `frames` first, then `leader`, then `follower`. `codec` writes and reads the frames' bytes.
 
+mod codec;
 mod follower;
 pub mod frames;
 mod leader;
@@ -18,6 +19,7 @@ use crate::base::ids::{PartitionIndex, TopicId};
 use crate::metadata::Image;
 use crate::partition::Partition;
 
+pub(crate) use codec::REPLICATE_PATH;
 pub use follower::ReplicationFollower;
 pub use leader::ReplicationLeader;
 

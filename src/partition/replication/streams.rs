@@ -10,8 +10,8 @@ use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::limits::MAX_COMMITTED_TAIL_BYTES;
 use crate::log::{EpochStart, LogRead, LogSlice, ReadOutcome, ReadRequest};
 use crate::partition::effects::{PartitionEffect, PostUnlock};
-use crate::partition::state::{FollowerState, LeaderStream, LogEpochs, Partition, PartitionInner, Role, SendQueue};
-use crate::partition::{AckSink, NotLeaderReason, PartitionError, ProducerLoader};
+use crate::partition::state::{FollowerState, LeaderStream, LogEpochs, Partition, PartitionInner, Role};
+use crate::partition::{AckSink, NotLeaderReason, PartitionError, ProducerLoader, SendQueue};
 use crate::record::Batch;
 use crate::replica::StreamId;
 use crate::replica::effect::{Ack, FollowerEffect, FollowerId, LeaderEffect, OpenRequest, OpenResponse};
@@ -23,8 +23,8 @@ pub(crate) struct OutgoingData {
     pub leader_epoch: LeaderEpoch,
     pub base_offset: Offset,
     pub marks: Watermarks,
-    /// Whole batches from `base_offset`, or empty if only the watermarks changed. If the batches still have to be read
-    /// from disk, the caller must call `mark_sent` after reading them.
+    /// Whole batches from `base_offset`. If they still have to be read from disk, the caller must call `mark_sent`
+    /// after reading them.
     pub records: ReadOutcome,
 }
 
@@ -50,6 +50,7 @@ impl Partition {
                 sent_end: open.log_end,
                 sent: Watermarks { high_watermark, log_start },
                 is_queued: false,
+                are_marks_queued: false,
             });
             state.notify_followers(self, after);
             (opened, state.log.epochs_from(open.log_end))
@@ -112,6 +113,16 @@ impl Partition {
         open.sent = marks;
         let records = ReadOutcome::Ready(LogSlice::empty(base_offset));
         Ok(Some((reading, request, OutgoingData { leader_epoch, base_offset, marks, records })))
+    }
+
+    /// Returns the watermarks to send on `stream`, unless they have been sent or will be sent with records.
+    pub(crate) fn pull_watermarks(&self, stream: StreamId) -> Option<Watermarks> {
+        let mut state = self.lock();
+        let marks = state.watermarks();
+        let Role::Leading(leader) = &mut state.role else { return None };
+        let open = leader.streams.iter_mut().find(|open| open.id == stream)?;
+        open.are_marks_queued = false;
+        (!open.is_queued && std::mem::replace(&mut open.sent, marks) != marks).then_some(marks)
     }
 
     /// Notes that all records before `end` were sent on `stream`, and queues the stream again if it has more to send.
@@ -276,9 +287,12 @@ impl PartitionInner {
         let Role::Leading(leader) = &mut self.role else { return };
         let end = self.log.log_end();
         for open in leader.streams.iter_mut().filter(|open| !open.is_queued) {
-            if open.sent_end < end || open.sent != marks {
+            if open.sent_end < end {
                 open.is_queued = true;
-                after.enqueue_stream(Arc::clone(&open.queue), open.id, partition);
+                after.send_records(open, partition);
+            } else if open.sent != marks && !open.are_marks_queued {
+                open.are_marks_queued = true;
+                after.send_watermarks(open, partition);
             }
         }
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
-use tonic::Streaming;
 use tracing::{debug, warn};
 
 use super::lane::{ConnectTarget, FollowerLane};
@@ -20,6 +19,7 @@ use crate::record::{Batch, RecordError, check};
 use crate::replica::StreamId;
 use crate::replica::effect::OpenResponse;
 use crate::replica::follower::{DataHeader, Watermarks};
+use crate::replication::codec::FrameDecoder;
 use crate::replication::frames::{self, MalformedFrame, StreamHandle};
 use crate::rpc::replication as proto;
 use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
@@ -27,7 +27,7 @@ use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
 pub(super) struct LeaderConnection {
     /// The peer client, held only to keep its connection open.
     _peer: Peer,
-    frames: Streaming<proto::LeaderFrame>,
+    frames: FrameDecoder,
     outbox: Arc<Outbox>,
     streams: BTreeMap<StreamHandle, (StreamId, Arc<Partition>)>,
     by_partition: BTreeMap<PartitionKey, StreamHandle>,
@@ -52,11 +52,11 @@ enum ConnectionEvent {
     Metadata,
     PendingOpens,
     Idle,
-    Frame(Option<proto::LeaderFrame>),
+    Frame(Option<Result<proto::LeaderFrame, MalformedFrame>>),
 }
 
 impl LeaderConnection {
-    pub(super) fn new(peer: Peer, frames: Streaming<proto::LeaderFrame>, outbox: Arc<Outbox>) -> Self {
+    pub(super) fn new(peer: Peer, frames: FrameDecoder, outbox: Arc<Outbox>) -> Self {
         Self {
             _peer: peer,
             frames,
@@ -78,7 +78,7 @@ impl LeaderConnection {
                 }
                 ConnectionEvent::PendingOpens => {}
                 ConnectionEvent::Frame(Some(frame)) => {
-                    if let Err(error) = self.on_frame(frame) {
+                    if let Err(error) = frame.and_then(|frame| self.on_frame(frame)) {
                         warn!(event = "replication.protocol_error", leader = %lane.route.leader, %error,
                             "closed the connection to a leader after a malformed frame");
                         return false;
@@ -99,7 +99,7 @@ impl LeaderConnection {
             _ = lane.metadata.changed() => ConnectionEvent::Metadata,
             () = lane.wakeup.notified() => ConnectionEvent::PendingOpens,
             () = sleep_until_some(next_due) => ConnectionEvent::PendingOpens,
-            frame = self.frames.message() => ConnectionEvent::Frame(frame.ok().flatten()),
+            frame = self.frames.next() => ConnectionEvent::Frame(frame),
             () = sleep_until_some(linger) => ConnectionEvent::Idle,
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
@@ -13,15 +14,14 @@ use super::{FollowerShared, LaneKey};
 use crate::base::entropy::Entropy;
 use crate::base::ids::{BrokerEpoch, ClusterId, NodeId};
 use crate::base::limits::{
-    MAX_REPLICATION_BACKOFF_MS, MAX_REPLICATION_MESSAGE_BYTES, MIN_REPLICATION_BACKOFF_MS, REPLICATION_CREDIT_BYTES,
-    REPLICATION_HELLO_TIMEOUT, REPLICATION_LINGER,
+    MAX_REPLICATION_BACKOFF_MS, MIN_REPLICATION_BACKOFF_MS, REPLICATION_CREDIT_BYTES, REPLICATION_HELLO_TIMEOUT,
+    REPLICATION_LINGER,
 };
 use crate::net::{self, Peer, PeerError};
 use crate::partition::Partition;
-use crate::replication::frames;
+use crate::replication::{codec, frames};
 use crate::rpc::replication as proto;
 use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
-use crate::rpc::replication::replication_client::ReplicationClient;
 
 /// The state of the task that replicates from one leader.
 pub(super) struct FollowerLane {
@@ -141,14 +141,10 @@ impl FollowerLane {
         });
         let network = Arc::clone(&self.shared.context.world.network);
         let peer = Peer::new(network, target.address.clone(), lane);
-        let call = peer.call(timeout, |channel| async move {
-            let client = ReplicationClient::new(channel);
-            let mut client = client.max_decoding_message_size(MAX_REPLICATION_MESSAGE_BYTES);
-            client.replicate(outgoing).await
-        });
+        let call = peer.call(timeout, |channel| codec::replicate(channel, outgoing).map_ok(tonic::Response::new));
         let mut frames = call.await?;
-        let first = tokio::time::timeout(timeout, frames.message()).await;
-        let Ok(Ok(Some(proto::LeaderFrame { frame: Some(LeaderMessage::Hello(hello_ack)) }))) = first else {
+        let first = tokio::time::timeout(timeout, frames.next()).await;
+        let Ok(Some(Ok(proto::LeaderFrame { frame: Some(LeaderMessage::Hello(hello_ack)) }))) = first else {
             return Err(DialError::NoHelloAck);
         };
         let (wanted, found) = (self.route.leader, NodeId(hello_ack.node_id));

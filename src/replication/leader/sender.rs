@@ -9,7 +9,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
@@ -28,6 +28,7 @@ use crate::partition::{OutgoingData, Partition, SendQueue};
 use crate::replica::StreamId;
 use crate::replica::effect::OpenResponse;
 use crate::replica::follower::Watermarks;
+use crate::replication::codec::OutgoingFrame;
 use crate::replication::frames::{self, StreamHandle};
 use crate::rpc::replication as proto;
 use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
@@ -74,6 +75,7 @@ enum SenderEvent {
     Changed,
     Read(Option<ColdReadResult>),
     Ready(StreamId, Arc<Partition>),
+    MarksChanged,
     MarksDue,
     ThrottleExpired,
 }
@@ -103,7 +105,7 @@ impl FrameSender {
     }
 
     /// Waits for the next frame to send. Returns `None` once the follower has disconnected.
-    pub(super) async fn next(&mut self) -> Option<proto::LeaderFrame> {
+    pub(super) async fn next(&mut self) -> Option<OutgoingFrame> {
         loop {
             if let Some(frame) = self.ready_frame() {
                 return Some(frame);
@@ -114,9 +116,13 @@ impl FrameSender {
                 SenderEvent::Request(Some(StreamRequest::Close(handle))) => self.close(handle),
                 SenderEvent::Read(Some(records)) => self.on_cold_read(records),
                 SenderEvent::Ready(stream, partition) => self.pull(stream, &partition),
+                SenderEvent::MarksChanged => {
+                    self.marks_due = Some(Instant::now() + WATERMARK_UPDATE_DELAY);
+                    None
+                }
                 SenderEvent::ThrottleExpired => {
                     self.throttled_until = None;
-                    self.throttled.drain(..).for_each(|(stream, partition)| self.queue.push(stream, partition));
+                    self.throttled.drain(..).for_each(|(stream, partition)| self.queue.records.push(stream, partition));
                     None
                 }
                 SenderEvent::Changed | SenderEvent::Read(None) | SenderEvent::MarksDue => None,
@@ -137,16 +143,17 @@ impl FrameSender {
             () = self.connection.changed.notified() => SenderEvent::Changed,
             // Finish completed disk reads before starting new ones.
             read = self.cold_reads.next(), if !self.cold_reads.is_empty() => SenderEvent::Read(read),
-            (stream, partition) = self.queue.next(), if may_send => SenderEvent::Ready(stream, partition),
+            (stream, partition) = self.queue.records.next(), if may_send => SenderEvent::Ready(stream, partition),
+            () = self.queue.watermarks.wait(), if self.marks_due.is_none() => SenderEvent::MarksChanged,
             () = sleep_until_some(self.marks_due) => SenderEvent::MarksDue,
             () = sleep_until_some(self.throttled_until) => SenderEvent::ThrottleExpired,
         }
     }
 
     /// Returns a frame that is ready to send without waiting, if any.
-    fn ready_frame(&mut self) -> Option<proto::LeaderFrame> {
+    fn ready_frame(&mut self) -> Option<OutgoingFrame> {
         if let Some(hello_ack) = self.hello_ack.take() {
-            return Some(frames::leader_frame(LeaderMessage::Hello(hello_ack)));
+            return Some(OutgoingFrame::Control(frames::leader_frame(LeaderMessage::Hello(hello_ack))));
         }
         let rejected = lock(&self.connection.streams).pop_rejected();
         if let Some(handle) = rejected {
@@ -159,22 +166,22 @@ impl FrameSender {
     }
 
     /// Opens a stream and returns the response. Returns `None` for a malformed request, which closes the connection.
-    fn open(&mut self, open: &proto::Open) -> Option<proto::LeaderFrame> {
+    fn open(&mut self, open: &proto::Open) -> Option<OutgoingFrame> {
         let handle = open.handle;
         drop(self.close(handle));
         let stream = self.leader.context.next_stream_id();
         let (topic, index, request) = frames::decode_open(open, stream).ok()?;
         let Some(partition) = self.leader.broker_view.partition(topic, index) else {
-            return Some(frames::encode_open_result(handle, OpenResponse::NotLeader, &[]));
+            return Some(OutgoingFrame::Control(frames::encode_open_result(handle, OpenResponse::NotLeader, &[])));
         };
         let (opened, epochs) = partition.on_open(self.connection.follower, &request, &self.queue);
         if matches!(opened, OpenResponse::Ok { .. }) {
             lock(&self.connection.streams).insert(handle, stream, partition);
         }
-        Some(frames::encode_open_result(handle, opened, &epochs))
+        Some(OutgoingFrame::Control(frames::encode_open_result(handle, opened, &epochs)))
     }
 
-    fn close(&mut self, handle: StreamHandle) -> Option<proto::LeaderFrame> {
+    fn close(&mut self, handle: StreamHandle) -> Option<OutgoingFrame> {
         self.marks.remove(&handle);
         let closed = lock(&self.connection.streams).remove(handle);
         if let Some((stream, partition)) = closed {
@@ -183,12 +190,12 @@ impl FrameSender {
         None
     }
 
-    fn reject(&mut self, handle: StreamHandle) -> proto::LeaderFrame {
+    fn reject(&mut self, handle: StreamHandle) -> OutgoingFrame {
         self.marks.remove(&handle);
-        frames::leader_frame(LeaderMessage::Rejected(proto::StreamRejected { handle }))
+        OutgoingFrame::Control(frames::leader_frame(LeaderMessage::Rejected(proto::StreamRejected { handle })))
     }
 
-    fn pull(&mut self, stream: StreamId, partition: &Arc<Partition>) -> Option<proto::LeaderFrame> {
+    fn pull(&mut self, stream: StreamId, partition: &Arc<Partition>) -> Option<OutgoingFrame> {
         let handle = lock(&self.connection.streams).handles.get(&stream).copied()?;
         if let Some(requeue) = self.reading.get_mut(&stream) {
             *requeue = true;
@@ -223,7 +230,7 @@ impl FrameSender {
         (stream, is_throttled): (StreamId, bool),
         partition: &Arc<Partition>,
         pulled: OutgoingData,
-    ) -> Option<proto::LeaderFrame> {
+    ) -> Option<OutgoingFrame> {
         let OutgoingData { leader_epoch, base_offset, marks, records } = pulled;
         let header = OutgoingHeader { is_throttled, leader_epoch, base_offset, marks };
         match records {
@@ -240,20 +247,21 @@ impl FrameSender {
         }
     }
 
-    fn data_frame(&mut self, handle: StreamHandle, header: OutgoingHeader, slice: LogSlice) -> proto::LeaderFrame {
+    fn data_frame(&mut self, handle: StreamHandle, header: OutgoingHeader, slice: LogSlice) -> OutgoingFrame {
         if header.is_throttled {
             self.leader.context.copy_throttle.record_sent(self.connection.follower.id, slice.size);
         }
         self.marks.remove(&handle);
         self.connection.credit.fetch_sub(i64::try_from(slice.size).unwrap_or(i64::MAX), Ordering::Relaxed);
-        frames::leader_frame(LeaderMessage::Data(proto::Data {
+        let data = proto::Data {
             handle,
             leader_epoch: header.leader_epoch.0,
             base_offset: header.base_offset.0,
             high_watermark: header.marks.high_watermark.0,
             log_start: header.marks.log_start.0,
-            records: concat_parts(slice),
-        }))
+            records: Bytes::new(),
+        };
+        OutgoingFrame::Data(data, slice)
     }
 
     /// Starts a disk read on a worker, so that it does not block other partitions.
@@ -266,7 +274,7 @@ impl FrameSender {
         }));
     }
 
-    fn on_cold_read(&mut self, records: ColdReadResult) -> Option<proto::LeaderFrame> {
+    fn on_cold_read(&mut self, records: ColdReadResult) -> Option<OutgoingFrame> {
         let ColdReadResult { stream, partition, header, result } = records;
         let requeue = self.reading.remove(&stream).unwrap_or(false);
         let handle = lock(&self.connection.streams).handles.get(&stream).copied()?;
@@ -275,7 +283,7 @@ impl FrameSender {
             Ok(slice) if slice.size > 0 && partition.epoch_if_leader() == Some(header.leader_epoch) => {
                 partition.mark_sent(stream, slice.next);
                 if requeue {
-                    self.queue.push(stream, partition);
+                    self.queue.records.push(stream, partition);
                 }
                 Some(self.data_frame(handle, header, slice))
             }
@@ -290,14 +298,18 @@ impl FrameSender {
     }
 
     /// Returns a frame with the watermark updates that were not sent along with records, or `None` if none remain.
-    fn watermarks_frame(&mut self) -> Option<proto::LeaderFrame> {
+    fn watermarks_frame(&mut self) -> Option<OutgoingFrame> {
+        for (stream, partition) in self.queue.watermarks.take_all() {
+            let handle = lock(&self.connection.streams).handles.get(&stream).copied();
+            self.marks.extend(handle.zip(partition.pull_watermarks(stream)));
+        }
         let mut rows = std::mem::take(&mut self.marks);
         let next = rows.keys().nth(MAX_PARTITIONS_PER_FRAME).copied();
         self.marks = next.map(|next| rows.split_off(&next)).unwrap_or_default();
         if self.marks.is_empty() {
             self.marks_due = None;
         }
-        (!rows.is_empty()).then(|| frames::encode_watermarks(rows.into_iter()))
+        (!rows.is_empty()).then(|| OutgoingFrame::Control(frames::encode_watermarks(rows.into_iter())))
     }
 }
 
@@ -315,14 +327,4 @@ async fn sleep_until_some(due: Option<Instant>) {
         Some(due) => sleep_until(due).await,
         None => pending().await,
     }
-}
-
-/// Concatenates the parts of a log slice into one buffer.
-fn concat_parts(mut slice: LogSlice) -> Bytes {
-    if let [_] = slice.parts[..] {
-        return slice.parts.swap_remove(0);
-    }
-    let mut buffer = BytesMut::with_capacity(slice.size);
-    slice.parts.iter().for_each(|part| buffer.extend_from_slice(part));
-    buffer.freeze()
 }

@@ -1,14 +1,18 @@
 //! The gRPC services for Raft messages, partition replication, and Kafka and schema registry requests between nodes.
 
-use std::pin::Pin;
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use futures_util::Stream;
+use tonic::body::Body;
+use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
+use tower::Service;
 
-use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_REPLICATION_MESSAGE_BYTES};
+use crate::base::executor::BoxFuture;
+use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::quorum::{Quorum, SetOnce};
-use crate::replication::ReplicationLeader;
+use crate::replication::{REPLICATE_PATH, ReplicationLeader};
 use crate::rpc::peer::peer_server::{Peer, PeerServer};
 use crate::rpc::peer::registry_leader_server::{RegistryLeader, RegistryLeaderServer};
 use crate::rpc::peer::{KafkaRequest, KafkaResponse, RegistryReply, RegistryRequest};
@@ -16,8 +20,7 @@ use crate::rpc::raft::raft_server::{Raft, RaftServer};
 use crate::rpc::raft::{
     AppendReply, AppendRequest, InstallPart, InstallReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
 };
-use crate::rpc::replication::replication_server::{Replication, ReplicationServer};
-use crate::rpc::replication::{FollowerFrame, LeaderFrame};
+use crate::rpc::replication::replication_server;
 use crate::server::kafka::PeerRequestHandler;
 
 struct PeerService {
@@ -92,25 +95,38 @@ impl<Observer: Fn(&[u8], &str) + Send + Sync + 'static> Raft for RaftService<Obs
     }
 }
 
-struct ReplicationService {
+/// The replication service. It does not use the generated server, whose codec copies every batch.
+#[derive(Clone)]
+pub(crate) struct ReplicationService {
     leader: SetOnce<Arc<ReplicationLeader>>,
 }
 
 /// Creates the replication service for the peer port.
-pub(crate) fn replication_service(leader: SetOnce<Arc<ReplicationLeader>>) -> ReplicationServer<impl Replication> {
-    ReplicationServer::new(ReplicationService { leader })
-        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_REPLICATION_MESSAGE_BYTES)
+pub(crate) fn replication_service(leader: SetOnce<Arc<ReplicationLeader>>) -> ReplicationService {
+    ReplicationService { leader }
 }
 
-#[tonic::async_trait]
-impl Replication for ReplicationService {
-    type ReplicateStream = Pin<Box<dyn Stream<Item = Result<LeaderFrame, Status>> + Send>>;
+impl NamedService for ReplicationService {
+    const NAME: &'static str = replication_server::SERVICE_NAME;
+}
 
-    async fn replicate(
-        &self,
-        request: Request<Streaming<FollowerFrame>>,
-    ) -> Result<Response<Self::ReplicateStream>, Status> {
-        Ok(Response::new(Box::pin(self.leader.get()?.serve(request.into_inner()).await?)))
+impl Service<http::Request<Body>> for ReplicationService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let leader = self.leader.clone();
+        let serve = async move {
+            match request.uri().path() {
+                REPLICATE_PATH => leader.get()?.serve(request).await,
+                _ => Err(Status::unimplemented("the replication service has no such method")),
+            }
+        };
+        Box::pin(async move { Ok(serve.await.unwrap_or_else(Status::into_http)) })
     }
 }

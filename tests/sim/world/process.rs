@@ -135,6 +135,10 @@ impl Worker for SlowWorker {
             assert!(sent.is_ok(), "the worker stopped while a handle to it was still in use");
         })
     }
+
+    fn try_submit(&self, job: Job) -> bool {
+        self.0.try_send(job).is_ok()
+    }
 }
 
 const MAX_QUEUED_JOBS: usize = 64;
