@@ -595,7 +595,7 @@ pub(crate) const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STRE
 
 /// HTTP/2 frame size on a replication connection. A follower must copy records that span several frames, so one frame
 /// holds a batch of the default `message.max.bytes`, which is slightly more than 1 MiB.
-pub(crate) const REPLICATION_HTTP2_FRAME_BYTES: u32 = 2 * 1024 * 1024;
+pub(crate) const REPLICATION_HTTP2_FRAME_BYTES: u32 = (1024 + 64) * 1024;
 
 /// A replication connection is pinged after being idle for this long.
 pub(crate) const REPLICATION_KEEPALIVE: Duration = Duration::from_secs(1);

@@ -23,7 +23,6 @@ use crate::base::executor::{Job, Worker};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{CHECKPOINT_INTERVAL, FLUSH_THREADS};
 use crate::base::time::Millis;
-use crate::log::LogError;
 use crate::partition::{Flusher, Partition, PartitionEffect, PartitionError};
 
 /// Performs the actions that partitions request, for as long as the broker runs.
@@ -235,10 +234,10 @@ impl FlushWorkers {
 
     fn flush_job(&self, partition: &Arc<Partition>) -> Job {
         let (broker, partition) = (self.broker.clone(), Arc::clone(partition));
-        Box::new(move || match flush(&broker, &partition) {
+        Box::new(move || match partition.flush(|error| broker.fail_log_dir(partition.log_dir(), error)) {
             Ok(()) => {}
             Err(PartitionError::NoSpace) => partition.on_disk_full(),
-            Err(_) if partition.is_removed() => {}
+            Err(_) if partition.is_removed() || *broker.0.stopping.borrow() => {} // the log was deleted or closed
             Err(error) => {
                 let (topic, index) = (&partition.name, partition.index);
                 error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "failed to flush a log");
@@ -251,21 +250,6 @@ impl Flusher for FlushWorkers {
     fn try_start(&self, partition: &Arc<Partition>) -> bool {
         self.worker(partition).try_submit(self.flush_job(partition))
     }
-}
-
-/// Flushes a partition's log. Blocks on disk I/O.
-fn flush(broker: &Broker, partition: &Arc<Partition>) -> Result<(), PartitionError> {
-    let flush = partition.begin_flush()?;
-    match flush.run() {
-        Ok(()) => {}
-        Err(error @ LogError::TooManyFiles { .. }) => return Err(error.into()),
-        Err(error) => {
-            broker.fail_log_dir(partition.log_dir(), &error);
-            return Err(PartitionError::Storage(error.to_string()));
-        }
-    }
-    partition.finish_flush(&flush);
-    Ok(())
 }
 
 async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {

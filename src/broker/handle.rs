@@ -556,6 +556,9 @@ impl Broker {
             Err(error) => {
                 let (topic, index) = (&partition.name, partition.index);
                 warn!(event = "log.close_failed", topic = %topic, partition = %index, %error, "failed to close a log");
+                if matches!(error, PartitionError::Storage(_)) {
+                    self.mark_untrusted(); // the kernel may have dropped the records that it failed to write
+                }
                 false
             }
         });

@@ -132,7 +132,26 @@ impl Partition {
         })
     }
 
-    /// Prepares the flush for a [`PartitionEffect::Flush`]. Run the result on a worker, then call `finish_flush`.
+    /// Executes a [`PartitionEffect::Flush`]. Blocks on disk I/O.
+    ///
+    /// If a sync fails, this method marks the log as failed and then calls `on_sync_failure`. The kernel reports a
+    /// failed write only once, so a later flush would succeed although the records are not on disk.
+    pub fn flush(self: &Arc<Self>, on_sync_failure: impl FnOnce(&LogError)) -> Result<(), PartitionError> {
+        let _flush_guard = self.lock_flush();
+        let flush = self.begin_flush()?;
+        match flush.run() {
+            Ok(()) => self.finish_flush(&flush),
+            Err(error @ LogError::TooManyFiles { .. }) => return Err(error.into()),
+            Err(error) => {
+                self.on_failed_flush(&error);
+                on_sync_failure(&error);
+                return Err(PartitionError::Storage(error.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Performs the first step of `flush`. The caller must run the result, and then call `finish_flush`.
     pub fn begin_flush(self: &Arc<Self>) -> Result<Flush, PartitionError> {
         self.with_state(|state, _| {
             state.maintenance.flush_requested = false;
@@ -182,6 +201,7 @@ impl Partition {
 
     /// Flushes and closes the log for a clean shutdown. Blocks on disk I/O.
     pub fn close(self: &Arc<Self>) -> Result<(), PartitionError> {
+        let _flush_guard = self.lock_flush();
         let flush = self.with_state(|state, after| {
             state.resign(after);
             state.follower().core.detach();

@@ -35,6 +35,9 @@ pub struct Partition {
     /// Prevents a role change while a follower empties and restarts its log, because the checkpoints are only valid for
     /// a follower during that time. This lock must be acquired before `state`.
     role_lock: Mutex<()>,
+    /// Keeps the final flush at shutdown from overlapping another one, because only one of two concurrent syncs would
+    /// see an I/O error. This lock must be acquired before the others.
+    flush_lock: Mutex<()>,
 }
 
 /// The mutable state of a partition, protected by the partition lock.
@@ -202,8 +205,8 @@ impl Partition {
             leader_hint: None,
         };
         let traffic = Arc::default();
-        let (state, role_lock) = (Mutex::new(state), Mutex::default());
-        Arc::new(Self { topic, name, index, dir, traffic, context, state, role_lock })
+        let (state, role_lock, flush_lock) = (Mutex::new(state), Mutex::default(), Mutex::default());
+        Arc::new(Self { topic, name, index, dir, traffic, context, state, role_lock, flush_lock })
     }
 
     /// Locks the partition's state.
@@ -221,6 +224,11 @@ impl Partition {
     /// Prevents leader/follower switches until the guard is dropped. Blocks while the log is being emptied.
     pub(super) fn lock_role(&self) -> MutexGuard<'_, ()> {
         self.role_lock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for a running flush to finish, and prevents others until the guard is dropped.
+    pub(super) fn lock_flush(&self) -> MutexGuard<'_, ()> {
+        self.flush_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the log directory that contains this partition's directory.

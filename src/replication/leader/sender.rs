@@ -141,12 +141,13 @@ impl FrameSender {
             // Handle stream opens and closes before sending any data.
             request = self.requests.recv() => SenderEvent::Request(request),
             () = self.connection.changed.notified() => SenderEvent::Changed,
+            // These two events are rare, and a partition with a backlog would starve them if they came last.
+            () = self.queue.watermarks.wait(), if self.marks_due.is_none() => SenderEvent::MarksChanged,
+            () = sleep_until_some(self.throttled_until) => SenderEvent::ThrottleExpired,
             // Finish completed disk reads before starting new ones.
             read = self.cold_reads.next(), if !self.cold_reads.is_empty() => SenderEvent::Read(read),
             (stream, partition) = self.queue.records.next(), if may_send => SenderEvent::Ready(stream, partition),
-            () = self.queue.watermarks.wait(), if self.marks_due.is_none() => SenderEvent::MarksChanged,
             () = sleep_until_some(self.marks_due) => SenderEvent::MarksDue,
-            () = sleep_until_some(self.throttled_until) => SenderEvent::ThrottleExpired,
         }
     }
 

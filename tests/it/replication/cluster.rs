@@ -41,6 +41,7 @@ use tokio::sync::oneshot::Receiver;
 use tokio::time::{interval, timeout};
 use tonic::transport::Server;
 
+pub const CLUSTER: ClusterId = ClusterId(Uuid([9; 16]));
 pub const TOPIC: TopicId = TopicId(Uuid([7; 16]));
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -103,7 +104,7 @@ impl Cluster {
             settings: settings(),
             topic_name: "topic",
         };
-        cluster.apply(&MetadataRecord::ClusterCreated { cluster: ClusterId(Uuid([9; 16])) });
+        cluster.apply(&MetadataRecord::ClusterCreated { cluster: CLUSTER });
         cluster.apply(&MetadataRecord::FeatureLevelSet { level: FeatureLevel(1) });
         for id in (1..=brokers).map(NodeId) {
             cluster.dirs.insert(id, TempDir::new().unwrap());
@@ -163,6 +164,12 @@ impl Cluster {
 
     pub fn broker(&self, id: i32) -> &Broker {
         &self.brokers[&NodeId(id)]
+    }
+
+    /// Returns the registration of a broker, and its broker epoch.
+    pub fn registration(&self, id: i32) -> (&Registration, BrokerEpoch) {
+        let node = self.image.nodes().get(NodeId(id)).unwrap();
+        (&node.registration, node.epoch)
     }
 
     /// Creates an empty partition on all brokers.
@@ -435,9 +442,7 @@ impl BrokerParts {
 
 /// Flushes a partition's log to disk.
 pub fn flush(partition: &Arc<Partition>) {
-    let flush = partition.begin_flush().unwrap();
-    flush.run().unwrap();
-    partition.finish_flush(&flush);
+    partition.flush(|_| {}).unwrap();
 }
 
 async fn run_effects(parts: Arc<BrokerParts>) {
@@ -462,7 +467,7 @@ pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
     assert!(waited.is_ok(), "timed out after {TIMEOUT:?} waiting until {what}");
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 

@@ -5,9 +5,11 @@
 mod cluster;
 mod coordinator_log;
 mod costs;
+mod flush_failures;
 mod grouped_appends;
 mod log_dirs;
 mod removal;
+mod slow_follower;
 mod transactions;
 
 use std::path::Path;

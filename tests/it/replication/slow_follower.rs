@@ -1,0 +1,92 @@
+//! Tests a leader with a follower that reads slowly. The follower uses tonic's generated client, as older releases do.
+
+use std::time::Duration;
+
+use dohle::base::ids::NodeId;
+use dohle::replica::leader::Acks;
+use dohle::rpc::replication as proto;
+use dohle::rpc::replication::follower_frame::Frame as FollowerMessage;
+use dohle::rpc::replication::leader_frame::Frame as LeaderMessage;
+use dohle::rpc::replication::replication_client::ReplicationClient;
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::time::{sleep, timeout};
+use tonic::Streaming;
+use tonic::transport::Endpoint;
+
+use super::cluster::{CLUSTER, Cluster, TIMEOUT, TOPIC, block_on};
+
+/// The first byte of a connection for regular replication.
+const LIVE_LANE: u8 = 0xd1;
+
+/// Broker 2's end of a replication connection to broker 1. It grants unlimited credit.
+struct TestFollower {
+    sender: UnboundedSender<FollowerMessage>,
+    frames: Streaming<proto::LeaderFrame>,
+}
+
+impl TestFollower {
+    async fn connect(cluster: &Cluster) -> Self {
+        let mut socket = TcpStream::connect(&cluster.registration(1).0.peer_address).await.unwrap();
+        socket.write_u8(LIVE_LANE).await.unwrap();
+        let mut socket = Some(TokioIo::new(socket));
+        let connector = tower::service_fn(move |_| std::future::ready(socket.take().ok_or("already connected")));
+        let channel = Endpoint::from_static("http://peer").connect_with_connector(connector).await.unwrap();
+        let (registration, epoch) = cluster.registration(2);
+        let hello = proto::Hello {
+            cluster_id: CLUSTER.0.0.to_vec().into(),
+            node_id: 2,
+            broker_epoch: epoch.0,
+            incarnation: registration.incarnation.0.0.to_vec().into(),
+            credit: u32::MAX,
+            ..Default::default()
+        };
+        let (sender, mut receiver) = unbounded_channel();
+        sender.send(FollowerMessage::Hello(hello)).unwrap();
+        let outgoing = futures_util::stream::poll_fn(move |cx| {
+            receiver.poll_recv(cx).map(|frame| frame.is_some().then_some(proto::FollowerFrame { frame }))
+        });
+        Self { sender, frames: ReplicationClient::new(channel).replicate(outgoing).await.unwrap().into_inner() }
+    }
+
+    /// Opens a stream whose handle is the partition's index, and waits for its first records.
+    async fn open(&mut self, partition: i32) {
+        let (handle, topic_id) = (partition as u32, TOPIC.0.0.to_vec().into());
+        let open = proto::Open { handle, topic_id, partition, ..Default::default() };
+        self.sender.send(FollowerMessage::Open(open)).unwrap();
+        while !matches!(self.next().await, LeaderMessage::Data(data) if data.handle == handle) {}
+    }
+
+    async fn next(&mut self) -> LeaderMessage {
+        timeout(TIMEOUT, self.frames.message()).await.unwrap().unwrap().unwrap().frame.unwrap()
+    }
+}
+
+#[test]
+fn a_backlog_does_not_delay_the_high_watermark_of_another_partition() {
+    const BACKLOG_BATCHES: i64 = 60;
+    let (quiet, busy) = (0, 1);
+    let cluster = Cluster::new(2);
+    for (index, batches, bytes) in [(quiet, 1, 10), (busy, BACKLOG_BATCHES, 1_000_000)] {
+        cluster.open(NodeId(1), index);
+        cluster.elect_on(NodeId(1), index, 1, 0);
+        (0..batches).for_each(|_| drop(cluster.broker(1).produce(index, 1, bytes, Acks::Leader)));
+    }
+    block_on(async {
+        let mut follower = TestFollower::connect(&cluster).await;
+        follower.open(quiet).await;
+        follower.open(busy).await;
+        let acks = proto::Acks { handle: vec![0], end_offset: vec![1], flushed_offset: vec![0], log_start: vec![0] };
+        follower.sender.send(FollowerMessage::Acks(acks)).unwrap();
+        loop {
+            match follower.next().await {
+                LeaderMessage::Watermarks(marks) => break assert_eq!(marks.high_watermark, [1]),
+                LeaderMessage::Data(data) => assert!(data.base_offset < BACKLOG_BATCHES - 1, "the backlog came first"),
+                other => panic!("unexpected frame: {other:?}"),
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    });
+}
