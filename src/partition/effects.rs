@@ -10,8 +10,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use tokio::sync::{Notify, oneshot};
 
 use super::read::watch::{Watch, Watches};
-use super::replication::send_queue::SendQueue;
-use super::state::LeaderStream;
+use super::state::{LeaderStream, SendQueue};
 use super::write::appends::AppendResult;
 use super::{Partition, PartitionError};
 use crate::base::ids::{LeaderEpoch, Offset};

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::context::BrokerContext;
 use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
-use super::replication::send_queue::SendQueue;
+use super::replication::send_queue::StreamQueues;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
@@ -21,6 +21,9 @@ use crate::replica::producers::Producers;
 use crate::replica::verifications::Verifications;
 use crate::replica::waiters::ProduceWaiters;
 use crate::replica::{EpochEnd, EpochLookup, LogOffsets, StreamId};
+
+/// The partitions with something to send on one follower connection.
+pub(crate) type SendQueue = StreamQueues<Arc<Partition>>;
 
 /// A partition replica hosted on this broker.
 pub struct Partition {

@@ -1,37 +1,41 @@
-//! The queues through which partitions tell a follower's connection that they have something to send.
+//! The queues through which partitions notify a follower's connection that they have something to send.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::partition::Partition;
 use crate::replica::StreamId;
 
-/// The streams with something to send on one follower connection.
-#[derive(Default)]
-pub(crate) struct SendQueue {
-    pub records: StreamQueue,
+/// The streams with something to send on one follower connection. `P` is a handle to a stream's partition.
+pub(crate) struct StreamQueues<P> {
+    pub records: StreamQueue<P>,
     /// The streams whose watermarks have changed. The connection does not wait on this queue while it collects updates
     /// for one frame, so most commits wake no thread.
-    pub watermarks: StreamQueue,
+    pub watermarks: StreamQueue<P>,
+}
+
+impl<P> Default for StreamQueues<P> {
+    fn default() -> Self {
+        let empty = || StreamQueue { queue: Mutex::default(), notify: Notify::new() };
+        Self { records: empty(), watermarks: empty() }
+    }
 }
 
 /// A FIFO queue of streams. Partitions add each stream at most once.
-#[derive(Default)]
-pub(crate) struct StreamQueue {
-    queue: Mutex<VecDeque<(StreamId, Arc<Partition>)>>,
+pub(crate) struct StreamQueue<P> {
+    queue: Mutex<VecDeque<(StreamId, P)>>,
     notify: Notify,
 }
 
-impl StreamQueue {
-    pub fn push(&self, stream: StreamId, partition: Arc<Partition>) {
+impl<P> StreamQueue<P> {
+    pub fn push(&self, stream: StreamId, partition: P) {
         self.lock().push_back((stream, partition));
         self.notify.notify_one();
     }
 
     /// Removes and returns all queued streams.
-    pub fn take_all(&self) -> VecDeque<(StreamId, Arc<Partition>)> {
+    pub fn take_all(&self) -> VecDeque<(StreamId, P)> {
         std::mem::take(&mut self.lock())
     }
 
@@ -43,7 +47,7 @@ impl StreamQueue {
     }
 
     /// Waits for the next stream and removes it.
-    pub async fn next(&self) -> (StreamId, Arc<Partition>) {
+    pub async fn next(&self) -> (StreamId, P) {
         loop {
             let first = self.lock().pop_front();
             if let Some(first) = first {
@@ -53,7 +57,7 @@ impl StreamQueue {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(StreamId, Arc<Partition>)>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(StreamId, P)>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

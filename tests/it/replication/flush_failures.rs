@@ -39,7 +39,7 @@ fn a_log_rejects_flushes_after_a_failed_one_without_help_from_the_broker() {
 
 #[test]
 fn closing_a_log_waits_for_a_running_flush_and_reports_its_failure() {
-    let (sender, closed) = mpsc::channel();
+    let (sender, closed) = mpsc::sync_channel(1);
     fail_one_flush(|partition| {
         let partition = Arc::clone(partition);
         std::thread::spawn(move || sender.send(partition.close()));

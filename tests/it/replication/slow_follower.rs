@@ -11,8 +11,8 @@ use dohle::rpc::replication::replication_client::ReplicationClient;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::time::{sleep, timeout};
+use tokio::sync::mpsc::{self, Sender};
+use tokio::time::{interval, timeout};
 use tonic::Streaming;
 use tonic::transport::Endpoint;
 
@@ -23,7 +23,7 @@ const LIVE_LANE: u8 = 0xd1;
 
 /// Broker 2's end of a replication connection to broker 1. It grants unlimited credit.
 struct TestFollower {
-    sender: UnboundedSender<FollowerMessage>,
+    sender: Sender<FollowerMessage>,
     frames: Streaming<proto::LeaderFrame>,
 }
 
@@ -43,8 +43,8 @@ impl TestFollower {
             credit: u32::MAX,
             ..Default::default()
         };
-        let (sender, mut receiver) = unbounded_channel();
-        sender.send(FollowerMessage::Hello(hello)).unwrap();
+        let (sender, mut receiver) = mpsc::channel(4);
+        sender.try_send(FollowerMessage::Hello(hello)).unwrap();
         let outgoing = futures_util::stream::poll_fn(move |cx| {
             receiver.poll_recv(cx).map(|frame| frame.is_some().then_some(proto::FollowerFrame { frame }))
         });
@@ -55,7 +55,7 @@ impl TestFollower {
     async fn open(&mut self, partition: i32) {
         let (handle, topic_id) = (partition as u32, TOPIC.0.0.to_vec().into());
         let open = proto::Open { handle, topic_id, partition, ..Default::default() };
-        self.sender.send(FollowerMessage::Open(open)).unwrap();
+        self.sender.try_send(FollowerMessage::Open(open)).unwrap();
         while !matches!(self.next().await, LeaderMessage::Data(data) if data.handle == handle) {}
     }
 
@@ -79,14 +79,15 @@ fn a_backlog_does_not_delay_the_high_watermark_of_another_partition() {
         follower.open(quiet).await;
         follower.open(busy).await;
         let acks = proto::Acks { handle: vec![0], end_offset: vec![1], flushed_offset: vec![0], log_start: vec![0] };
-        follower.sender.send(FollowerMessage::Acks(acks)).unwrap();
+        follower.sender.try_send(FollowerMessage::Acks(acks)).unwrap();
+        let mut pace = interval(Duration::from_millis(50));
         loop {
+            pace.tick().await;
             match follower.next().await {
                 LeaderMessage::Watermarks(marks) => break assert_eq!(marks.high_watermark, [1]),
                 LeaderMessage::Data(data) => assert!(data.base_offset < BACKLOG_BATCHES - 1, "the backlog came first"),
                 other => panic!("unexpected frame: {other:?}"),
             }
-            sleep(Duration::from_millis(50)).await;
         }
     });
 }
