@@ -60,7 +60,8 @@ METHOD = """\
   Their bytes are record values before compression. Records have 100 bytes with 1,000 partitions, and 1 KB in the
   steady case. The producer reports whole milliseconds, and at full speed its p99 includes the wait in its own buffer.
 - **The floor** is [a short C program](../tests/bench/floor.c) that only receives, checksums, forwards and writes the
-  same number of bytes.
+  same number of bytes. It has one file for each connection. With one replica, a broker's connection has three
+  partitions, so the floor can combine more requests into one write.
 - **End to end** is the time from when a 1 KB record is due until a consumer has it, with `linger.ms=0`. A stall
   therefore counts against every record that it delays. By default, the rate is half of what the same clients reach
   with Kafka.
