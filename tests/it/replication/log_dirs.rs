@@ -279,9 +279,7 @@ fn the_recovery_point_excludes_records_that_are_about_to_be_truncated() {
     let partition = dirs.open(&log_dirs, 0).unwrap();
     partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
     (0..3).for_each(|_| drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap()));
-    let flush = partition.begin_flush().unwrap();
-    flush.run().unwrap();
-    partition.finish_flush(&flush);
+    super::cluster::flush(&partition);
     let late = partition.begin_flush().unwrap();
     let checkpoint = || {
         assert!(log_dirs.checkpoint([&partition].into_iter()).is_empty());

@@ -92,9 +92,7 @@ impl Node {
             let batch = BatchBuilder::new().record(WallMillis(1), Some(key.as_bytes()), Some(value.as_bytes()), &[]);
             partition.produce(vec![batch.build()], Acks::Leader).unwrap();
         }
-        let flush = partition.begin_flush().unwrap();
-        flush.run().unwrap();
-        partition.finish_flush(&flush);
+        super::cluster::flush(&partition);
         assert!(self.log_dirs.checkpoint([&partition].into_iter()).is_empty());
         partition
     }

@@ -274,11 +274,7 @@ fn an_open_transaction_bounds_compaction() {
     cluster.elect(0, 1, 0);
     let broker = cluster.broker(1);
     let leader = broker.partition(0);
-    let flush = || {
-        let flush = leader.begin_flush().unwrap();
-        flush.run().unwrap();
-        leader.finish_flush(&flush);
-    };
+    let flush = || super::cluster::flush(&leader);
     append(&leader, ONE, 0).unwrap();
     for value in 0..20u8 {
         broker.produce_key(0, "a", &[value; 50]);
