@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Compares Dohle with Apache Kafka on this machine, and writes docs/benchmark.md and its charts.
+# Compares Dohle with Apache Kafka on this machine, and writes a page with charts to target/benchmark.
 #
 #   deploy/benchmark.sh                        builds a release binary and runs every case
 #   deploy/benchmark.sh --dohle PROGRAM CASE…  runs some cases with an existing binary, and keeps the other results
+#   deploy/benchmark.sh --render --docs docs   publishes the saved results as docs/benchmark.md
 #   deploy/benchmark.sh --help                 lists the cases and the other options
 #
 # Run it on an otherwise idle Linux machine with 16 GiB of memory and 20 GB of free space in TMPDIR.

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Compares Dohle with Apache Kafka, and writes the results as a page with charts. deploy/benchmark.sh runs this script.
 
-The result of each case is saved as OUT/CASE.json. The page shows every result in OUT, so running a single case again
-replaces only its rows. The exit status is 1 if a case failed.
+The result of each case is saved as OUT/CASE.json, and OUT/benchmark.md shows every result in OUT. Running a single case
+again therefore replaces only its rows. `--docs docs` publishes the page. The exit status is 1 if a case failed.
 """
 
 import argparse, contextlib, dataclasses, functools, hashlib, json, os, platform, random, re, resource, shutil, signal
@@ -357,6 +357,7 @@ def describe_conditions():
 
     jars = Path(subprocess.check_output([TOOLS, "fetch"], text=True).splitlines()[-1])
     kafka = next(jars.glob("kafka-clients-*.jar")).stem.removeprefix("kafka-clients-")
+    java = output("java", "--version").splitlines()[0]
     processor = re.search(r"Model name:\s*(.*)|$", output("env", "LC_ALL=C", "lscpu"))[1]
     machine = f"{len(os.sched_getaffinity(0))} cores ({processor}), {meminfo_gib('MemTotal'):.0f} GiB of memory"
     file_system = output("df", "--output=fstype", work).split()[-1]
@@ -366,7 +367,7 @@ def describe_conditions():
         "Commit": output("git", "-C", REPOSITORY, "describe", "--always", "--dirty"),
         "Dohle": describe(args.dohle),
         **({"Baseline": describe(args.baseline)} if args.baseline else {}),
-        "Kafka": f"{kafka} on {output('java', '--version').splitlines()[0]}, with `{KAFKA_JVM}`",
+        "Kafka": f"{kafka} on {java}, with `{KAFKA_JVM}`" if args.kafka else "Not measured",
         "Settings of both": ", ".join(f"`{setting}`" for setting in SETTINGS),
         "Options": f"`--rounds {args.rounds} --seconds {args.seconds} --warm-up {args.warm_up} "
         f"--prefault {args.prefault}`",
@@ -411,13 +412,17 @@ def parse_arguments():
     add("--prefault", type=int, default=gib, help=f"GiB of memory to touch before the first case (default: {gib})")
     add("--rate", type=int, help="records/s in end-to-end (default: half of the maximum of Kafka, if it runs)")
     add("--out", type=Path, default=REPOSITORY / "target/benchmark", help="directory of the JSON results")
-    add("--docs", type=Path, default=REPOSITORY / "docs", help="directory of benchmark.md and its images")
+    add("--docs", type=Path, help="directory of benchmark.md and its images (default: OUT)")
     add("--render", action="store_true", help="only write the page, from the saved results")
     arguments = parser.parse_args()
     if unknown := set(arguments.cases) - set(CASES):
         parser.error(f"unknown case {min(unknown)}; --help lists the cases")
     if not (arguments.dohle or arguments.render):
         parser.error("--dohle is required")
+    for program in filter(None, [arguments.dohle, arguments.baseline]):
+        if not (os.path.isfile(program) and os.access(program, os.X_OK)):
+            parser.error(f"{program} is not an executable file")
+    arguments.docs = arguments.docs or arguments.out
     return arguments
 
 

@@ -40,8 +40,8 @@ the same round."""
 FSYNC_INTRODUCTION = """\
 ## Cost of fsync
 
-Each cell is the ratio of Dohle to Kafka. Kafka never waits for an fsync here. In the last three columns, Dohle runs
-with `dohle.durability=fsync`. In the last two, [a library](../tests/bench/slow_fsync.c) adds a delay to each fsync."""
+In the last three columns, Dohle runs with `dohle.durability=fsync`. In the last two,
+[a library](../tests/bench/slow_fsync.c) adds a delay to each fsync. Kafka never waits for an fsync here."""
 
 METHOD = """\
 ## Method
@@ -53,7 +53,7 @@ METHOD = """\
   clients and the kernel's write-back threads. The other systems keep running without load, because a restart would
   discard Kafka's compiled code. {idle}
 - **Memory** is touched in advance, because some virtual machines make the first access to a page very expensive.
-  Rounds are short, so that the page cache absorbs the writes. The results do not show a disk's sustained throughput.
+  Rounds are short, so that the page cache absorbs most writes. The results do not show a disk's sustained throughput.
 - **Cases that name a request size**, and those that consume without the Java consumer, use `dohle bench`. It has two
   connections to each node. Each has five produce requests in flight, or one fetch. A single record has 100 bytes.
 - **The Java producer and consumer** are Kafka's `ProducerPerformance` and `ConsumerPerformance` with default settings.
@@ -114,8 +114,10 @@ def main_table(results):
 def fsync_table(results):
     rows = []
     for result in results:
-        for title, name, key in [(result["title"], "Throughput", "throughput"), ("", "p99", "p99")]:
-            rows.append([title, name, *(ratio_cell(ratios(result, variant, "kafka", key)) for variant in FSYNC)])
+        for title, key in [(result["title"], "throughput"), ("", "p99")]:
+            rows.append([title, MEASUREMENTS[key], *(cell(values(result, variant, key)) for variant in FSYNC)])
+            if "kafka" in result["rounds"]:
+                rows.append(["", "Dohle / Kafka", *(ratio_cell(ratios(result, it, "kafka", key)) for it in FSYNC)])
     return table(["Case", "Measurement", *FSYNC.values()], rows)
 
 
@@ -182,7 +184,7 @@ def write(results, directory):
     """Writes benchmark.md and its images into `directory`. `results` maps the name of each case to its result."""
     (directory / "images").mkdir(parents=True, exist_ok=True)
     complete = [result for result in results.values() if "error" not in result]
-    with_fsync = [result for result in complete if ratios(result, "fsync", "kafka", "throughput")]
+    with_fsync = [result for result in complete if "fsync" in result["rounds"]]
     idle = [cores * 100 for result in complete for cores in values(result, "dohle", "idle_cores")] or [0]
     idle = f"While Dohle was measured, they used {statistics.median(idle):.0f} % of a core (median)."
     sections = [INTRODUCTION, "## Results", *write_charts(complete, directory), main_table(complete)]
