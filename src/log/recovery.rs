@@ -9,6 +9,10 @@
 //! Data below the recovery point is never truncated. It was durable, so its loss is reported as [`LogError::Corrupt`]
 //! and the partition is fetched again from other replicas.
 //!
+//! A disk failure is treated like a machine crash, and the batches above the recovery point are also written again.
+//! After a failed sync, Linux keeps the unwritten pages in its cache but marks them as clean. They pass validation, and
+//! no later sync would write them.
+//!
 //! The caller rebuilds its producer state through a [`ProducerVisitor`].
 
 pub(crate) mod snapshot;
@@ -42,6 +46,14 @@ pub enum LastShutdown {
     ProcessCrash,
     /// The machine went down, so unsynced writes may be lost.
     MachineCrash,
+    /// A sync may have failed. Unsynced writes may be lost, or be only in the page cache.
+    DiskFailure,
+}
+
+impl LastShutdown {
+    pub(crate) fn may_have_lost_writes(self) -> bool {
+        matches!(self, Self::MachineCrash | Self::DiskFailure)
+    }
 }
 
 /// The information from the log directory that is needed to recover a log.
@@ -176,7 +188,7 @@ impl<'a> Recovery<'a> {
             // Without the epoch checkpoint, the epochs must be rebuilt from all batches.
             (None, _) => (0, true),
             // Include the segment that ends at the recovery point: its indexes may be newer than its last flush.
-            (_, LastShutdown::MachineCrash) => {
+            (_, shutdown) if shutdown.may_have_lost_writes() => {
                 (segments.partition_point(|s| s.base() < params.recovery_point).saturating_sub(1), true)
             }
             _ => (last, false),
@@ -184,7 +196,7 @@ impl<'a> Recovery<'a> {
         let epochs = EpochRebuilder::new(stored.unwrap_or_default());
         // A machine crash can lose the first segment but keep the second.
         let begin = segments.first().map(|segment| segment.base().min(params.log_start));
-        let end = begin.filter(|_| first == 0 && params.shutdown == LastShutdown::MachineCrash);
+        let end = begin.filter(|_| first == 0 && params.shutdown.may_have_lost_writes());
         Ok(Self { dir, options, params, segments, epochs, first, rebuild, end, first_marker: None, truncated: None })
     }
 
@@ -218,7 +230,7 @@ impl<'a> Recovery<'a> {
         let segment = &mut self.segments[index];
         let path = self.dir.file_path(segment.base(), FileKind::Log);
         let size = segment.size();
-        if self.params.shutdown == LastShutdown::MachineCrash {
+        if self.params.shutdown.may_have_lost_writes() {
             segment.recover_aborted(self.dir, self.params.recovery_point)?;
         }
         let file = segment.open(self.dir)?;
@@ -264,6 +276,9 @@ impl<'a> Recovery<'a> {
             {
                 return Ok(Some(defect));
             }
+            if self.params.shutdown == LastShutdown::DiskFailure && header.next_offset() > self.params.recovery_point {
+                scan.rewrite(&header)?;
+            }
             if header.attributes.is_control() && header.base_offset >= self.params.recovery_point {
                 self.first_marker.get_or_insert(header.base_offset);
             }
@@ -307,7 +322,7 @@ impl<'a> Recovery<'a> {
         let may_truncate = match self.params.shutdown {
             LastShutdown::CleanStop => false,
             LastShutdown::ProcessCrash => defect == BatchDefect::Torn,
-            LastShutdown::MachineCrash => true,
+            LastShutdown::MachineCrash | LastShutdown::DiskFailure => true,
         };
         if end < self.params.recovery_point || !may_truncate {
             return Err(LogError::Corrupt { path, position, reason: defect.to_string() });
@@ -370,7 +385,7 @@ impl<'a> Recovery<'a> {
             log.epochs.mark_dirty();
         }
         log.remove_snapshots_outside()?;
-        if let Some(marker) = self.first_marker.filter(|_| self.params.shutdown == LastShutdown::MachineCrash) {
+        if let Some(marker) = self.first_marker.filter(|_| self.params.shutdown.may_have_lost_writes()) {
             log.remove_snapshots(|offset| offset > marker)?; // so that the producer replay includes this marker
         }
         Ok(log)

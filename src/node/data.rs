@@ -218,6 +218,7 @@ fn broker_identity(
         log_dirs: config.log_dirs.clone(),
         last_run: match membership.previous_run.boot {
             BootKind::ProcessCrash => LastShutdown::ProcessCrash,
+            _ if membership.previous_run.may_have_failed_sync => LastShutdown::DiskFailure,
             // The broker recognises a clean shutdown by a marker in each log directory. Without the marker, assume a
             // machine crash: a later run may have crashed without updating `session.toml`.
             BootKind::Clean | BootKind::MachineCrash => LastShutdown::MachineCrash,

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::disk::{BootId, Disk};
+use crate::base::disk::{BootId, Disk, OpenMode};
 use crate::base::ids::{BrokerEpoch, IncarnationId};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::BootKind;
@@ -36,12 +36,15 @@ pub struct PreviousRun {
     pub epoch: Option<BrokerEpoch>,
     /// Whether the log directories hold a copy of the previous run's broker epoch.
     pub is_in_log_dirs: bool,
+    /// Whether the page cache may hold writes that the kernel failed to write to disk.
+    pub may_have_failed_sync: bool,
 }
 
 impl PreviousRun {
     /// Reads `session.toml`. If it is missing, the broker never registered or wrote data, so reports a clean shutdown.
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Self> {
-        let unknown = |boot| Ok(Self { boot, epoch: None, is_in_log_dirs: false });
+        let unknown =
+            |boot| Ok(Self { boot, epoch: None, is_in_log_dirs: false, may_have_failed_sync: boot != BootKind::Clean });
         let Some(bytes) = disk.read(&data_dir.join(FILE))? else { return unknown(BootKind::Clean) };
         let file = std::str::from_utf8(&bytes).ok().and_then(|text| toml::from_str::<SessionFile>(text).ok());
         let Some(file) = file else { return unknown(BootKind::MachineCrash) };
@@ -52,7 +55,12 @@ impl PreviousRun {
         } else {
             BootKind::MachineCrash
         };
-        Ok(Self { boot, epoch: Some(BrokerEpoch(file.broker_epoch)), is_in_log_dirs: file.in_log_dirs })
+        Ok(Self {
+            boot,
+            epoch: Some(BrokerEpoch(file.broker_epoch)),
+            is_in_log_dirs: file.in_log_dirs,
+            may_have_failed_sync: file.boot_id.is_empty(),
+        })
     }
 }
 
@@ -74,7 +82,9 @@ pub(crate) fn mark_unreliable(
     epoch: BrokerEpoch,
     incarnation: IncarnationId,
 ) -> io::Result<()> {
+    // The file may be on the disk that has failed. Emptying it needs no sync, and has the same meaning.
     write_session(disk, data_dir, epoch, incarnation, None, false)
+        .or_else(|_| disk.open(&data_dir.join(FILE), OpenMode::Write)?.set_len(0))
 }
 
 /// Records a clean shutdown. All data must be flushed, and nothing may be written afterwards.
@@ -100,4 +110,22 @@ fn write_session(
     let file = SessionFile { broker_epoch: epoch.0, incarnation_id, boot_id, clean, in_log_dirs: true };
     let text = toml::to_string(&file).map_err(io::Error::other)?;
     disk.replace(&data_dir.join(FILE), text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::tests::memory_disk::MemoryDisk;
+
+    #[test]
+    fn a_disk_failure_is_recorded_even_if_the_file_cannot_be_replaced() {
+        let (disk, dir, epoch) = (MemoryDisk::default(), Path::new("/data"), BrokerEpoch(1));
+        disk.create_dir(dir).unwrap();
+        mark_registered(&disk, dir, epoch, IncarnationId::default()).unwrap();
+        assert_eq!(PreviousRun::read(&disk, dir).unwrap().boot, BootKind::ProcessCrash);
+        disk.set_free_bytes(Some(0));
+        mark_unreliable(&disk, dir, epoch, IncarnationId::default()).unwrap();
+        let run = PreviousRun::read(&disk, dir).unwrap();
+        assert_eq!((run.boot, run.may_have_failed_sync), (BootKind::MachineCrash, true));
+    }
 }

@@ -85,6 +85,8 @@ impl DiskState {
 struct FileContent {
     bytes: Vec<u8>,
     durable: Vec<u8>,
+    /// The positions of the bytes that a sync failed to write. Later syncs skip them until they are written again.
+    skipped: BTreeSet<usize>,
 }
 
 struct MemoryFile {
@@ -122,6 +124,14 @@ impl MemoryDisk {
         self.state().cold = cold;
     }
 
+    /// Leaves a file as Linux does after a failed sync: its unsynced bytes are readable, but no longer dirty.
+    pub(crate) fn fail_sync(&self, path: &Path) {
+        let mut state = self.state();
+        let file = state.names[path];
+        let content = &mut state.files[file];
+        content.skipped.extend(content.durable.len()..content.bytes.len());
+    }
+
     /// Corrupts one byte of a file, as a failing disk would.
     pub(crate) fn corrupt_byte(&self, path: &Path, position: usize) {
         let mut state = self.state();
@@ -156,6 +166,7 @@ impl MemoryDisk {
         let pending = std::mem::take(&mut state.pending);
         pending[..rng.below(pending.len() + 1)].iter().for_each(|change| change.apply(&mut names));
         for content in &mut state.files {
+            content.skipped.iter().for_each(|position| content.bytes[*position] = 0);
             content.bytes = surviving_bytes(content, rng);
             content.durable.clone_from(&content.bytes);
         }
@@ -165,7 +176,7 @@ impl MemoryDisk {
 }
 
 fn surviving_bytes(content: &FileContent, rng: &mut Rng) -> Vec<u8> {
-    let FileContent { bytes, durable } = content;
+    let FileContent { bytes, durable, .. } = content;
     if bytes == durable || rng.one_in(4) {
         return durable.clone();
     }
@@ -304,8 +315,9 @@ impl File for MemoryFile {
         let is_full = state.free_bytes.is_some_and(|free_bytes| free_bytes < wanted);
         state.free_bytes = state.free_bytes.map(|free_bytes| free_bytes - written.len());
         state.write_budget = state.write_budget.map(|write_budget| write_budget - written.len());
-        let bytes = &mut state.files[self.file].bytes;
+        let FileContent { bytes, skipped, .. } = &mut state.files[self.file];
         let (from, to) = (position as usize, position as usize + written.len());
+        skipped.retain(|position| !(from..to).contains(position));
         if !written.is_empty() {
             bytes.resize(bytes.len().max(to), 0);
             bytes[from..to].copy_from_slice(written);
@@ -325,6 +337,7 @@ impl File for MemoryFile {
         }
         let content = &mut state.files[self.file];
         content.durable.clone_from(&content.bytes);
+        content.skipped.iter().for_each(|position| content.durable[*position] = 0);
         Ok(())
     }
 
@@ -335,6 +348,7 @@ impl File for MemoryFile {
             return Err(io::Error::other("simulated disk failure"));
         }
         state.files[self.file].bytes.resize(length as usize, 0);
+        state.files[self.file].skipped.split_off(&(length as usize));
         Ok(())
     }
 

@@ -131,7 +131,7 @@ impl LogDirs {
 
     /// Returns whether the logs must be recovered as after a power loss.
     pub(crate) fn may_be_torn(&self) -> bool {
-        self.last_shutdown == LastShutdown::MachineCrash
+        self.last_shutdown.may_have_lost_writes()
     }
 
     /// Returns the ids of all log directories, including failed ones whose id is known.
@@ -235,7 +235,11 @@ impl LogDirs {
         let (log, high_watermark) = match exists {
             true => {
                 let entry = dir.entry(&name, index).unwrap_or_default();
-                let shutdown = if entry.is_restored { LastShutdown::MachineCrash } else { self.last_shutdown };
+                let shutdown = if entry.is_restored && !self.may_be_torn() {
+                    LastShutdown::MachineCrash
+                } else {
+                    self.last_shutdown
+                };
                 let CheckpointEntry { recovery_point, log_start, .. } = entry;
                 let known = RecoveryParams { shutdown, recovery_point, log_start };
                 let mut opened = Log::open(Arc::clone(disk), &path, settings.log, known, &mut found, now)?;

@@ -607,3 +607,20 @@ fn reopened_log_may_be_compacted_past_its_checkpoint() {
     let progress = (log.cleaned_to(), log.compacted_to());
     assert_eq!(progress, (Offset(1), Offset(2)), "compaction must resume at the checkpoint");
 }
+
+#[test]
+fn recovery_after_a_failed_sync_makes_the_cached_records_durable() {
+    // The first case shows that an ordinary recovery and a flush are not enough.
+    for (shutdown, surviving) in [(LastShutdown::MachineCrash, 1), (LastShutdown::DiskFailure, 2)] {
+        let flush = |log: &mut Log| log.begin_flush().and_then(|flush| flush.run()).expect("disk I/O succeeds");
+        let (disk, mut log) = create_on_new_disk(LogOptions::default());
+        append(&mut log, batch(100));
+        flush(&mut log);
+        append(&mut log, batch(100));
+        disk.fail_sync(&Path::new(DIR).join("00000000000000000000.log"));
+        flush(&mut open(&disk, shutdown, 1).expect("the cached log is intact").0);
+        disk.lose_power(&mut Rng::new(0));
+        let (log, ..) = open(&disk, LastShutdown::MachineCrash, 1).expect("the first record is intact");
+        assert_eq!(log.log_end(), Offset(surviving), "{shutdown:?}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Scans the batches of a segment file sequentially through a bounded buffer.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -96,6 +96,12 @@ impl BatchScanner {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(Bytes::from(bytes))
+    }
+
+    /// Writes the current batch to the position that it was read from, so that the next sync includes it.
+    pub(crate) fn rewrite(&mut self, header: &BatchHeader) -> io::Result<()> {
+        let bytes = self.bytes(header)?;
+        self.file.write_at(&[IoSlice::new(&bytes)], self.position)
     }
 
     /// Advances to the next batch.
