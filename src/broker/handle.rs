@@ -551,17 +551,17 @@ impl Broker {
         let all_opened =
             self.0.log_dirs.is_loaded() && self.0.partitions.directories.is_idle() && !self.0.log_dirs.has_unmoved();
         let partitions = self.0.partitions.all();
-        let all_closed = partitions.iter().all(|partition| match partition.close() {
-            Ok(()) => true,
-            Err(error) => {
+        let mut all_closed = true;
+        for partition in &partitions {
+            if let Err(error) = partition.close() {
                 let (topic, index) = (&partition.name, partition.index);
                 warn!(event = "log.close_failed", topic = %topic, partition = %index, %error, "failed to close a log");
                 if matches!(error, PartitionError::Storage(_)) {
                     self.mark_untrusted(); // the kernel may have dropped the records that it failed to write
                 }
-                false
+                all_closed = false;
             }
-        });
+        }
         self.write_checkpoints();
         // Offline replicas were not closed: while there are any, the next start must recover the logs.
         let is_healthy = !self.0.log_dirs.any_failed() && self.offline_replicas().is_empty();

@@ -208,7 +208,10 @@ impl Partition {
             state.write_snapshot();
             state.log.close()
         })?;
-        flush.run()?;
+        flush.run().map_err(|error| match error {
+            LogError::TooManyFiles { .. } => error.into(),
+            error => PartitionError::Storage(error.to_string()), // a sync can also fail for lack of space
+        })?;
         self.lock().log.finish_flush(&flush);
         Ok(())
     }

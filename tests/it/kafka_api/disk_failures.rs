@@ -4,6 +4,8 @@
 use std::process::Command;
 
 use dohle::base::ids::Uuid;
+use dohle::metadata::nodes::BootKind;
+use dohle::node::session::PreviousRun;
 use dohle::wire::ErrorCode;
 use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
@@ -119,6 +121,23 @@ fn missing_log_dir_is_reported_and_no_longer_used() {
             "partition {partition} should have kept its records"
         );
     }
+}
+
+/// The kernel may have dropped the records that it failed to write, so the next start must not trust the page cache.
+#[test]
+fn failure_to_close_a_log_is_recorded_like_a_machine_crash() {
+    let mut cluster = Cluster::start(1, &[]);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let id = create(&mut wire, TOPIC, 2);
+    (0..2).for_each(|partition| wire.produce(id, partition, b"unflushed"));
+    let dir = cluster.partition_dir(1, "spoilt-0");
+    std::fs::rename(&dir, cluster.data_directory(1).join("away")).unwrap();
+    cluster.stop(1);
+
+    let checkpoint = std::fs::read_to_string(dir.with_file_name("recovery-point-offset-checkpoint")).unwrap();
+    assert!(checkpoint.contains("spoilt 1 1"), "the other log should have been flushed: {checkpoint}");
+    let previous_run = PreviousRun::read(&*dohle::host::world().disk, &cluster.data_directory(1)).unwrap();
+    assert_eq!(previous_run.boot, BootKind::MachineCrash);
 }
 
 pub fn create(wire: &mut WireClient, name: &str, partitions: i32) -> Uuid {
