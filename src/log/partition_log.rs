@@ -368,10 +368,14 @@ impl Log {
 
     /// Marks the partition as deleted. Call this before removing its directory. The log and its background tasks then
     /// cannot access files by path, because a new partition may reuse the same paths.
-    pub(crate) fn mark_removed(&self) {
+    ///
+    /// Returns a function that waits for the disk calls in progress. Call it without holding the partition lock.
+    pub(crate) fn mark_removed(&self) -> impl FnOnce() + use<> {
+        let disk = Arc::clone(&self.dir.disk);
         if !Mutant::RemovedLogGoesOn.is_enabled() {
-            self.dir.disk.revoke();
+            disk.revoke();
         }
+        move || disk.wait_for_calls()
     }
 
     pub(crate) fn is_removed(&self) -> bool {

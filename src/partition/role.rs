@@ -60,7 +60,8 @@ impl Partition {
     /// Stops all disk writes by this replica, because it is being deleted or its log has failed. This also stops tasks
     /// that still reference the replica, which could otherwise write into a new replica's directory of the same name.
     pub(crate) fn mark_removed(&self) {
-        self.lock().log.mark_removed();
+        let wait_for_disk_calls = self.lock().log.mark_removed();
+        wait_for_disk_calls();
     }
 
     pub(crate) fn is_removed(&self) -> bool {

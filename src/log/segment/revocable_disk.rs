@@ -5,34 +5,42 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock};
 
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 
 /// A disk on which every call fails with `NotFound` after revocation. Files that are already open stay usable.
 pub(crate) struct RevocableDisk {
     disk: Arc<dyn Disk>,
-    /// Whether access is revoked. Each disk call holds the read lock, so revoking waits for calls in progress.
-    is_revoked: RwLock<bool>,
+    is_revoked: AtomicBool,
+    /// Each disk call holds the read lock, so taking the write lock waits for the calls in progress.
+    calls: RwLock<()>,
 }
 
 impl RevocableDisk {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, is_revoked: RwLock::new(false) }
+        Self { disk, is_revoked: AtomicBool::new(false), calls: RwLock::default() }
     }
 
-    /// Revokes access after waiting for the calls in progress to finish.
+    /// Makes all later calls fail.
     pub(crate) fn revoke(&self) {
-        *self.is_revoked.write().unwrap_or_else(PoisonError::into_inner) = true;
+        self.is_revoked.store(true, Ordering::SeqCst);
+    }
+
+    /// Waits for the calls in progress to finish, which can take as long as a sync.
+    pub(crate) fn wait_for_calls(&self) {
+        drop(self.calls.write());
     }
 
     pub(crate) fn is_revoked(&self) -> bool {
-        *self.is_revoked.read().unwrap_or_else(PoisonError::into_inner)
+        self.is_revoked.load(Ordering::SeqCst)
     }
 
     fn call<T>(&self, call: impl FnOnce(&dyn Disk) -> io::Result<T>) -> io::Result<T> {
-        let is_revoked = self.is_revoked.read().unwrap_or_else(PoisonError::into_inner);
-        if *is_revoked { Err(io::ErrorKind::NotFound.into()) } else { call(&*self.disk) }
+        // The first check keeps a call from queueing behind `wait_for_calls`.
+        let _guard = (!self.is_revoked()).then(|| self.calls.read());
+        if self.is_revoked() { Err(io::ErrorKind::NotFound.into()) } else { call(&*self.disk) }
     }
 }
 
