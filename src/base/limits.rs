@@ -334,6 +334,9 @@ pub(crate) const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often high watermarks and recovery points are written to the checkpoint files.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long a flush may take before the broker warns about it. Producers time out after as long by default.
+pub(crate) const FLUSH_STALL_WARNING: Duration = Duration::from_secs(30);
+
 /// A full log directory becomes usable again once this percentage of its disk, or `MIN_FREE_BYTES`, is free.
 pub(crate) const MIN_FREE_PERCENT: u64 = 5;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;

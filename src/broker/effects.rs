@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -21,7 +21,7 @@ use super::storage::maintenance;
 use super::storage::maintenance::LogMaintenance;
 use crate::base::executor::{Job, Worker};
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{CHECKPOINT_INTERVAL, FLUSH_THREADS};
+use crate::base::limits::{CHECKPOINT_INTERVAL, FLUSH_STALL_WARNING, FLUSH_THREADS};
 use crate::base::time::Millis;
 use crate::partition::{Flusher, Partition, PartitionEffect, PartitionError};
 
@@ -29,7 +29,7 @@ use crate::partition::{Flusher, Partition, PartitionEffect, PartitionError};
 pub(super) async fn run(broker: Broker) {
     let executor = &broker.0.context.world.executor;
     let workers = (0..FLUSH_THREADS).map(|_| executor.worker("log-flush")).collect();
-    let flushers = Arc::new(FlushWorkers { broker: broker.clone(), workers });
+    let flushers = Arc::new(FlushWorkers { broker: broker.clone(), workers, running: Arc::default() });
     let worker = executor.worker("log-checkpoint");
     let mut runner = EffectRunner {
         maintenance: LogMaintenance::new(&broker),
@@ -55,7 +55,10 @@ pub(super) async fn run(broker: Broker) {
             Some(()) = runner.in_flight.next(), if !runner.in_flight.is_empty() => {}
             effects = runner.broker.0.context.effects.next() => runner.start(effects),
             () = sleep_until(next_timer) => runner.fire_timers(),
-            _ = checkpoints.tick() => runner.checkpoint(),
+            _ = checkpoints.tick() => {
+                runner.flushers.warn_if_stalled();
+                runner.checkpoint();
+            }
             mut outcome = wait_for_round(&mut runner.round), if runner.round.is_some() => {
                 runner.round = None;
                 outcome.dirty.iter().for_each(|(partition, ppm)| runner.compactions.enqueue(partition, *ppm));
@@ -224,25 +227,57 @@ impl EffectRunner {
 struct FlushWorkers {
     broker: Broker,
     workers: Vec<Arc<dyn Worker>>,
+    running: Arc<RunningFlushes>,
+}
+
+/// The flushes in progress with their start times, oldest first.
+#[derive(Default)]
+struct RunningFlushes(Mutex<Vec<(Millis, Arc<Partition>)>>);
+
+impl RunningFlushes {
+    fn lock(&self) -> MutexGuard<'_, Vec<(Millis, Arc<Partition>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl FlushWorkers {
+    fn warn_if_stalled(&self) {
+        let Some((started_at, partition)) = self.running.lock().first().cloned() else { return };
+        let elapsed = self.broker.0.context.now().since(started_at);
+        if elapsed >= FLUSH_STALL_WARNING {
+            warn!(
+                event = "log.flush_stalled",
+                dir = %partition.dir.display(),
+                seconds = elapsed.as_secs(),
+                "a flush has not finished; if the disk has hung, kill this node so that its partitions get new leaders"
+            );
+        }
+    }
+
     fn worker(&self, partition: &Partition) -> &Arc<dyn Worker> {
         let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
         &self.workers[hash % self.workers.len()]
     }
 
     fn flush_job(&self, partition: &Arc<Partition>) -> Job {
-        let (broker, partition) = (self.broker.clone(), Arc::clone(partition));
-        Box::new(move || match partition.flush(|error| broker.fail_log_dir(partition.log_dir(), error)) {
-            Ok(()) => {}
-            Err(PartitionError::NoSpace) => partition.on_disk_full(),
-            Err(_) if partition.is_removed() || *broker.0.stopping.borrow() => {} // the log was deleted or closed
-            Err(error) => {
-                let (topic, index) = (&partition.name, partition.index);
-                error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "failed to flush a log");
-            }
+        let (broker, partition, running) = (self.broker.clone(), Arc::clone(partition), Arc::clone(&self.running));
+        Box::new(move || {
+            running.lock().push((broker.0.context.now(), Arc::clone(&partition)));
+            flush(&broker, &partition);
+            running.lock().retain(|(_, other)| !Arc::ptr_eq(other, &partition));
         })
+    }
+}
+
+fn flush(broker: &Broker, partition: &Arc<Partition>) {
+    match partition.flush(|error| broker.fail_log_dir(partition.log_dir(), error)) {
+        Ok(()) => {}
+        Err(PartitionError::NoSpace) => partition.on_disk_full(),
+        Err(_) if partition.is_removed() || *broker.0.stopping.borrow() => {} // the log was deleted or closed
+        Err(error) => {
+            let (topic, index) = (&partition.name, partition.index);
+            error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "failed to flush a log");
+        }
     }
 }
 
