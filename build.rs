@@ -17,8 +17,11 @@ use protox::prost_reflect::prost_types::FileDescriptorSet;
 use tonic_prost_build::Builder;
 
 /// Kafka's internal topics: the directory of their record schemas, and the name of the generated enum.
-const INTERNAL_TOPICS: [(&str, &str); 2] =
-    [("consumer_offsets", "OffsetsRecord"), ("transaction_state", "TransactionRecord")];
+const INTERNAL_TOPICS: [(&str, &str); 3] = [
+    ("consumer_offsets", "OffsetsRecord"),
+    ("share_group_state", "ShareStateRecord"),
+    ("transaction_state", "TransactionRecord"),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     detect_unoptimised_build()?;

@@ -4,6 +4,7 @@ mod admin;
 mod history;
 mod lab;
 mod schemas;
+mod share;
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ pub(crate) use admin::*;
 pub(crate) use history::*;
 pub(crate) use lab::*;
 pub(crate) use schemas::*;
+pub(crate) use share::*;
 
 /// The size to which a leader's cache of recent records shrinks once they are committed. It is small so that appends
 /// keep reusing memory that is in the CPU cache. Consumers read older records from the page cache.

@@ -18,6 +18,7 @@ use super::partitions::{OfflineReplica, Partitions};
 use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
 use super::peers::suspect_wait::wait_for_suspects;
+use super::share::ShareGroups;
 use super::storage::directory_queue::Disposal;
 use super::storage::log_dirs::{LogDirReport, LogDirs};
 use super::storage::wiped_replicas::warn_about_wiped;
@@ -31,6 +32,7 @@ use crate::config::ResolvedConfig;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::registry::Registry;
+use crate::coordinator::share::ShareCoordinatorShard;
 use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::log::LogError;
 use crate::metadata::nodes::{Node, Registration};
@@ -66,6 +68,8 @@ pub(super) struct Inner {
     pub(super) groups: Arc<Coordinators<GroupCoordinatorShard>>,
     pub(super) transactions: Arc<Coordinators<TxnCoordinatorShard>>,
     pub(super) schemas: Arc<Coordinators<Registry>>,
+    pub(super) share_states: Arc<Coordinators<ShareCoordinatorShard>>,
+    pub(super) shares: ShareGroups,
     /// The broker epoch, which is `None` until this process has registered.
     pub(super) epoch: watch::Sender<Option<BrokerEpoch>>,
     pub(super) stopping: watch::Sender<bool>,
@@ -321,6 +325,7 @@ impl Broker {
         let image = new.clone().unwrap_or_else(|| self.image());
         self.0.groups.sync_shards(&image, &self.0.partitions, &self.0.image);
         self.0.transactions.sync_shards(&image, &self.0.partitions, &self.0.image);
+        self.0.share_states.sync_shards(&image, &self.0.partitions, &self.0.image);
         self.0.schemas.sync_shards(&image, &self.0.partitions, &self.0.image);
         if let Some(new) = new {
             self.0.image.send_replace(new);
@@ -328,6 +333,7 @@ impl Broker {
         self.0.following.on_metadata();
         self.0.groups.on_metadata(topics);
         self.0.transactions.on_metadata(topics);
+        self.0.share_states.on_metadata(topics);
         self.0.schemas.on_metadata(topics);
     }
 

@@ -15,6 +15,7 @@ use super::handle::{Broker, Inner, JoinInfo, process_directory_queue};
 use super::partitions::Partitions;
 use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
+use super::share::ShareGroups;
 use super::storage::log_dirs::LogDirs;
 use super::storage::low_space::purge_when_low;
 use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
@@ -97,6 +98,8 @@ impl RunningBroker {
             groups: Arc::new(Coordinators::new(Arc::clone(&context), GroupContext::new(node))),
             transactions: Arc::new(Coordinators::new(Arc::clone(&context), transactions)),
             schemas: Arc::new(Coordinators::new(Arc::clone(&context), Mutex::default())),
+            share_states: Arc::new(Coordinators::new(Arc::clone(&context), ())),
+            shares: ShareGroups::new(node),
             epoch: watch::Sender::new(None),
             stopping: watch::Sender::new(false),
             join_info: join_info.clone(),

@@ -21,6 +21,7 @@ mod storage;
 mod coordinators;
 mod effects;
 mod handle;
+mod share;
 mod transactions;
 
 pub use controller_client::link::{ControllerLink, SubmitError};
@@ -29,6 +30,7 @@ pub(crate) use coordinators::{GroupReport, RegistryAppendError, RegistrySnapshot
 pub use handle::{Broker, EpochWriter, JoinInfo};
 pub use lifecycle::{BrokerIdentity, RunningBroker};
 pub use partitions::{OfflineReplica, Partitions};
+pub(crate) use share::{Acquisition, Confirmation, SessionGuard, ShareSession};
 pub(crate) use storage::log_dirs::LogDirReport;
 pub use storage::log_dirs::{LogDirs, MissingLogDir, check_for_missing_log_dirs};
 pub(crate) use transactions::{TransactionClaim, offset_commit_error};

@@ -13,12 +13,16 @@ use crate::base::limits::MAX_DECODED_GROUP_BYTES;
 use crate::wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use crate::wire::messages::delete_groups::DeleteGroupsRequest;
 use crate::wire::messages::describe_groups::DescribeGroupsRequest;
+use crate::wire::messages::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
+};
 use crate::wire::messages::find_coordinator::FindCoordinatorRequest;
 use crate::wire::messages::list_groups::ListGroupsRequest;
 use crate::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use crate::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponseGroup};
+use crate::wire::messages::share_group_describe::ShareGroupDescribeRequest;
 use crate::wire::{ErrorCode, Text};
 
 /// The timeout of a group coordinator request. Allows time for the coordinator to write to the offsets topic.
@@ -133,6 +137,9 @@ impl Coordinator {
             group.coordinator = self.0.address().to_owned();
             group.committed = committed.remove(&group.id).unwrap_or_default();
         }
+        if groups.len() < ids.len() {
+            groups.extend(self.share_groups(ids).await?);
+        }
         Ok(groups)
     }
 
@@ -160,6 +167,34 @@ impl Coordinator {
         for group in response.groups {
             if exists(&group.group_id, group.error_code)? {
                 groups.push(GroupView::from_consumer(group));
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Describes share groups, with their start offsets. The list is empty if the broker lacks ShareGroupDescribe.
+    async fn share_groups(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
+        let request = ShareGroupDescribeRequest { group_ids: ids.to_vec(), ..Default::default() };
+        let response = match self.0.call(&request, REQUEST_TIMEOUT).await {
+            Err(ClientError::UnsupportedVersion { .. }) => return Ok(Vec::new()),
+            response => response?,
+        };
+        let mut groups = Vec::new();
+        for group in response.groups {
+            if exists(&group.group_id, group.error_code)? {
+                let all = DescribeShareGroupOffsetsRequestGroup {
+                    group_id: group.group_id.clone(),
+                    topics: None,
+                    ..Default::default()
+                };
+                let request = DescribeShareGroupOffsetsRequest { groups: vec![all], ..Default::default() };
+                let offsets =
+                    self.0.call(&request, REQUEST_TIMEOUT).await?.groups.pop().ok_or(ClientError::NoResponse)?;
+                // A group remains after share groups have been switched off, but its offsets are then unavailable.
+                if offsets.error_code != ErrorCode::UnsupportedVersion {
+                    check_code("DescribeShareGroupOffsets", offsets.error_code)?;
+                }
+                groups.push(GroupView::from_share(group, offsets, self.0.address()));
             }
         }
         Ok(groups)

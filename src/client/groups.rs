@@ -1,4 +1,4 @@
-//! Group descriptions, built from DescribeGroups and ConsumerGroupDescribe responses.
+//! Group descriptions, built from the responses that describe each type of group.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,10 @@ use super::TopicPartition;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::wire::Text;
 use crate::wire::consumer_protocol::{ConsumerAssignment, PROTOCOL_TYPE};
-use crate::wire::messages::{consumer_group_describe as consumer, describe_groups as classic};
+use crate::wire::messages::describe_share_group_offsets::DescribeShareGroupOffsetsResponseGroup as ShareOffsets;
+use crate::wire::messages::{
+    consumer_group_describe as consumer, describe_groups as classic, share_group_describe as share,
+};
 
 /// A group with its members and offsets.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,7 +23,7 @@ pub struct GroupView {
     /// The address of the group's coordinator.
     pub coordinator: String,
     pub members: Vec<MemberView>,
-    /// The committed offset of each partition.
+    /// The committed offset of each partition. For a share group, this is the offset of its oldest unfinished record.
     pub committed: BTreeMap<TopicPartition, Offset>,
 }
 
@@ -80,6 +83,31 @@ impl GroupView {
             members: group.members.into_iter().map(member).collect(),
             coordinator: String::new(),
             committed: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn from_share(group: share::DescribedGroup, offsets: ShareOffsets, coordinator: &str) -> Self {
+        let assigned = |topic: share::TopicPartitions| partitions((topic.topic_name, topic.partitions));
+        let member = |member: share::Member| MemberView {
+            id: member.member_id,
+            instance_id: None,
+            client_id: member.client_id,
+            host: member.client_host,
+            assigned: member.assignment.topic_partitions.into_iter().flat_map(assigned).collect(),
+        };
+        let committed = offsets.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().filter(|it| it.start_offset >= 0).map(|it| {
+                (TopicPartition::new(&topic.topic_name, PartitionIndex(it.partition_index)), Offset(it.start_offset))
+            })
+        });
+        Self {
+            id: group.group_id,
+            group_type: "share",
+            state: group.group_state,
+            assignor: group.assignor_name,
+            members: group.members.into_iter().map(member).collect(),
+            coordinator: coordinator.to_owned(),
+            committed: committed.collect(),
         }
     }
 }

@@ -1,7 +1,30 @@
 //! Per-group configuration keys, and the broker configuration keys that set their defaults and allowed ranges.
 
 use super::key::{Constraint, INT_MAX, Key, MIB, MINUTE, SECOND, Scope};
-use super::key::{boolean, int, list, long, scoped, synonym, text};
+use super::key::{boolean, int, list, long, scoped, short, synonym, text};
+
+/// A value of `share.auto.offset.reset`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum OffsetReset {
+    Earliest,
+    Latest,
+    ByDurationMs(i64),
+}
+
+impl OffsetReset {
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.strip_prefix("by_duration:") {
+            Some(iso) if iso.starts_with(['P', 'p']) => {
+                let span: jiff::Span = iso.parse().ok()?;
+                let duration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?;
+                duration.as_millis().try_into().ok().map(Self::ByDurationMs)
+            }
+            None if text == "earliest" => Some(Self::Earliest),
+            None if text == "latest" => Some(Self::Latest),
+            _ => None,
+        }
+    }
+}
 
 /// Per-group keys, set with `kafka-configs --entity-type groups`.
 pub(super) const KEYS: &[Key] = &scoped(
@@ -60,8 +83,7 @@ pub(super) const KEYS: &[Key] = &scoped(
             .doc("Maximum number of records per partition that a share group may have locked at once."),
         text("share.auto.offset.reset", "latest")
             .allow(Constraint::Format("latest, earliest or by_duration:P…", |reset| {
-                matches!(reset, "latest" | "earliest")
-                    || reset.strip_prefix("by_duration:P").is_some_and(|at| !at.is_empty())
+                OffsetReset::parse(reset).is_some()
             }))
             .doc("Position at which a new share group starts to consume."),
         text("share.isolation.level", "read_uncommitted")
@@ -151,6 +173,66 @@ pub(super) const SERVER: &[Key] = &scoped(
         int("group.consumer.regex.refresh.interval.ms", 10 * MINUTE)
             .at_least(10 * SECOND)
             .doc("Interval at which regex subscriptions are re-evaluated to find the matching topics."),
+        // Share groups, whose members acknowledge individual records (KIP-932).
+        int("group.share.delivery.count.limit", 5)
+            .allow(Constraint::Within(2, 10))
+            .doc("Maximum number of times that a share group delivers a record."),
+        int("group.share.heartbeat.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Interval between the heartbeats of a share consumer."),
+        int("group.share.max.delivery.count.limit", 10)
+            .allow(Constraint::Within(5, 25))
+            .doc("Upper bound for a group's share.delivery.count.limit."),
+        int("group.share.max.heartbeat.interval.ms", 15 * SECOND)
+            .at_least(1)
+            .doc("Upper bound for a group's share.heartbeat.interval.ms."),
+        int("group.share.max.partition.max.record.locks", 4_000)
+            .allow(Constraint::Within(2_000, 10_000))
+            .doc("Upper bound for a group's share.partition.max.record.locks."),
+        int("group.share.max.record.lock.duration.ms", MINUTE)
+            .allow(Constraint::Within(30 * SECOND, 60 * MINUTE))
+            .doc("Upper bound for a group's share.record.lock.duration.ms."),
+        int("group.share.max.session.timeout.ms", MINUTE)
+            .at_least(1)
+            .doc("Upper bound for a group's share.session.timeout.ms."),
+        int("group.share.max.share.sessions", 2_000).at_least(1).doc("Maximum number of share sessions per broker."),
+        int("group.share.max.size", 200)
+            .allow(Constraint::Within(1, 1_000))
+            .doc("Maximum number of members in a share group."),
+        int("group.share.min.delivery.count.limit", 2)
+            .allow(Constraint::Within(2, 5))
+            .doc("Lower bound for a group's share.delivery.count.limit."),
+        int("group.share.min.heartbeat.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Lower bound for a group's share.heartbeat.interval.ms."),
+        int("group.share.min.partition.max.record.locks", 100)
+            .allow(Constraint::Within(100, 2_000))
+            .doc("Lower bound for a group's share.partition.max.record.locks."),
+        int("group.share.min.record.lock.duration.ms", 15 * SECOND)
+            .allow(Constraint::Within(SECOND, 30 * SECOND))
+            .doc("Lower bound for a group's share.record.lock.duration.ms."),
+        int("group.share.min.session.timeout.ms", 45 * SECOND)
+            .at_least(1)
+            .doc("Lower bound for a group's share.session.timeout.ms."),
+        int("group.share.partition.max.record.locks", 2_000)
+            .allow(Constraint::Within(100, 10_000))
+            .doc("Maximum number of records per partition that a share group may have locked at once."),
+        int("group.share.record.lock.duration.ms", 30 * SECOND)
+            .allow(Constraint::Within(SECOND, 60 * MINUTE))
+            .doc("Time that a record stays locked by a share consumer before it can be redelivered."),
+        int("group.share.session.timeout.ms", 45 * SECOND)
+            .at_least(1)
+            .doc("Time without a heartbeat after which a share consumer is removed from its group."),
+        short("share.coordinator.state.topic.min.isr", 2).at_least(1).doc("Minimum ISR size of __share_group_state."),
+        int("share.coordinator.state.topic.num.partitions", 50)
+            .at_least(1)
+            .doc("Number of partitions that __share_group_state is created with."),
+        short("share.coordinator.state.topic.replication.factor", 3)
+            .at_least(1)
+            .doc("Replication factor that __share_group_state is created with."),
+        int("share.coordinator.state.topic.segment.bytes", 100 * MIB)
+            .at_least(1)
+            .doc("Segment size of __share_group_state."),
     ],
 );
 

@@ -159,7 +159,22 @@ const KEYS: &[IgnoreRule] = &[
         ],
         "this timeout or interval is not configurable in Dohle",
     ),
-    note(&["group.share.*", "share.coordinator.*"], "share groups are not supported yet"),
+    note(
+        &["group.share.assign*", "group.share.max.assignment.interval.ms", "group.share.min.assignment.interval.ms"],
+        "Dohle reassigns the partitions of a share group at once, with one built-in assignor",
+    ),
+    note(
+        &[
+            "share.coordinator.append.linger.ms",
+            "share.coordinator.cached.buffer.max.bytes",
+            "share.coordinator.load.buffer.size",
+            "share.coordinator.snapshot.*",
+            "share.coordinator.state.topic.compression.codec",
+            "share.coordinator.threads",
+            "share.coordinator.write.timeout.ms",
+        ],
+        "share coordinators need no tuning in Dohle",
+    ),
     note(&["group.streams.*"], "streams groups are not supported yet, so Kafka Streams uses classic groups"),
     note(&["log.cleaner.threads"], "Dohle compacts logs on a single thread"),
     note(&["telemetry.max.bytes"], "client telemetry is not supported"),

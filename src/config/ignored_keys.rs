@@ -46,61 +46,12 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("group.coordinator.background.threads", 2).doc("Number of background threads for group coordinators."),
         int("group.coordinator.threads", 4).doc("Number of threads for group coordinators."),
         list("group.share.assignors", "simple").one_of(&["simple"]).doc("Assignors that share groups may use."),
-        int("group.share.delivery.count.limit", 5)
-            .allow(Constraint::Within(2, 10))
-            .doc("Maximum number of times that a share group delivers a record."),
-        int("group.share.heartbeat.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("Interval between the heartbeats of a share consumer."),
         int("group.share.max.assignment.interval.ms", 15 * SECOND)
             .at_least(0)
             .doc("Upper bound for a group's share.assignment.interval.ms."),
-        int("group.share.max.delivery.count.limit", 10)
-            .allow(Constraint::Within(5, 25))
-            .doc("Upper bound for a group's share.delivery.count.limit."),
-        int("group.share.max.heartbeat.interval.ms", 15 * SECOND)
-            .at_least(1)
-            .doc("Upper bound for a group's share.heartbeat.interval.ms."),
-        int("group.share.max.partition.max.record.locks", 4_000)
-            .allow(Constraint::Within(2_000, 10_000))
-            .doc("Upper bound for a group's share.partition.max.record.locks."),
-        int("group.share.max.record.lock.duration.ms", MINUTE)
-            .allow(Constraint::Within(30 * SECOND, 60 * MINUTE))
-            .doc("Upper bound for a group's share.record.lock.duration.ms."),
-        int("group.share.max.session.timeout.ms", MINUTE)
-            .at_least(1)
-            .doc("Upper bound for a group's share.session.timeout.ms."),
-        int("group.share.max.share.sessions", 2_000).at_least(1).doc("Maximum number of share sessions per broker."),
-        int("group.share.max.size", 200)
-            .allow(Constraint::Within(1, 1_000))
-            .doc("Maximum number of members in a share group."),
         int("group.share.min.assignment.interval.ms", 0)
             .at_least(0)
             .doc("Lower bound for a group's share.assignment.interval.ms."),
-        int("group.share.min.delivery.count.limit", 2)
-            .allow(Constraint::Within(2, 5))
-            .doc("Lower bound for a group's share.delivery.count.limit."),
-        int("group.share.min.heartbeat.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("Lower bound for a group's share.heartbeat.interval.ms."),
-        int("group.share.min.partition.max.record.locks", 100)
-            .allow(Constraint::Within(100, 2_000))
-            .doc("Lower bound for a group's share.partition.max.record.locks."),
-        int("group.share.min.record.lock.duration.ms", 15 * SECOND)
-            .allow(Constraint::Within(SECOND, 30 * SECOND))
-            .doc("Lower bound for a group's share.record.lock.duration.ms."),
-        int("group.share.min.session.timeout.ms", 45 * SECOND)
-            .at_least(1)
-            .doc("Lower bound for a group's share.session.timeout.ms."),
-        int("group.share.partition.max.record.locks", 2_000)
-            .allow(Constraint::Within(100, 10_000))
-            .doc("Maximum number of records per partition that a share group may have locked at once."),
-        int("group.share.record.lock.duration.ms", 30 * SECOND)
-            .allow(Constraint::Within(SECOND, 60 * MINUTE))
-            .doc("Time that a record stays locked by a share consumer before it can be redelivered."),
-        int("group.share.session.timeout.ms", 45 * SECOND)
-            .at_least(1)
-            .doc("Time without a heartbeat after which a share consumer is removed from its group."),
         int("group.streams.heartbeat.interval.ms", 5 * SECOND)
             .at_least(1)
             .doc("Interval between the heartbeats of a streams client."),
@@ -263,16 +214,6 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("Number of updates between two snapshots of a share group's state."),
         int("share.coordinator.state.topic.compression.codec", 0)
             .doc("Numeric id of the compression codec of __share_group_state."),
-        short("share.coordinator.state.topic.min.isr", 2).at_least(1).doc("Minimum ISR size of __share_group_state."),
-        int("share.coordinator.state.topic.num.partitions", 50)
-            .at_least(1)
-            .doc("Number of partitions that __share_group_state is created with."),
-        short("share.coordinator.state.topic.replication.factor", 3)
-            .at_least(1)
-            .doc("Replication factor that __share_group_state is created with."),
-        int("share.coordinator.state.topic.segment.bytes", 100 * MIB)
-            .at_least(1)
-            .doc("Segment size of __share_group_state."),
         int("share.coordinator.threads", 1).doc("Number of threads for share coordinators."),
         int("share.coordinator.write.timeout.ms", 5 * SECOND)
             .at_least(1)

@@ -17,7 +17,7 @@ pub struct InternalTopic {
 
 impl InternalTopic {
     /// The topics that brokers create on first use.
-    pub(crate) const ALL: [&Self; 3] = [&CONSUMER_OFFSETS, &TRANSACTION_STATE, &SCHEMAS];
+    pub(crate) const ALL: [&Self; 4] = [&CONSUMER_OFFSETS, &TRANSACTION_STATE, &SHARE_GROUP_STATE, &SCHEMAS];
 
     /// Returns the topic's minimum ISR size, capped at `replicas` because a larger value would block all writes.
     pub(crate) fn min_isr_with(&self, replicas: usize, settings: &ResolvedConfig) -> Option<usize> {
@@ -49,6 +49,17 @@ pub const TRANSACTION_STATE: InternalTopic = InternalTopic {
         ("compression.type", "producer"),
         ("unclean.leader.election.enable", "false"),
     ],
+};
+
+/// The topic that stores which records each share group has finished with.
+pub const SHARE_GROUP_STATE: InternalTopic = InternalTopic {
+    name: "__share_group_state",
+    partitions: Some(key!("share.coordinator.state.topic.num.partitions")),
+    replicas: key!("share.coordinator.state.topic.replication.factor"),
+    segment_bytes: key!("share.coordinator.state.topic.segment.bytes"),
+    min_isr: Some(key!("share.coordinator.state.topic.min.isr")),
+    // After an unclean election, accepted records would be delivered again.
+    ..TRANSACTION_STATE
 };
 
 /// The topic that stores the built-in schema registry's state. It is internal only while that registry is enabled, and

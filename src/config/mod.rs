@@ -51,6 +51,7 @@ pub mod sasl;
 pub mod report;
 
 pub(crate) use cluster_settings::{CLUSTER_SETTING_KEYS, cluster_settings};
+pub(crate) use group::OffsetReset;
 pub use ignore_reasons::ignore_reason;
 pub use key::{Key, Scope, Value, ValueType};
 pub(crate) use key_name::{GroupKeyName, TopicKeyName};

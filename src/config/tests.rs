@@ -143,10 +143,8 @@ fn accepts_kafka_sample_files() {
          socket settings\nserver.properties:12: note: socket.receive.buffer.bytes is ignored: Dohle uses the default \
          socket settings\nserver.properties:14: warning: log.dirs: /tmp/kraft-combined-logs may be lost, because many \
          systems clear /tmp at boot\nserver.properties:16: note: num.recovery.threads.per.data.dir is ignored: Dohle \
-         runs one reactor per core instead of this thread pool\nserver.properties:18: note: \
-         share.coordinator.state.topic.replication.factor is ignored: share groups are not supported \
-         yet\nserver.properties:19: note: share.coordinator.state.topic.min.isr is ignored: share groups are not \
-         supported yet\nserver.properties: valid (0 errors, 1 warning, 7 notes)\n"
+         runs one reactor per core instead of this thread pool\nserver.properties: valid (0 errors, 1 warning, 5 \
+         notes)\n"
     );
     for file in KAFKA_FILES {
         let report = check(file, Format::Text);
@@ -411,7 +409,7 @@ fn empty_config_is_a_single_node_cluster() {
 #[test]
 fn loads_kafka_combined_mode_file() {
     assert_eq!(
-        describe_node(KAFKA_FILES[0].text).lines().skip(8).collect::<Vec<_>>().join("\n"),
+        describe_node(KAFKA_FILES[0].text).lines().skip(6).collect::<Vec<_>>().join("\n"),
         "node Some(1), controller true, broker true, Alone\n\
          PLAINTEXT://:9092 (PLAINTEXT), advertised as localhost:9092\n\
          peer :9093, admin :9094\n\

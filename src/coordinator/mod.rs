@@ -15,6 +15,7 @@
 
 pub mod group;
 pub mod registry;
+pub mod share;
 pub mod transaction;
 
 mod log;

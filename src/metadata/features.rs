@@ -21,12 +21,16 @@ pub(crate) struct Feature {
     pub highest: i16,
 }
 
-/// The supported features. `metadata.version` uses the level numbers of Kafka 4.3. `share.version` and
-/// `streams.version` are omitted, so that clients do not try to use share groups or streams groups.
-pub(crate) const FEATURES: [Feature; 4] = [
+/// The feature that switches share groups on. Brokers ignore it below `FeatureLevel::SHARE_GROUPS`.
+pub(crate) const SHARE_VERSION: Feature = Feature { name: "share.version", lowest: 0, highest: 1 };
+
+/// The supported features. `metadata.version` uses the level numbers of Kafka 4.3. `streams.version` is omitted, so
+/// that clients do not try to use streams groups.
+pub(crate) const FEATURES: [Feature; 5] = [
     Feature { name: "metadata.version", lowest: 7, highest: 30 },
     Feature { name: "eligible.leader.replicas.version", lowest: 0, highest: 1 },
     Feature { name: "group.version", lowest: 0, highest: 1 },
+    SHARE_VERSION,
     Feature { name: "transaction.version", lowest: 0, highest: 2 },
 ];
 

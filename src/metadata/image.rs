@@ -8,7 +8,7 @@ use super::StateHash;
 use super::acls::Acls;
 use super::configs::Configs;
 use super::deleted::RestorableTopics;
-use super::features::Features;
+use super::features::{Features, SHARE_VERSION};
 use super::hash::{Digest, DigestKind};
 use super::nodes::Nodes;
 use super::quotas::Quotas;
@@ -128,6 +128,11 @@ pub struct ActiveController {
 }
 
 impl Cluster {
+    /// Returns whether clients may use share groups.
+    pub(crate) fn has_share_groups(&self) -> bool {
+        self.feature_level >= FeatureLevel::SHARE_GROUPS && self.features.level(&SHARE_VERSION) > 0
+    }
+
     pub(super) fn digest(&self) -> Digest {
         let id = self.id.unwrap_or_default();
         let digest = Digest::new(DigestKind::Cluster).bytes(&id.0.0).word(u64::from(self.feature_level.0));

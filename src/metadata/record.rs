@@ -7,6 +7,7 @@ use super::StateHash;
 use super::acls::Acl;
 use super::configs::ConfigScope;
 use super::deleted::Deletion;
+use super::features::SHARE_VERSION;
 use super::nodes::{LogEnds, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
@@ -85,6 +86,7 @@ impl MetadataRecord {
             | Self::TopicRestored { .. }
             | Self::TopicPurged { .. } => Some(FeatureLevel::TOPIC_RESTORE),
             Self::NodeSchemaRegistry { .. } => Some(FeatureLevel::SCHEMA_REGISTRY),
+            Self::FeatureSet { feature, .. } if *feature == SHARE_VERSION.name => Some(FeatureLevel::SHARE_GROUPS),
             Self::ClusterCreated { .. }
             | Self::FeatureLevelSet { .. }
             | Self::FeatureSet { .. }
@@ -178,9 +180,11 @@ impl FeatureLevel {
     pub const TOPIC_RESTORE: Self = Self(5);
     /// The level that adds the built-in schema registry and schema validation on produce.
     pub const SCHEMA_REGISTRY: Self = Self(6);
+    /// The level that adds share groups.
+    pub const SHARE_GROUPS: Self = Self(7);
 
     /// The highest level that this release supports.
-    pub const MAX: Self = Self::SCHEMA_REGISTRY;
+    pub const MAX: Self = Self::SHARE_GROUPS;
 
     /// Returns the highest feature level that this node advertises: `MAX`, capped by `dohle.feature.level.max`.
     pub(crate) fn max_supported(settings: &ResolvedConfig) -> Self {

@@ -29,6 +29,7 @@ pub use error::{NotLeaderReason, PartitionError};
 pub use full_log_dirs::FullLogDirs;
 pub use maintenance::DeleteResult;
 pub use read::fetch::{FetchResult, FetchSpec, Isolation};
+pub(crate) use read::watch::Watches;
 pub use read::watch::{Watch, WatchQueue};
 pub(crate) use replication::streams::OutgoingData;
 pub use replication::suspects::Suspects;

@@ -78,6 +78,7 @@ pub mod leader;
 pub mod follower;
 
 pub mod producers;
+pub mod share;
 pub mod verifications;
 pub mod waiters;
 

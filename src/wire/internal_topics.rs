@@ -42,11 +42,23 @@ macro_rules! record_types {
     };
 }
 
-/// The records of `__consumer_offsets`: groups and their offsets. Share and streams group records are skipped.
+/// The records of `__consumer_offsets`: groups and their offsets. Streams group records are skipped.
 pub mod consumer_offsets {
     use crate::wire::messages::words::{self, *};
 
     include!(concat!(env!("OUT_DIR"), "/kafka/consumer_offsets.rs"));
+}
+
+/// The records of `__share_group_state`: which records of a partition a share group has finished with.
+pub mod share_group_state {
+    use crate::wire::messages::words::{self, *};
+
+    include!(concat!(env!("OUT_DIR"), "/kafka/share_group_state.rs"));
+
+    /// The stored states of a record: it may be delivered, it was accepted, or it was given up.
+    pub const AVAILABLE: i8 = 0;
+    pub const ACKNOWLEDGED: i8 = 2;
+    pub const ARCHIVED: i8 = 4;
 }
 
 /// The records of `__transaction_state`: the producer and transaction state of each transactional id.
@@ -189,7 +201,7 @@ mod tests {
 
     #[test]
     fn records_of_other_types_are_skipped() {
-        for share_or_streams_group in [&[0, 10][..], &[0, 17, 0, 1, b'g'], &[0x7f, 0xff]] {
+        for share_or_streams_group in [&[0, 12][..], &[0, 17, 0, 1, b'g'], &[0x7f, 0xff]] {
             let key = Bytes::copy_from_slice(share_or_streams_group);
             assert_eq!(OffsetsRecord::decode(key, Some(Bytes::from_static(b"\0\0?"))), Ok(None));
         }

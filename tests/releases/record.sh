@@ -3,8 +3,9 @@
 #
 # The data is a topic with one config override, 100 non-transactional records, an aborted and a committed transaction of
 # 100 records each, and a group's committed offset. From level 4 on, there are also a user, an ACL and a quota, from
-# level 5 on a deleted topic that can be restored, and from level 6 on a registered schema. The node is killed, so a
-# node that starts on the directory has to run recovery. An existing archive is never overwritten.
+# level 5 on a deleted topic that can be restored, from level 6 on a registered schema, and from level 7 on a share
+# group's start offset. The node is killed, so a node that starts on the directory has to run recovery. An existing
+# archive is never overwritten.
 set -euo pipefail
 program=$(realpath "$1") here=$(dirname "$(realpath "$0")")
 archive=$here/level-$2.tar.gz
@@ -16,7 +17,8 @@ cd "$data_dir"
 flags=()
 [ "$2" -lt 6 ] || flags=(--schema-registry-listen 127.0.0.1:18081)
 "$program" server --data-dir . --listen 127.0.0.1:19092 --peer-listen 127.0.0.1:19093 --admin-listen 127.0.0.1:19094 \
-    --set offsets.topic.num.partitions=1 --set transaction.state.log.num.partitions=1 --log-level warn "${flags[@]}" &
+    --set offsets.topic.num.partitions=1 --set transaction.state.log.num.partitions=1 \
+    --set share.coordinator.state.topic.num.partitions=1 --log-level warn "${flags[@]}" &
 export DOHLE_ADMIN=127.0.0.1:19094
 "$program" cluster status --wait
 "$program" topic create orders --partitions 1 --config retention.ms=-1
@@ -33,6 +35,10 @@ fi
 if [ "$2" -ge 6 ]; then
     curl --fail --silent --show-error --header 'Content-Type: application/json' --data '{"schema": "\"string\""}' \
         http://127.0.0.1:18081/subjects/orders-value/versions
+fi
+if [ "$2" -ge 7 ]; then
+    "$here/../clients/kafka-tools.sh" kafka-share-groups --bootstrap-server 127.0.0.1:19092 --group workers \
+        --topic orders --reset-offsets --to-latest --execute
 fi
 kill -9 $!
 wait || true

@@ -15,7 +15,7 @@ use crate::broker::Broker;
 /// How long the coordinators' background task sleeps when no timer is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
-/// Drives the group and transaction coordinators for as long as the broker runs.
+/// Drives all coordinators for as long as the broker runs.
 pub(in crate::broker) async fn run(broker: Broker) {
     let executor = &broker.world().executor;
     let loaders: Vec<_> = (0..COORDINATOR_LOAD_THREADS).map(|_| executor.worker("coordinator-load")).collect();
@@ -23,7 +23,8 @@ pub(in crate::broker) async fn run(broker: Broker) {
     let groups = Driver { coordinators: &*broker.0.groups, loaders: &loaders, ticker: &*ticker };
     let transactions = Driver { coordinators: &*broker.0.transactions, loaders: &loaders, ticker: &*ticker };
     let schemas = Driver { coordinators: &*broker.0.schemas, loaders: &loaders, ticker: &*ticker };
-    tokio::join!(groups.run(), transactions.run(), schemas.run());
+    let share_states = Driver { coordinators: &*broker.0.share_states, loaders: &loaders, ticker: &*ticker };
+    tokio::join!(groups.run(), transactions.run(), schemas.run(), share_states.run());
 }
 
 struct Driver<'a, C: ShardStateMachine> {

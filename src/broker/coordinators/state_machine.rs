@@ -15,6 +15,7 @@ use crate::base::time::Millis;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::coordinator::group::{
     ConsumerSettings, Env, GroupCoordinatorShard, GroupResponse, GroupSettings, MemberBudget, MigrationPolicy,
+    ShareSettings,
 };
 use crate::coordinator::{CoordinatorLog, DelayedReply};
 use crate::metadata::Image;
@@ -215,6 +216,11 @@ pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings 
             assignors: node.list(key!("group.consumer.assignors")).to_vec(),
             migration: parse_migration(node.text(key!("group.consumer.migration.policy"))),
             regex_refresh_interval_ms: number(key!("group.consumer.regex.refresh.interval.ms")).unsigned_abs(),
+        },
+        share: ShareSettings {
+            session_timeout_ms: number(key!("group.share.session.timeout.ms")).unsigned_abs(),
+            heartbeat_interval_ms: explicit_value(node, key!("group.share.heartbeat.interval.ms")),
+            max_size: count(key!("group.share.max.size")),
         },
     }
 }

@@ -1,4 +1,4 @@
-//! Sends and handles Kafka requests between brokers, mostly for transactions. A broker may send a request to itself.
+//! Sends and handles Kafka requests between brokers, for transactions and share groups. A broker may call itself.
 
 use std::error::Error;
 use std::future::Future;
@@ -12,7 +12,13 @@ use crate::base::limits::PEER_REQUEST_TIMEOUT;
 use crate::broker::Broker;
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
+use crate::wire::messages::delete_share_group_state::DeleteShareGroupStateRequest;
+use crate::wire::messages::initialize_share_group_state::InitializeShareGroupStateRequest;
 use crate::wire::messages::list_offsets::ListOffsetsRequest;
+use crate::wire::messages::read_share_group_state::ReadShareGroupStateRequest;
+use crate::wire::messages::read_share_group_state_summary::ReadShareGroupStateSummaryRequest;
+use crate::wire::messages::share_group_describe::ShareGroupDescribeRequest;
+use crate::wire::messages::write_share_group_state::WriteShareGroupStateRequest;
 use crate::wire::messages::write_txn_markers::WriteTxnMarkersRequest;
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
 
@@ -48,6 +54,18 @@ impl Broker {
             ApiKey::AddPartitionsToTxn => self.decode_and_handle::<AddPartitionsToTxnRequest>(&header, body).await,
             ApiKey::ListOffsets => self.decode_and_handle::<ListOffsetsRequest>(&header, body).await,
             ApiKey::WriteTxnMarkers => self.decode_and_handle::<WriteTxnMarkersRequest>(&header, body).await,
+            ApiKey::ShareGroupDescribe => self.decode_and_handle::<ShareGroupDescribeRequest>(&header, body).await,
+            ApiKey::ReadShareGroupState => self.decode_and_handle::<ReadShareGroupStateRequest>(&header, body).await,
+            ApiKey::WriteShareGroupState => self.decode_and_handle::<WriteShareGroupStateRequest>(&header, body).await,
+            ApiKey::InitializeShareGroupState => {
+                self.decode_and_handle::<InitializeShareGroupStateRequest>(&header, body).await
+            }
+            ApiKey::DeleteShareGroupState => {
+                self.decode_and_handle::<DeleteShareGroupStateRequest>(&header, body).await
+            }
+            ApiKey::ReadShareGroupStateSummary => {
+                self.decode_and_handle::<ReadShareGroupStateSummaryRequest>(&header, body).await
+            }
             api => return Err(Status::unimplemented(format!("{api} is not supported between brokers"))),
         };
         response.map(|frame| frame.body()).map_err(|error| Status::invalid_argument(error.to_string()))

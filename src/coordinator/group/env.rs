@@ -66,6 +66,16 @@ pub struct GroupSettings {
     /// The maximum length of the metadata of a committed offset.
     pub offset_metadata_max_bytes: usize,
     pub consumer: ConsumerSettings,
+    pub share: ShareSettings,
+}
+
+/// Settings of share groups (KIP-932). The first two can be overridden for an individual group.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ShareSettings {
+    pub session_timeout_ms: u64,
+    /// The configured heartbeat interval. If `None`, the interval depends on the size of the group.
+    pub heartbeat_interval_ms: Option<u64>,
+    pub max_size: usize,
 }
 
 /// Settings of consumer groups (KIP-848). Some of them can be overridden for an individual group.

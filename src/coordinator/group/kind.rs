@@ -1,4 +1,4 @@
-//! Defines [`Group`], which dispatches to the classic or the consumer group implementation.
+//! Defines [`Group`], which dispatches to the classic, consumer or share group implementation.
 
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
@@ -6,13 +6,14 @@ use super::env::Env;
 use super::memory::{Charge, GROUP_OVERHEAD_BYTES};
 use super::offsets::{GroupOffsets, TopicsInUse};
 use super::records::{GroupMetadataKey, OffsetsRecord};
+use super::share::ShareGroup;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
 use crate::wire::Text;
 
-/// A group of either protocol, with its members and committed offsets.
+/// A group of any protocol, with its members and committed offsets.
 pub(crate) struct Group {
     pub kind: GroupKind,
     pub offsets: GroupOffsets,
@@ -28,6 +29,8 @@ pub(crate) enum GroupKind {
     Classic(ClassicGroup),
     /// A group whose assignment is computed by the coordinator (KIP-848).
     Consumer(ConsumerGroup),
+    /// A group whose members share partitions and acknowledge individual records (KIP-932).
+    Share(ShareGroup),
 }
 
 impl Group {
@@ -41,6 +44,7 @@ impl Group {
         match &self.kind {
             GroupKind::Classic(group) => group.is_empty(),
             GroupKind::Consumer(group) => group.is_empty(),
+            GroupKind::Share(group) => group.size() == 0,
         }
     }
 
@@ -49,6 +53,7 @@ impl Group {
         let members = match &self.kind {
             GroupKind::Classic(group) => group.member_bytes(),
             GroupKind::Consumer(group) => group.member_bytes(),
+            GroupKind::Share(group) => group.member_bytes(),
         };
         if members == 0 { 0 } else { GROUP_OVERHEAD_BYTES + id.as_bytes().len() + members }
     }
@@ -58,6 +63,7 @@ impl Group {
         let has_no_members = match &self.kind {
             GroupKind::Classic(group) => group.is_unused(),
             GroupKind::Consumer(group) => group.is_unused(),
+            GroupKind::Share(group) => group.written_at().is_none(),
         };
         has_no_members && self.offsets.is_empty()
     }
@@ -67,6 +73,7 @@ impl Group {
         match &self.kind {
             GroupKind::Classic(group) => group.written_at(),
             GroupKind::Consumer(group) => group.written_at(),
+            GroupKind::Share(group) => group.written_at(),
         }
     }
 
@@ -76,6 +83,7 @@ impl Group {
             _ if self.written_at().is_none() => Vec::new(),
             GroupKind::Classic(_) => vec![OffsetsRecord::GroupMetadata(GroupMetadataKey { group: id.clone() }, None)],
             GroupKind::Consumer(group) => group.tombstones(),
+            GroupKind::Share(group) => vec![group.tombstone()],
         }
     }
 
@@ -83,7 +91,7 @@ impl Group {
     pub fn has_known_subscriptions(&self) -> bool {
         match &self.kind {
             GroupKind::Classic(group) => group.is_empty() || group.has_consumer_protocol(),
-            GroupKind::Consumer(_) => true,
+            GroupKind::Consumer(_) | GroupKind::Share(_) => true,
         }
     }
 
@@ -91,6 +99,7 @@ impl Group {
         match &self.kind {
             GroupKind::Classic(group) => group.topics_in_use(),
             GroupKind::Consumer(group) => group.topics_in_use(),
+            GroupKind::Share(_) => TopicsInUse::All,
         }
     }
 
@@ -99,6 +108,7 @@ impl Group {
         match &self.kind {
             GroupKind::Classic(group) => group.retention_start(committed),
             GroupKind::Consumer(group) => Some(group.retention_start(committed)),
+            GroupKind::Share(_) => None,
         }
     }
 
@@ -106,6 +116,7 @@ impl Group {
         match &self.kind {
             GroupKind::Classic(group) => group.next_deadline(),
             GroupKind::Consumer(group) => group.next_deadline(),
+            GroupKind::Share(group) => group.next_deadline(),
         }
     }
 
@@ -113,6 +124,7 @@ impl Group {
         match &mut self.kind {
             GroupKind::Classic(group) => group.tick(env),
             GroupKind::Consumer(group) => group.tick(env),
+            GroupKind::Share(group) => group.tick(env),
         }
     }
 
@@ -120,6 +132,7 @@ impl Group {
         match &mut self.kind {
             GroupKind::Classic(group) => group.activate(env),
             GroupKind::Consumer(group) => group.activate(env),
+            GroupKind::Share(group) => group.activate(env),
         }
     }
 }

@@ -39,6 +39,9 @@ impl GroupCoordinatorShard {
                 }
                 Err(error) => join.reject(error.code, env.replies),
             },
+            Ok(Group { kind: GroupKind::Share(_), .. }) => {
+                join.reject(ErrorCode::InconsistentGroupProtocol, env.replies)
+            }
             Err(error) => join.reject(error, env.replies),
         }
         self.maybe_downgrade(env, &request.group_id);
@@ -64,6 +67,7 @@ impl GroupCoordinatorShard {
                     env.replies.push(DelayedGroupReply { request_id, response, after: reply.after });
                 })
             }
+            Ok(Group { kind: GroupKind::Share(_), .. }) => Err(ErrorCode::UnknownMemberId),
             Err(error) => Err(error),
         };
         if let Err(error_code) = result {
@@ -90,6 +94,7 @@ impl GroupCoordinatorShard {
                 self.reschedule(env, &request.group_id, env.now); // the heartbeat may have set a deadline for rejoining
                 result.map_err(ErrorCode::from)
             }
+            Ok(Group { kind: GroupKind::Share(_), .. }) => Err(ErrorCode::UnknownMemberId),
             Err(error) => Err(error),
         };
         let error_code = result.err().unwrap_or(ErrorCode::None);
@@ -112,7 +117,7 @@ impl GroupCoordinatorShard {
             Ok(Group { kind: GroupKind::Consumer(group), .. }) => {
                 group.leave_group(env, members).map_err(ErrorCode::from)
             }
-            Err(ErrorCode::UnknownMemberId) => {
+            Ok(Group { kind: GroupKind::Share(_), .. }) | Err(ErrorCode::UnknownMemberId) => {
                 Ok(members.iter().map(|member| leave_result(member, Err(ErrorCode::UnknownMemberId))).collect())
             }
             Err(error) => Err(error),

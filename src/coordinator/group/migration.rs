@@ -30,7 +30,7 @@ impl GroupCoordinatorShard {
         let reply = match (ready, self.by_id.get_mut(id).map(|group| &mut group.kind)) {
             (Err(error), _) => Reply::now(error.into()),
             (_, Some(GroupKind::Consumer(group))) => group.heartbeat(env, client, request),
-            (_, Some(GroupKind::Classic(_))) => Reply::now(not_found(format!("Group {id} is not a consumer group."))),
+            (_, Some(_)) => Reply::now(not_found(format!("Group {id} is not a consumer group."))),
             (_, None) => Reply::now(not_found(format!("Consumer group {id} not found."))),
         };
         self.maybe_downgrade(env, id);
@@ -54,11 +54,13 @@ impl GroupCoordinatorShard {
         Reply { response, after: self.written_at(id) }
     }
 
-    /// Notifies all consumer groups that topics were created, deleted or given more partitions.
+    /// Notifies all consumer and share groups that topics were created, deleted or given more partitions.
     pub(crate) fn on_topics_changed(&mut self) {
         for group in self.by_id.values_mut() {
-            if let GroupKind::Consumer(group) = &mut group.kind {
-                group.on_topics_changed();
+            match &mut group.kind {
+                GroupKind::Consumer(group) => group.on_topics_changed(),
+                GroupKind::Share(group) => group.on_topics_changed(),
+                GroupKind::Classic(_) => {}
             }
         }
     }
@@ -82,7 +84,7 @@ impl GroupCoordinatorShard {
     ) -> Result<(), consumer::GroupError> {
         let id = &request.group_id;
         match self.by_id.get(id).map(|group| &group.kind) {
-            Some(GroupKind::Consumer(_)) => return Ok(()),
+            Some(GroupKind::Consumer(_) | GroupKind::Share(_)) => return Ok(()),
             Some(GroupKind::Classic(group)) if group.written_at().is_some() || !group.is_empty() => {
                 check_upgrade(env, request, group)?;
                 let records = ConsumerGroup::upgrade_records(id, group, env.image)

@@ -13,13 +13,16 @@ mod migration;
 mod offsets;
 mod records;
 mod shard;
+mod share;
+mod share_requests;
 
 #[cfg(test)]
 mod tests;
 
 pub(crate) use diagnosis::{AwaitedAction, Diagnosis, MemberStatus};
 pub use env::{
-    ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy, TopicFilter,
+    ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy, ShareSettings,
+    TopicFilter,
 };
 pub use events::GroupEvent;
 #[cfg(test)]

@@ -115,6 +115,9 @@ impl GroupCoordinatorShard {
                 }
                 self.remove_if_unused(&key.group);
             }
+            record @ (OffsetsRecord::ShareGroupMetadata(..) | OffsetsRecord::ShareGroupMemberMetadata(..)) => {
+                self.apply_to_share_group(offset, record)
+            }
             record => self.apply_to_consumer_group(offset, &record),
         }
     }
@@ -132,7 +135,7 @@ impl GroupCoordinatorShard {
         match &mut group.kind {
             GroupKind::Consumer(_) if is_deleted => group.kind = GroupKind::Classic(ClassicGroup::new(id.clone())),
             GroupKind::Consumer(group) => group.replay(offset, change),
-            GroupKind::Classic(_) => {}
+            GroupKind::Classic(_) | GroupKind::Share(_) => {}
         }
         if is_deleted {
             self.deleted_at = Some(offset);
@@ -183,6 +186,7 @@ impl GroupCoordinatorShard {
         let size = |group: &Group| match &group.kind {
             GroupKind::Classic(group) => group.size(),
             GroupKind::Consumer(group) => group.size(),
+            GroupKind::Share(group) => group.size(),
         };
         self.by_id.iter().map(|(id, group)| (id.clone(), size(group))).collect()
     }
@@ -203,6 +207,7 @@ impl GroupCoordinatorShard {
         let response = match &group.kind {
             GroupKind::Classic(group) => group.diagnose(),
             GroupKind::Consumer(group) => group.diagnose(),
+            GroupKind::Share(group) => group.diagnose(),
         };
         Some(Reply { response, after: group.written_at() })
     }
@@ -230,6 +235,7 @@ fn to_listed_group(id: &Text, group: &Group) -> ListedGroup {
     let (group_type, protocol_type, state) = match &group.kind {
         GroupKind::Classic(group) => ("classic", group.protocol_type().cloned(), group.state_name()),
         GroupKind::Consumer(group) => ("consumer", Some(Text::from_static(PROTOCOL_TYPE)), group.state_name()),
+        GroupKind::Share(group) => ("share", Some(Text::from_static("share")), group.state_name()),
     };
     ListedGroup {
         group_id: id.clone(),

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::watch::Watches;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
@@ -17,6 +19,7 @@ use crate::partition::effects::PostUnlock;
 use crate::partition::state::{Partition, PartitionInner};
 use crate::partition::{PartitionError, Traffic, TrafficKind, Watch};
 use crate::record::AbortedTransaction;
+use crate::wire::ErrorCode;
 
 /// The log end offset of each follower of a partition.
 type FollowerEnds = Vec<(NodeId, Offset)>;
@@ -84,6 +87,37 @@ impl FetchResult {
         };
         self.aborted = std::mem::take(&mut self.search).run(until)?;
         Ok(self)
+    }
+
+    /// Reads the records into memory if that needs no disk I/O, and returns whether it did.
+    pub(crate) fn try_load(&mut self) -> bool {
+        let ReadLocation::File(range, next) = &self.records else { return !self.is_incomplete() };
+        let mut buffer = vec![0; range.length];
+        if range.file.read_at_cached(&mut buffer, range.position).is_ok_and(|size| size == range.length) {
+            self.records =
+                ReadLocation::Memory(LogSlice { size: range.length, parts: vec![buffer.into()], next: *next });
+        }
+        matches!(self.records, ReadLocation::Memory(_)) && !self.is_incomplete()
+    }
+
+    /// Reads the records into memory. Blocks on disk I/O.
+    pub(crate) fn load(self) -> Result<Self, PartitionError> {
+        let mut fetched = self.complete()?;
+        if let ReadLocation::File(range, next) = &fetched.records {
+            let mut buffer = vec![0; range.length];
+            let size = range.length;
+            if !range.file.read_at(&mut buffer, range.position).is_ok_and(|read| read == size) {
+                return Err(PartitionError::Coordinator { code: ErrorCode::KafkaStorageError });
+            }
+            fetched.records = ReadLocation::Memory(LogSlice { size, parts: vec![buffer.into()], next: *next });
+        }
+        Ok(fetched)
+    }
+
+    /// Returns the batches and the next offset to read. The records must have been loaded.
+    pub(crate) fn loaded(&self) -> (&[Bytes], Offset) {
+        let ReadLocation::Memory(slice) = &self.records else { unreachable!("the records should have been loaded") };
+        (&slice.parts, slice.next)
     }
 }
 
@@ -177,6 +211,12 @@ impl Partition {
                 read => return Ok(read),
             }
         }
+    }
+
+    /// Returns the leader epoch, or an error if this replica is not the leader.
+    pub(crate) fn require_leader(&self) -> Result<LeaderEpoch, PartitionError> {
+        let state = self.lock();
+        Ok(state.role.as_leader(state.leader_hint)?.leader_epoch())
     }
 
     /// Returns the log start offset and its leader epoch, for ListOffsets(EARLIEST).

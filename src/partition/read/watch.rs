@@ -58,6 +58,11 @@ impl Watch {
         Arc::new(Self { tag, is_armed: AtomicBool::new(false), queue: Arc::clone(queue) })
     }
 
+    /// Wakes the reader, and leaves the watch armed.
+    pub(crate) fn wake(&self) {
+        self.queue.push(self.tag);
+    }
+
     pub(crate) fn fire(&self) {
         self.is_armed.store(false, Ordering::Release);
         self.queue.push(self.tag);

@@ -174,6 +174,7 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
             groups::write_offsets(&snapshot.offsets, &state.end_offsets, &mut out);
             groups::write_sums(&snapshot.offsets, &state.end_offsets, &mut out);
             write_coordinators(snapshot, &mut out);
+            write_share_groups(broker, &mut out);
         }
         if let Some(port) = &services.kafka {
             write_requests(port, &mut out);
@@ -183,6 +184,20 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
         }
     }
     out.into_text()
+}
+
+fn write_share_groups(broker: &Broker, out: &mut Exposition) {
+    let stats = broker.share_stats();
+    out.gauge("dohle_share_sessions", "Share consumers that have a session on this broker.").value(stats.sessions);
+    out.gauge("dohle_share_partitions", "Partitions that this broker delivers, counted once for each share group.")
+        .value(stats.partitions);
+    let mut records = out.counter(
+        "dohle_share_records_total",
+        "Records of share groups that were acquired, accepted, rejected or released, or ran out of attempts.",
+    );
+    for (event, count) in stats.records {
+        records.sample(&[("event", &event)], count);
+    }
 }
 
 const PAGE_BYTES: u64 = 4096;

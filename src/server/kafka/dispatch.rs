@@ -104,8 +104,15 @@ apis! {
     ConsumerGroupDescribe => deferred consumer_group_describe;
     ListConfigResources => immediate list_config_resources;
     DescribeTopicPartitions => immediate describe_topic_partitions;
+    ShareGroupHeartbeat => deferred share_group_heartbeat;
+    ShareGroupDescribe => deferred share_group_describe;
+    ShareFetch => deferred share_fetch;
+    ShareAcknowledge => deferred share_acknowledge;
     AddRaftVoter => command add_raft_voter;
     RemoveRaftVoter => command remove_raft_voter;
+    DescribeShareGroupOffsets => deferred describe_share_group_offsets;
+    AlterShareGroupOffsets => deferred alter_share_group_offsets;
+    DeleteShareGroupOffsets => deferred delete_share_group_offsets;
 }
 
 /// The request handler of one client connection.

@@ -33,6 +33,7 @@ mod listener_context;
 mod peer_requests;
 
 mod fetch;
+mod share;
 
 mod api;
 mod dispatch;

@@ -7,6 +7,7 @@
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
 //! - `security.rs`: every client over TLS and SASL, and Kafka's tools for users, ACLs and quotas.
+//! - `share_groups.rs`: Kafka's share consumer and its tools for share groups.
 //! - `console.rs`: the web console in a browser.
 //! - `tour.rs`: the commands shown in the README and the getting-started page.
 //! - `load.rs`, `checker.rs`: the load generator, and the check of acked records against consumed records.
@@ -29,6 +30,7 @@ mod reassignments;
 mod records;
 mod recovery;
 mod security;
+mod share_groups;
 pub mod tools;
 mod topic_restore;
 mod tour;

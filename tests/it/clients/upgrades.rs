@@ -13,6 +13,7 @@ use super::transactions::{payload_counts, produce_numbers};
 use super::{consumer, create_topic, observer};
 use crate::cluster::{Cluster, free_address};
 use crate::health::{dohle, json, json_at};
+use crate::kafka_api::start_offset_and_lag;
 use crate::process::{DOHLE, http_get, http_text, poll_until};
 
 const MAX_LEVEL_1: &str = "dohle.feature.level.max=1";
@@ -112,6 +113,9 @@ fn data_directories_of_all_releases_stay_readable() {
                 let listed = json(&cluster, 1, list).to_string();
                 assert!(listed.contains("alice"), "{list}: {listed}");
             }
+        }
+        if release >= FeatureLevel::SHARE_GROUPS.0 {
+            assert_eq!(start_offset_and_lag(cluster.kafka(1), "workers", "orders"), (302, 0));
         }
         if release >= FeatureLevel::SCHEMA_REGISTRY.0 {
             let get = || http_get(&registry, "/subjects/orders-value/versions/1").unwrap();

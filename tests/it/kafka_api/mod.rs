@@ -6,6 +6,7 @@
 //! - `startup.rs`, `coordinators.rs`, `pipelining.rs`: requests at startup, during coordinator failover, and pipelined.
 //! - `limits.rs`, `amplification.rs`, `connection_limits.rs`, `access.rs`: abusive clients, connection limits and
 //!   authorization.
+//! - `share_groups.rs`: locks, acknowledgements and failover of share groups.
 //! - `explain.rs`: group events, and the diagnosis of a group that is stuck.
 //! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
 
@@ -25,9 +26,11 @@ mod metrics;
 mod monitoring;
 mod pipelining;
 mod sessions;
+mod share_groups;
 mod stale_metadata;
 mod startup;
 pub mod wire;
 
 pub use admin::{create, topic, topic_on};
+pub use share_groups::start_offset_and_lag;
 pub use wire::WireClient;

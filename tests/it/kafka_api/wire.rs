@@ -24,10 +24,14 @@ pub struct WireClient {
 
 impl WireClient {
     pub fn connect(address: &str) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
+        Self::try_connect(address).unwrap()
+    }
+
+    pub fn try_connect(address: &str) -> std::io::Result<Self> {
+        let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
-        Self { stream, correlation_id: 0 }
+        Ok(Self { stream, correlation_id: 0 })
     }
 
     /// Sends a request in the given version and waits for the response.

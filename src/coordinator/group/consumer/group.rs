@@ -184,10 +184,7 @@ impl ConsumerGroup {
     pub(super) fn heartbeat_interval_ms(&self, env: &Env<'_>) -> u64 {
         let configured =
             self.config(env, key!("consumer.heartbeat.interval.ms")).or(env.settings.consumer.heartbeat_interval_ms);
-        configured.unwrap_or_else(|| {
-            let interval_ms = self.state.members.len() as u64 * 1_000 / HEARTBEATS_PER_SECOND;
-            interval_ms.clamp(MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS)
-        })
+        configured.unwrap_or_else(|| default_heartbeat_interval_ms(self.state.members.len()))
     }
 
     fn config(&self, env: &Env<'_>, key: GroupKeyName<i64>) -> Option<u64> {
@@ -255,4 +252,9 @@ impl CommitPermission<'_> {
 /// Returns the error code for a wrong member epoch. A classic member gets `ILLEGAL_GENERATION`.
 fn stale_epoch(member: &ConsumerMember) -> ErrorCode {
     if member.info.classic.is_some() { ErrorCode::IllegalGeneration } else { ErrorCode::StaleMemberEpoch }
+}
+
+/// Returns the heartbeat interval of a group with `members` members, if none is configured.
+pub(crate) fn default_heartbeat_interval_ms(members: usize) -> u64 {
+    (members as u64 * 1_000 / HEARTBEATS_PER_SECOND).clamp(MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS)
 }

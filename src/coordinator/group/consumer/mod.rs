@@ -33,7 +33,7 @@ mod validation;
 mod tests;
 
 pub use change::Change;
-pub(crate) use group::CommitPermission;
 pub use group::ConsumerGroup;
+pub(crate) use group::{CommitPermission, default_heartbeat_interval_ms};
 pub use validation::GroupError;
-pub(crate) use validation::{JOIN_EPOCH, check_heartbeat};
+pub(crate) use validation::{JOIN_EPOCH, LEAVE_EPOCH, check_heartbeat};

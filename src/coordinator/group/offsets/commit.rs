@@ -66,6 +66,7 @@ impl GroupCoordinatorShard {
                 group.check_commit(now, &request.member_id, instance, generation).map(|()| CommitPermission::All)
             }
             Some(GroupKind::Consumer(group)) => group.check_commit(version, false, &request.member_id, generation),
+            Some(GroupKind::Share(_)) => Err(ErrorCode::GroupIdNotFound),
             None if generation < 0 => Ok(CommitPermission::All),
             None if version >= MIN_NOT_FOUND_VERSION => Err(ErrorCode::GroupIdNotFound),
             None => Err(ErrorCode::IllegalGeneration),

@@ -6,7 +6,7 @@ use super::{TopicsInUse, has_stale_topic_id};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::kind::Group;
+use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::log::write_in_chunks;
@@ -136,7 +136,10 @@ impl GroupCoordinatorShard {
     }
 
     fn expire_group_offsets(&mut self, env: &mut Env<'_>, id: &Text) -> Result<(), AppendError> {
-        let Some(group) = self.by_id.get(id) else { return Ok(()) };
+        // As in Kafka, a share group exists until it is deleted.
+        let Some(group) = self.by_id.get(id).filter(|it| !matches!(it.kind, GroupKind::Share(_))) else {
+            return Ok(());
+        };
         let (now, retention_ms) = (env.wall, env.settings.offsets_retention_ms);
         let is_expired = |committed: &OffsetCommitValue| is_expired(group, committed, now, retention_ms);
         let mut expired = self.select_partitions(id, |_, _, committed| is_expired(committed));

@@ -380,6 +380,7 @@ fn settings() -> GroupSettings {
         offsets_retention_ms: 7 * 24 * 60 * MINUTE as i64,
         offsets_retention_check_ms: 10 * MINUTE,
         offset_metadata_max_bytes: 10,
+        share: Default::default(),
         consumer: ConsumerSettings {
             session_timeout_ms: 45_000,
             heartbeat_interval_ms: None,

@@ -8,11 +8,12 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 
+use crate::coordinator::Reply;
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
-use crate::wire::Text;
 use crate::wire::messages::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
+use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Delete);
 
@@ -26,9 +27,30 @@ pub(crate) fn handle(
 
 fn delete(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = DeletableGroupResult> + use<> {
     let group = group_id.clone();
-    let deleted = context.call_group(&group_id, move |groups, env| groups.delete(env, &group));
+    let deleted = context.call_group(&group_id, move |groups, env| match groups.is_empty_share_group(&group) {
+        true => Reply::now(None),
+        false => {
+            let Reply { response, after } = groups.delete(env, &group);
+            Reply { response: Some(response), after }
+        }
+    });
+    let context = Rc::clone(context);
     async move {
-        let error_code = deleted.await.unwrap_or_else(|code| code);
+        let error_code = match deleted.await {
+            Ok(None) => delete_share_group(&context, &group_id).await.unwrap_or_else(|code| code),
+            Ok(Some(code)) | Err(code) => code,
+        };
         DeletableGroupResult { group_id, error_code, ..Default::default() }
     }
+}
+
+/// Deletes a share group's delivery state and then the group. This order lets a retry find the group after a failure.
+async fn delete_share_group(context: &Rc<RequestContext>, group_id: &Text) -> Result<ErrorCode, ErrorCode> {
+    let broker = context.broker(&context.authorize_share_group(group_id)?);
+    let version = context.require_empty_share_group(group_id, false).await?;
+    broker.delete_share_state(group_id, None, version).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
+    let group = group_id.clone();
+    let code = context.call_group(group_id, move |groups, env| groups.delete(env, &group)).await?;
+    // A member that has just joined never saw the deleted state, so it has in effect created a new group.
+    Ok(if code == ErrorCode::NonEmptyGroup { ErrorCode::None } else { code })
 }

@@ -1,7 +1,7 @@
-//! DescribeGroups (15), versions 0-6, and ConsumerGroupDescribe (69), versions 0-1.
+//! DescribeGroups (15), versions 0-6, ConsumerGroupDescribe (69), versions 0-1, and ShareGroupDescribe (77), version 1.
 //!
 //! DescribeGroups describes classic groups, including their members and assignments. ConsumerGroupDescribe describes
-//! KIP-848 groups with their current and target assignments.
+//! KIP-848 groups with their current and target assignments. ShareGroupDescribe describes share groups.
 //!
 //! Errors (per group):
 //! - GROUP_ID_NOT_FOUND if the group does not exist, or ConsumerGroupDescribe names a classic group. Before version 6,
@@ -21,6 +21,9 @@ use crate::wire::messages::consumer_group_describe::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup as ConsumerGroup,
 };
 use crate::wire::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup};
+use crate::wire::messages::share_group_describe::{
+    DescribedGroup as ShareGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
+};
 use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
@@ -43,7 +46,16 @@ pub(crate) fn handle_consumer(
         .map(|groups| ConsumerGroupDescribeResponse { groups, ..Default::default() })
 }
 
-/// Accesses the error code, id and authorized operations of a group in a DescribeGroups or ConsumerGroupDescribe reply.
+pub(crate) fn handle_share(
+    context: Rc<RequestContext>,
+    request: ShareGroupDescribeRequest,
+) -> impl Future<Output = ShareGroupDescribeResponse> {
+    let fields: Fields<ShareGroup> = |it| (it.error_code, &it.group_id, &mut it.authorized_operations);
+    describe_all(context, request.group_ids, request.include_authorized_operations, describe_share, fields)
+        .map(|groups| ShareGroupDescribeResponse { groups, ..Default::default() })
+}
+
+/// Accesses the error code, id and authorized operations of a group in a response.
 type Fields<G> = fn(&mut G) -> (ErrorCode, &Text, &mut i32);
 
 /// Describes each group once, and adds the client's authorized operations if `include_operations` is set.
@@ -82,6 +94,18 @@ fn describe_consumer(context: &Rc<RequestContext>, group_id: Text) -> impl Futur
     let authorize = move |group: ConsumerGroup| {
         let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
         let topics = assignments.flat_map(|it| &it.topic_partitions).map(|it| &it.topic_name);
+        context.authorize_describe(topics).map(|()| group)
+    };
+    async move { described.await.and_then(authorize).unwrap_or_else(on_error) }
+}
+
+fn describe_share(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = ShareGroup> + use<> {
+    let group = group_id.clone();
+    let described = context.call_group(&group_id, move |groups, env| groups.describe_share_group(env, &group));
+    let on_error = |error_code| ShareGroup { error_code, group_id, ..Default::default() };
+    let context = Rc::clone(context);
+    let authorize = move |group: ShareGroup| {
+        let topics = group.members.iter().flat_map(|it| &it.assignment.topic_partitions).map(|it| &it.topic_name);
         context.authorize_describe(topics).map(|()| group)
     };
     async move { described.await.and_then(authorize).unwrap_or_else(on_error) }

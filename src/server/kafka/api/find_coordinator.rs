@@ -5,7 +5,7 @@
 //! client that is sent to a dead broker loses more time.
 //!
 //! Errors:
-//! - COORDINATOR_NOT_AVAILABLE (retriable) if there is no leader, and for share partitions (not supported yet).
+//! - COORDINATOR_NOT_AVAILABLE (retriable) if there is no leader, and for share coordinators, which only brokers use.
 //! - INVALID_REQUEST for an unknown key type.
 
 use std::rc::Rc;

@@ -24,6 +24,7 @@ pub mod add_raft_voter;
 pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
+pub mod alter_share_group_offsets;
 pub mod alter_user_scram_credentials;
 pub mod api_versions;
 pub mod consumer_group_heartbeat;
@@ -33,6 +34,7 @@ pub mod create_topics;
 pub mod delete_acls;
 pub mod delete_groups;
 pub mod delete_records;
+pub mod delete_share_group_offsets;
 pub mod delete_topics;
 pub mod describe_acls;
 pub mod describe_client_quotas;
@@ -42,6 +44,7 @@ pub mod describe_groups;
 pub mod describe_log_dirs;
 pub mod describe_producers;
 pub mod describe_quorum;
+pub mod describe_share_group_offsets;
 pub mod describe_topic_partitions;
 pub mod describe_transactions;
 pub mod describe_user_scram_credentials;
@@ -67,6 +70,9 @@ pub mod produce;
 pub mod remove_raft_voter;
 pub mod sasl_authenticate;
 pub mod sasl_handshake;
+pub mod share_acknowledge;
+pub mod share_fetch;
+pub mod share_group_heartbeat;
 pub mod sync_group;
 pub mod txn_offset_commit;
 pub mod unregister_broker;
@@ -76,6 +82,9 @@ pub mod write_txn_markers;
 // Each of these APIs is implemented in the file of a similar, older API.
 pub mod consumer_group_describe {
     pub(crate) use super::describe_groups::{NEEDS, handle_consumer as handle};
+}
+pub mod share_group_describe {
+    pub(crate) use super::describe_groups::{NEEDS, handle_share as handle};
 }
 pub mod incremental_alter_configs {
     pub(crate) use super::alter_configs::{NEEDS, handle_incremental as handle};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::api_error::ApiError;
 use crate::base::ids::{NodeId, ProducerId};
 use crate::broker::Broker;
+use crate::broker::SessionGuard;
 use crate::config::listener::Address;
 use crate::metadata::nodes::{Node, Nodes};
 use crate::metadata::security::AclVersion;
@@ -39,6 +40,8 @@ pub struct Client {
     access: Rc<ClientAccess>,
     /// The last producer id that a coordinator has confirmed for this client, with its transactional id.
     pub(crate) confirmed_producer: RefCell<Option<(ProducerId, Text)>>,
+    /// The share sessions that were opened on this connection, and that end with it.
+    pub(crate) share_sessions: RefCell<Vec<SessionGuard>>,
     writer: RefCell<Writer>,
 }
 
@@ -96,6 +99,7 @@ impl Client {
             local_addr,
             access,
             confirmed_producer,
+            share_sessions: RefCell::default(),
             writer,
         }
     }

@@ -1,0 +1,182 @@
+//! The sessions and delivery windows that this broker holds for each share group.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::config::ShareConfig;
+use crate::base::executor::Task;
+use crate::base::ids::{LeaderEpoch, MetadataIndex};
+use crate::base::limits::MAX_SHARE_PARTITIONS;
+use crate::base::time::Millis;
+use crate::config::{ResolvedConfig, key};
+use crate::coordinator::share::PartitionKey;
+use crate::partition::{Partition, Watch, WatchQueue, Watches};
+use crate::replica::share::{DELIVERY_EVENTS, DeliveryLimits, Lock, ShareWindow};
+use crate::security::Principal;
+use crate::wire::Text;
+
+/// The share groups that have a session on this broker, or that had one a moment ago.
+pub(in crate::broker) struct ShareGroups {
+    /// Each group with its task. This lock must be acquired before that of a group.
+    groups: Mutex<BTreeMap<Text, (Arc<ShareGroup>, Task)>>,
+    pub(super) max_sessions: usize,
+    pub(super) session_slots: Arc<Semaphore>,
+    pub(super) partition_slots: Arc<Semaphore>,
+    pub(super) next_session: AtomicU64,
+    pub(super) events: Arc<EventCounts>,
+}
+
+type EventCounts = [AtomicU64; DELIVERY_EVENTS.len()];
+
+/// The figures that metrics report.
+pub(crate) struct ShareStats {
+    pub sessions: usize,
+    pub partitions: usize,
+    pub records: [(&'static str, u64); DELIVERY_EVENTS.len()],
+}
+
+pub(super) struct ShareGroup {
+    pub id: Text,
+    state: Mutex<GroupState>,
+    pub needs_load: Notify,
+    pub needs_write: Notify,
+    events: Arc<EventCounts>,
+}
+
+pub(super) struct GroupState {
+    /// The group's settings, and the metadata index at which they were resolved.
+    pub config: ShareConfig,
+    pub config_index: MetadataIndex,
+    /// The sessions, by member id.
+    pub sessions: BTreeMap<Text, SessionState>,
+    pub partitions: BTreeMap<PartitionKey, SharePartition>,
+    /// The partitions whose state must be written, oldest first.
+    pub dirty: VecDeque<PartitionKey>,
+}
+
+pub(super) struct SessionState {
+    pub id: u64,
+    pub owner: Principal,
+    /// The epoch that the next request must have.
+    pub epoch: i32,
+    pub partitions: BTreeMap<PartitionKey, SessionPartition>,
+    pub changes: Arc<WatchQueue>,
+    pub _slot: OwnedSemaphorePermit,
+}
+
+/// A session's subscriptions to new records in a partition's log, and to records that become available in its window.
+pub(super) struct SessionPartition {
+    pub log_watch: Arc<Watch>,
+    pub window_watch: Arc<Watch>,
+    pub _slot: OwnedSemaphorePermit,
+}
+
+/// A group's state of one partition, for one leader epoch. Dropping it fails its waiters and wakes its watches.
+pub(super) struct SharePartition {
+    pub replica: Arc<Partition>,
+    pub leader_epoch: LeaderEpoch,
+    /// The window, or `None` until the state has been loaded.
+    pub window: Option<ShareWindow>,
+    pub state_epoch: i32,
+    pub watches: Watches,
+    /// The requests that wait for the next write of this partition's state.
+    pub waiters: Vec<oneshot::Sender<()>>,
+    pub is_dirty: bool,
+    pub is_writing: bool,
+    pub last_used: Millis,
+    /// The average size of the records in the last read, or `None` before the first.
+    pub record_bytes: Option<usize>,
+    pub _slot: OwnedSemaphorePermit,
+}
+
+impl ShareGroups {
+    pub fn new(settings: &ResolvedConfig) -> Self {
+        let max_sessions = usize::try_from(settings.number(key!("group.share.max.share.sessions"))).unwrap_or(1);
+        Self {
+            groups: Mutex::default(),
+            max_sessions,
+            session_slots: Arc::new(Semaphore::new(max_sessions)),
+            partition_slots: Arc::new(Semaphore::new(MAX_SHARE_PARTITIONS)),
+            next_session: AtomicU64::new(0),
+            events: Arc::default(),
+        }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<Text, (Arc<ShareGroup>, Task)>> {
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn stats(&self) -> ShareStats {
+        let groups: Vec<_> = self.lock().values().map(|(group, _)| Arc::clone(group)).collect();
+        ShareStats {
+            sessions: self.max_sessions - self.session_slots.available_permits(),
+            partitions: groups.iter().map(|group| group.lock().partitions.len()).sum(),
+            records: std::array::from_fn(|at| (DELIVERY_EVENTS[at], self.events[at].load(Ordering::Relaxed))),
+        }
+    }
+}
+
+impl ShareGroup {
+    pub fn new(id: Text, config: ShareConfig, config_index: MetadataIndex, events: Arc<EventCounts>) -> Self {
+        let (sessions, partitions, dirty) = Default::default();
+        let state = Mutex::new(GroupState { config, config_index, sessions, partitions, dirty });
+        Self { id, state, needs_load: Notify::new(), needs_write: Notify::new(), events }
+    }
+
+    /// Locks the group. After a panic, forgets the windows, which may be inconsistent. They are then loaded again.
+    pub fn lock(&self) -> MutexGuard<'_, GroupState> {
+        self.state.lock().unwrap_or_else(|poisoned| {
+            self.state.clear_poison();
+            let mut state = poisoned.into_inner();
+            state.partitions.clear();
+            state
+        })
+    }
+
+    /// Runs `change` on a partition's window, if it is loaded. Wakes the fetches that may now find records.
+    pub fn change_window<T>(
+        &self,
+        state: &mut GroupState,
+        key: PartitionKey,
+        change: impl FnOnce(&mut ShareWindow, DeliveryLimits) -> T,
+    ) -> Option<T> {
+        let (limits, partition) = (state.config.limits, state.partitions.get_mut(&key)?);
+        let window = partition.window.as_mut()?;
+        let (start, next) = (window.start(), window.next_offset(limits));
+        let result = change(window, limits);
+        if window.next_offset(limits).is_some_and(|now| next.is_none_or(|before| now < before)) {
+            partition.watches.take().for_each(|watch| watch.fire());
+        }
+        for (total, count) in self.events.iter().zip(std::mem::take(&mut window.events)).filter(|(_, it)| *it > 0) {
+            total.fetch_add(count, Ordering::Relaxed);
+        }
+        if window.start() != start {
+            self.schedule_write(state, key, None);
+        }
+        Some(result)
+    }
+
+    /// Makes the task write a loaded partition's state. `waiter` completes when that write is committed.
+    pub fn schedule_write(&self, state: &mut GroupState, key: PartitionKey, waiter: Option<oneshot::Sender<()>>) {
+        let Some(partition) = state.partitions.get_mut(&key).filter(|it| it.window.is_some()) else { return };
+        partition.waiters.extend(waiter);
+        if !std::mem::replace(&mut partition.is_dirty, true) {
+            state.dirty.push_back(key);
+            self.needs_write.notify_one();
+        }
+    }
+
+    /// Ends the locks that match `has_ended`, in all partitions.
+    pub fn release(&self, state: &mut GroupState, has_ended: impl Fn(Lock) -> bool) {
+        let has_locks = |partition: &SharePartition| partition.window.as_ref().is_some_and(ShareWindow::has_locks);
+        let locked: Vec<_> = state.partitions.iter().filter(|(_, it)| has_locks(it)).map(|(key, _)| *key).collect();
+        for key in locked {
+            if self.change_window(state, key, |window, limits| window.release(&has_ended, limits)) == Some(true) {
+                self.schedule_write(state, key, None);
+            }
+        }
+    }
+}

@@ -1,0 +1,371 @@
+//! Share sessions, through which a member acquires and acknowledges records on this broker.
+//!
+//! A session lists the member's partitions and owns its locks. It ends when the member closes it, opens another one or
+//! disconnects, and its records then become available at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::{Bytes, BytesMut};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::config::ShareConfig;
+use super::groups::{GroupState, SessionPartition, SessionState, ShareGroup, SharePartition};
+use super::task;
+use crate::base::executor::Worker;
+use crate::base::ids::Offset;
+use crate::base::limits::{MAX_SHARE_READ_BYTES, MIN_SHARE_READ_BYTES};
+use crate::broker::Broker;
+use crate::coordinator::share::PartitionKey;
+use crate::partition::{FetchSpec, Partition, PartitionError, TrafficKind, Watch};
+use crate::record::{AbortedTransaction, BatchHeader};
+use crate::replica::share::{BatchSpan, Demand, Lock, RENEW};
+use crate::security::Principal;
+use crate::wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRecords};
+use crate::wire::{ErrorCode, Text};
+
+/// The number of groups that may be writing their last changes, in addition to those that have sessions.
+const CLOSING_GROUPS: usize = 100;
+
+/// A handle to a session. Its methods do nothing once the session has ended.
+#[derive(Clone)]
+pub(crate) struct ShareSession {
+    broker: Broker,
+    group: Arc<ShareGroup>,
+    member: Text,
+    id: u64,
+}
+
+/// A guard that ends a session when the connection that opened it closes.
+pub(crate) struct SessionGuard(pub ShareSession);
+
+/// The pending write of a partition's state.
+pub(crate) struct Confirmation(oneshot::Receiver<()>);
+
+/// The records that a fetch has locked in one partition. They may be sent only after `confirmation` has succeeded.
+pub(crate) struct Acquisition {
+    /// Whole batches, which may also contain records that were not acquired.
+    pub records: Bytes,
+    pub ranges: Vec<AcquiredRecords>,
+    pub confirmation: Confirmation,
+}
+
+impl Broker {
+    /// Opens a session for a member, and ends the member's previous session on this broker.
+    pub(crate) fn open_share_session(
+        &self,
+        group_id: &Text,
+        member: &Text,
+        owner: &Principal,
+    ) -> Result<ShareSession, ErrorCode> {
+        let shares = &self.0.shares;
+        let mut groups = shares.lock();
+        if let Some((group, _)) = groups.get(group_id) {
+            let previous = group.lock().sessions.get(member).map(|session| (session.id, session.owner == *owner));
+            match previous {
+                Some((id, true)) => self.share_session(group, member, id).close(),
+                Some((_, false)) => return Err(ErrorCode::ShareSessionNotFound),
+                None => {}
+            }
+        } else if groups.len() >= shares.max_sessions + CLOSING_GROUPS {
+            return Err(ErrorCode::ShareSessionLimitReached);
+        }
+        let _slot =
+            Arc::clone(&shares.session_slots).try_acquire_owned().or(Err(ErrorCode::ShareSessionLimitReached))?;
+        let (group, _) = groups.entry(group_id.detached()).or_insert_with_key(|id| {
+            let image = self.image();
+            let config = ShareConfig::resolve(id, &image, self.settings());
+            let group = Arc::new(ShareGroup::new(id.clone(), config, image.applied(), Arc::clone(&shares.events)));
+            let task =
+                self.world().executor.spawn("share.group", Box::pin(task::run(self.clone(), Arc::clone(&group))));
+            (group, task)
+        });
+        let id = shares.next_session.fetch_add(1, Ordering::Relaxed);
+        let (partitions, changes) = Default::default();
+        let state = SessionState { id, owner: owner.clone(), epoch: 1, partitions, changes, _slot };
+        group.lock().sessions.insert(member.detached(), state);
+        Ok(self.share_session(group, member, id))
+    }
+
+    /// Returns a member's session and advances its epoch. With an `epoch` of `None`, any epoch is accepted.
+    pub(crate) fn continue_share_session(
+        &self,
+        group_id: &Text,
+        member: &Text,
+        owner: &Principal,
+        epoch: Option<i32>,
+    ) -> Result<ShareSession, ErrorCode> {
+        let group = self.0.shares.lock().get(group_id).map(|(group, _)| Arc::clone(group));
+        let group = group.ok_or(ErrorCode::ShareSessionNotFound)?;
+        let mut state = group.lock();
+        let session = state.sessions.get_mut(member).filter(|session| session.owner == *owner);
+        let session = session.ok_or(ErrorCode::ShareSessionNotFound)?;
+        if epoch.is_some_and(|epoch| epoch != session.epoch) {
+            return Err(ErrorCode::InvalidShareSessionEpoch);
+        }
+        session.epoch = session.epoch.checked_add(1).unwrap_or(1);
+        let id = session.id;
+        task::refresh_config(self, &group, &mut state);
+        Ok(self.share_session(&group, member, id))
+    }
+
+    fn share_session(&self, group: &Arc<ShareGroup>, member: &Text, id: u64) -> ShareSession {
+        ShareSession { broker: self.clone(), group: Arc::clone(group), member: member.detached(), id }
+    }
+}
+
+impl ShareSession {
+    fn state<'a>(&self, group: &'a mut GroupState) -> Option<&'a mut SessionState> {
+        group.sessions.get_mut(&self.member).filter(|session| session.id == self.id)
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.state(&mut self.group.lock()).is_some()
+    }
+
+    pub fn lock_duration_ms(&self) -> i32 {
+        i32::try_from(self.group.lock().config.lock_ms).unwrap_or(i32::MAX)
+    }
+
+    fn new_lock(&self, config: &ShareConfig) -> Lock {
+        Lock { session: self.id, expires_at: self.broker.0.context.now().plus(config.lock_ms), is_pending: false }
+    }
+
+    /// Ends the session, and makes its records available to other members.
+    pub fn close(&self) {
+        let mut state = self.group.lock();
+        if self.state(&mut state).is_some() {
+            state.sessions.remove(&self.member);
+            self.group.release(&mut state, |lock| lock.session == self.id);
+        }
+    }
+
+    /// Adds and removes partitions, and returns all partitions of the session. The first one differs between requests,
+    /// so that a partition with a backlog cannot starve the others.
+    pub fn update_partitions(
+        &self,
+        added: impl Iterator<Item = PartitionKey>,
+        removed: impl Iterator<Item = PartitionKey>,
+    ) -> Result<Vec<PartitionKey>, ErrorCode> {
+        let mut state = self.group.lock();
+        task::refresh_config(&self.broker, &self.group, &mut state);
+        for key in added {
+            let session = self.state(&mut state).ok_or(ErrorCode::ShareSessionNotFound)?;
+            if !session.partitions.contains_key(&key) {
+                let slot = Arc::clone(&self.broker.0.shares.partition_slots).try_acquire_owned();
+                let _slot = slot.or(Err(ErrorCode::ShareSessionLimitReached))?;
+                let (log_watch, window_watch) = (Watch::new(0, &session.changes), Watch::new(0, &session.changes));
+                session.partitions.insert(key, SessionPartition { log_watch, window_watch, _slot });
+                // The offsets may have been reset since the window was loaded. If so, this write fails and discards it.
+                self.group.schedule_write(&mut state, key, None);
+            }
+        }
+        let session = self.state(&mut state).ok_or(ErrorCode::ShareSessionNotFound)?;
+        session.changes.take(); // the fetch reads all partitions anyway
+        removed.for_each(|key| drop(session.partitions.remove(&key)));
+        let mut keys: Vec<PartitionKey> = session.partitions.keys().copied().collect();
+        let first = session.epoch.unsigned_abs() as usize % keys.len().max(1);
+        keys.rotate_left(first);
+        Ok(keys)
+    }
+
+    /// Waits until a partition in which [`Self::acquire`] found nothing may have records.
+    pub async fn changed(&self) {
+        let changes = self.state(&mut self.group.lock()).map(|session| Arc::clone(&session.changes));
+        let Some(changes) = changes else { return std::future::pending().await };
+        changes.wait().await;
+        changes.take();
+    }
+
+    /// Applies well-formed acknowledgements. They may be confirmed to the client only after the result has succeeded.
+    pub fn acknowledge(
+        &self,
+        replica: &Arc<Partition>,
+        batches: &[AcknowledgementBatch],
+    ) -> Result<Result<Confirmation, ErrorCode>, PartitionError> {
+        let epoch = replica.require_leader()?;
+        let (key, mut state) = ((replica.topic.0, replica.index.0), self.group.lock());
+        let is_current = state.partitions.get(&key).is_some_and(|partition| partition.leader_epoch == epoch);
+        if !is_current || !state.config.may_renew && batches.iter().any(|it| it.acknowledge_types.contains(&RENEW)) {
+            return Ok(Err(ErrorCode::InvalidRecordState));
+        }
+        let lock = self.new_lock(&state.config);
+        let result =
+            self.group.change_window(&mut state, key, |window, limits| window.acknowledge(lock, batches, limits));
+        let (waiter, confirmation) = oneshot::channel();
+        Ok(result.unwrap_or(Err(ErrorCode::InvalidRecordState)).map(|()| {
+            self.group.schedule_write(&mut state, key, Some(waiter));
+            Confirmation(confirmation)
+        }))
+    }
+
+    /// Reads a partition once and locks records, without waiting for new ones. `worker` runs reads that need the disk.
+    /// The first batch is returned even if it exceeds `max_bytes`, provided that `at_least_one` is set.
+    pub async fn acquire(
+        &self,
+        replica: &Arc<Partition>,
+        demand: Demand,
+        (max_bytes, at_least_one): (usize, bool),
+        worker: &(dyn Worker + 'static),
+    ) -> Result<Option<Acquisition>, PartitionError> {
+        let Some((spec, watch)) = self.plan_read(replica, demand, (max_bytes, at_least_one))? else { return Ok(None) };
+        let (key, from) = ((replica.topic.0, replica.index.0), spec.offset.0);
+        let (batches, gap_end) = match replica.fetch(&spec, Some(&watch)) {
+            Ok(mut fetched) => {
+                if !fetched.try_load() {
+                    fetched = worker.call(move || fetched.load()).await?;
+                }
+                let (parts, next) = fetched.loaded();
+                let gap_end = if parts.is_empty() { next.min(fetched.readable_end(spec.isolation)).0 } else { from };
+                (split_batches(parts, &fetched.aborted), gap_end)
+            }
+            // The records were deleted. If the offset is instead beyond the end of the log, nothing is skipped.
+            Err(PartitionError::OffsetOutOfRange) => (Vec::new(), replica.log_ends().log_start.0),
+            Err(error) => return Err(error),
+        };
+
+        let mut state = self.group.lock();
+        let is_current = state.partitions.get(&key).is_some_and(|it| Some(it.leader_epoch) == spec.leader_epoch);
+        if !is_current || self.state(&mut state).is_none() {
+            return Ok(None);
+        }
+        let (lock, spans) = (self.new_lock(&state.config), batches.iter().map(|(span, _)| *span).collect::<Vec<_>>());
+        let ranges = self.group.change_window(&mut state, key, |window, limits| {
+            window.skip(from, gap_end);
+            let ranges = window.acquire(Lock { is_pending: true, ..lock }, from, &spans, demand, limits);
+            if ranges.is_empty() && window.next_offset(limits).is_some_and(|next| next != from) {
+                watch.wake(); // offsets were skipped, or another member was faster, so another read may find records
+            }
+            ranges
+        });
+        let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) else { return Ok(None) };
+        let (waiter, confirmation) = oneshot::channel();
+        self.group.schedule_write(&mut state, key, Some(waiter));
+        let (bytes, offsets) =
+            batches.iter().fold((0, 0), |sum, (span, bytes)| (sum.0 + bytes.len(), sum.1 + span.end - span.first));
+        if let Some(partition) = state.partitions.get_mut(&key) {
+            partition.record_bytes = Some(bytes.div_ceil(offsets.max(1) as usize));
+        }
+        drop(state);
+        let records = join_acquired(batches, &ranges);
+        replica.traffic.add(TrafficKind::BytesOut, records.len() as u64);
+        Ok(Some(Acquisition { records, ranges, confirmation: Confirmation(confirmation) }))
+    }
+
+    /// Returns the next read of a partition, or `None` if its window is full or not loaded yet.
+    fn plan_read(
+        &self,
+        replica: &Arc<Partition>,
+        demand: Demand,
+        (max_bytes, at_least_one): (usize, bool),
+    ) -> Result<Option<(FetchSpec, Arc<Watch>)>, PartitionError> {
+        let (key, leader_epoch) = ((replica.topic.0, replica.index.0), replica.require_leader()?);
+        let (now, mut state) = (self.broker.0.context.now(), self.group.lock());
+        let Some(entry) = self.state(&mut state).and_then(|session| session.partitions.get(&key)) else {
+            return Ok(None);
+        };
+        let (log_watch, window_watch) = (Arc::clone(&entry.log_watch), Arc::clone(&entry.window_watch));
+        let is_current = |it: &SharePartition| it.leader_epoch >= leader_epoch && Arc::ptr_eq(&it.replica, replica);
+        if !state.partitions.get(&key).is_some_and(is_current) {
+            state.partitions.remove(&key);
+            let slot = Arc::clone(&self.broker.0.shares.partition_slots).try_acquire_owned();
+            let _slot = slot.or(Err(PartitionError::Coordinator { code: ErrorCode::UnknownServerError }))?;
+            let (watches, waiters) = Default::default();
+            let partition = SharePartition {
+                replica: Arc::clone(replica),
+                leader_epoch,
+                window: None,
+                state_epoch: -1,
+                watches,
+                waiters,
+                is_dirty: false,
+                is_writing: false,
+                last_used: now,
+                record_bytes: None,
+                _slot,
+            };
+            state.partitions.insert(key, partition);
+            self.group.needs_load.notify_one();
+        }
+        let ShareConfig { limits, isolation, .. } = state.config;
+        let Some(partition) = state.partitions.get_mut(&key) else { return Ok(None) };
+        partition.last_used = now;
+        partition.watches.arm(&window_watch);
+        let Some(offset) = partition.window.as_ref().and_then(|window| window.next_offset(limits)) else {
+            return Ok(None);
+        };
+        // Batches that are read but not acquired are wasted work, so read little more than the demand should need.
+        let wanted =
+            partition.record_bytes.map_or(usize::MAX, |size| size.saturating_mul(demand.records as usize * 5 / 4));
+        let max_bytes = max_bytes.min(wanted.clamp(MIN_SHARE_READ_BYTES, MAX_SHARE_READ_BYTES));
+        let (offset, leader_epoch) = (Offset(offset), Some(partition.leader_epoch));
+        Ok(Some((
+            FetchSpec { offset, max_bytes, at_least_one, leader_epoch, last_fetched_epoch: None, isolation },
+            log_watch,
+        )))
+    }
+
+    /// Completes an acquisition, and returns whether its records may be sent now. Otherwise they become available.
+    pub fn deliver(&self, key: PartitionKey, ranges: &[AcquiredRecords], is_confirmed: bool) -> bool {
+        let mut state = self.group.lock();
+        let lock = self.new_lock(&state.config);
+        let is_sent = self.group.change_window(&mut state, key, |window, _| {
+            let is_sent = is_confirmed && window.deliver(lock, ranges);
+            window.cancel(self.id, ranges);
+            is_sent
+        });
+        is_sent == Some(true)
+    }
+}
+
+impl Drop for SessionGuard {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl Confirmation {
+    /// Waits until the write is committed. After an error, the write may still take effect.
+    pub async fn wait(self, deadline: Instant) -> Result<(), ErrorCode> {
+        match timeout_at(deadline, self.0).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
+            Err(_) => Err(ErrorCode::CoordinatorNotAvailable),
+        }
+    }
+}
+
+/// Splits the result of a read into batches, and marks those that must not be delivered.
+fn split_batches(parts: &[Bytes], aborted: &[AbortedTransaction]) -> Vec<(BatchSpan, Bytes)> {
+    let mut by_producer = BTreeMap::<_, Vec<_>>::new();
+    aborted.iter().for_each(|it| by_producer.entry(it.producer).or_default().push(it.first..=it.last));
+    let mut batches = Vec::new();
+    for part in parts {
+        let mut rest = part.clone();
+        while let Some(header) = BatchHeader::parse(&rest).ok().filter(|header| header.size() <= rest.len()) {
+            let mut aborted = by_producer.get(&header.producer_id).into_iter().flatten();
+            let is_aborted = header.attributes.is_transactional() && aborted.any(|it| it.contains(&header.base_offset));
+            // As in Kafka, transaction markers are delivered, and the client acknowledges them as gaps.
+            let is_deliverable = header.count > 0 && (header.attributes.is_control() || !is_aborted);
+            let span = BatchSpan { first: header.base_offset.0, end: header.next_offset().0, is_deliverable };
+            batches.push((span, rest.split_to(header.size())));
+        }
+    }
+    batches
+}
+
+/// Concatenates the batches that contain acquired records.
+fn join_acquired(mut batches: Vec<(BatchSpan, Bytes)>, ranges: &[AcquiredRecords]) -> Bytes {
+    batches.retain(|(span, _)| {
+        let next = ranges.get(ranges.partition_point(|range| range.last_offset < span.first));
+        next.is_some_and(|range| range.first_offset < span.end)
+    });
+    if let [(_, only)] = &batches[..] {
+        return only.clone();
+    }
+    let mut joined = BytesMut::with_capacity(batches.iter().map(|(_, bytes)| bytes.len()).sum());
+    batches.iter().for_each(|(_, bytes)| joined.extend_from_slice(bytes));
+    joined.freeze()
+}

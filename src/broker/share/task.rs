@@ -1,0 +1,236 @@
+//! The task of a share group on one broker. It loads and writes the state of partitions, and ends expired locks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+use tracing::{debug, warn};
+
+use super::config::ShareConfig;
+use super::groups::{GroupState, ShareGroup, SharePartition};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::limits::{
+    MAX_SHARE_STATE_REQUEST_PARTITIONS, SHARE_LOAD_BACKOFF, SHARE_PARTITION_IDLE, SHARE_RETRY_BACKOFF,
+    SHARE_SWEEP_INTERVAL,
+};
+use crate::broker::Broker;
+use crate::config::OffsetReset;
+use crate::coordinator::share::{PartitionKey, StoredState};
+use crate::partition::{Isolation, Partition, PartitionError};
+use crate::replica::share::ShareWindow;
+use crate::wire::ErrorCode;
+
+/// Runs until the group has neither sessions nor unwritten changes on this broker.
+pub(super) async fn run(broker: Broker, group: Arc<ShareGroup>) {
+    tokio::select! {
+        biased;
+        () = write_changes(&broker, &group) => {}
+        () = load_partitions(&broker, &group) => {}
+        () = sweep_until_unused(&broker, &group) => {}
+    }
+}
+
+/// Resolves the group's settings again if the metadata has changed.
+pub(super) fn refresh_config(broker: &Broker, group: &ShareGroup, state: &mut GroupState) {
+    let image = broker.image();
+    if std::mem::replace(&mut state.config_index, image.applied()) != image.applied() {
+        state.config = ShareConfig::resolve(&group.id, &image, broker.settings());
+    }
+}
+
+async fn sweep_until_unused(broker: &Broker, group: &ShareGroup) {
+    loop {
+        sleep(SHARE_SWEEP_INTERVAL).await;
+        if sweep(broker, group) {
+            // Check again with both locks held, so that no session is opened in a group without a task.
+            let mut groups = broker.0.shares.lock();
+            if group.lock().sessions.is_empty() {
+                return drop(groups.remove(&group.id));
+            }
+        }
+    }
+}
+
+/// Ends expired locks, and forgets the partitions that are no longer needed. Returns whether the group is unused.
+fn sweep(broker: &Broker, group: &ShareGroup) -> bool {
+    let (now, mut state) = (broker.0.context.now(), group.lock());
+    refresh_config(broker, group, &mut state);
+    group.release(&mut state, |lock| lock.expires_at <= now);
+    let has_sessions = !state.sessions.is_empty();
+    state.partitions.retain(|_, partition| {
+        let is_recent = now.since(partition.last_used) < SHARE_PARTITION_IDLE;
+        let is_busy = partition.is_writing || partition.window.as_ref().is_some_and(ShareWindow::has_locks);
+        partition.replica.epoch_if_leader() == Some(partition.leader_epoch)
+            && (is_busy || is_recent && (has_sessions || partition.is_dirty))
+    });
+    !has_sessions && state.partitions.is_empty()
+}
+
+async fn write_changes(broker: &Broker, group: &ShareGroup) {
+    loop {
+        let (states, waiters) = take_changes(&mut group.lock());
+        if states.is_empty() {
+            group.needs_write.notified().await;
+            continue;
+        }
+        let written: Vec<_> = states.iter().map(|(key, state)| (*key, LeaderEpoch(state.leader_epoch))).collect();
+        let codes = broker.write_share_state(&group.id, states).await;
+        for (at, ((key, epoch), waiters)) in written.into_iter().zip(waiters).enumerate() {
+            finish_write(group, key, epoch, waiters, codes.as_ref().map(|codes| codes[at]));
+        }
+        if codes.is_none() {
+            sleep(SHARE_RETRY_BACKOFF).await;
+        }
+    }
+}
+
+type Waiters = Vec<oneshot::Sender<()>>;
+
+/// Returns the state of the partitions to write next, and the requests that wait for each.
+fn take_changes(state: &mut GroupState) -> (Vec<(PartitionKey, StoredState)>, Vec<Waiters>) {
+    let (mut states, mut waiters) = (Vec::new(), Vec::new());
+    while states.len() < MAX_SHARE_STATE_REQUEST_PARTITIONS
+        && let Some(key) = state.dirty.pop_front()
+    {
+        let Some(partition) = state.partitions.get_mut(&key).filter(|partition| partition.is_dirty) else { continue };
+        let Some((start_offset, state_batches)) = partition.window.as_ref().map(ShareWindow::snapshot) else {
+            continue;
+        };
+        (partition.is_dirty, partition.is_writing) = (false, true);
+        let (state_epoch, leader_epoch) = (partition.state_epoch, partition.leader_epoch.0);
+        states
+            .push((key, StoredState { state_epoch, leader_epoch, start_offset, state_batches, ..Default::default() }));
+        waiters.push(std::mem::take(&mut partition.waiters));
+    }
+    (states, waiters)
+}
+
+/// Handles the result of a partition's write. `code` is `None` if the coordinator was unavailable.
+fn finish_write(
+    group: &ShareGroup,
+    key: PartitionKey,
+    epoch: LeaderEpoch,
+    mut waiters: Waiters,
+    code: Option<ErrorCode>,
+) {
+    if code == Some(ErrorCode::None) {
+        waiters.drain(..).for_each(|waiter| _ = waiter.send(()));
+    }
+    let mut state = group.lock();
+    let Some(partition) = state.partitions.get_mut(&key).filter(|it| it.leader_epoch == epoch && it.is_writing) else {
+        return;
+    };
+    partition.is_writing = false;
+    match code {
+        Some(ErrorCode::None) => {}
+        Some(code) => {
+            let Partition { name, index, .. } = &*partition.replica;
+            debug!(event = "share.state_fenced", group = %group.id.escape_debug(), topic = %name,
+                partition = %index, %code,
+                "discarded a share group's state of a partition, because it was reset or has a newer leader");
+            state.partitions.remove(&key);
+        }
+        None => {
+            partition.waiters.extend(waiters.into_iter().filter(|waiter| !waiter.is_closed()));
+            group.schedule_write(&mut state, key, None);
+        }
+    }
+}
+
+/// A partition whose state must be loaded, with the epoch in which this broker leads it.
+type Unloaded = (PartitionKey, LeaderEpoch, Arc<Partition>);
+
+async fn load_partitions(broker: &Broker, group: &ShareGroup) {
+    loop {
+        let to_load = |(key, it): (&PartitionKey, &SharePartition)| {
+            it.window.is_none().then(|| (*key, it.leader_epoch, Arc::clone(&it.replica)))
+        };
+        let unloaded: Vec<Unloaded> = group.lock().partitions.iter().filter_map(to_load).collect();
+        if unloaded.is_empty() {
+            group.needs_load.notified().await;
+            continue;
+        }
+        let mut backoff = None;
+        for chunk in unloaded.chunks(MAX_SHARE_STATE_REQUEST_PARTITIONS) {
+            backoff = backoff.max(match load(broker, group, chunk).await {
+                Some(true) => None,
+                Some(false) => Some(SHARE_LOAD_BACKOFF),
+                None => Some(SHARE_RETRY_BACKOFF),
+            });
+        }
+        if let Some(backoff) = backoff {
+            sleep(backoff).await;
+        }
+    }
+}
+
+/// Loads the partitions that have a stored state, and creates that of the others for the next attempt. Returns whether
+/// every partition made progress, or `None` if a coordinator is unavailable.
+async fn load(broker: &Broker, group: &ShareGroup, partitions: &[Unloaded]) -> Option<bool> {
+    let states = broker.read_share_state(&group.id, partitions.iter().map(|(key, epoch, _)| (*key, *epoch))).await?;
+    let (mut missing, mut is_complete) = (Vec::new(), true);
+    for ((key, epoch, replica), stored) in partitions.iter().zip(states) {
+        if let Ok(stored) = &stored
+            && replica.replication_progress().is_some_and(|(end, ..)| stored.start_offset > end.0)
+        {
+            warn!(event = "share.offset_beyond_log", group = %group.id.escape_debug(), topic = %replica.name,
+                partition = %replica.index, offset = stored.start_offset,
+                "a share group starts beyond the end of the log and will skip new records; reset its offsets");
+        }
+        let mut state = group.lock();
+        let partition = state.partitions.get_mut(key).filter(|it| it.leader_epoch == *epoch && it.window.is_none());
+        match (partition, stored) {
+            (None, _) => {}
+            (Some(partition), Ok(stored)) => {
+                partition.state_epoch = stored.state_epoch;
+                partition.window = Some(ShareWindow::restore(stored.start_offset, &stored.state_batches));
+                partition.watches.take().for_each(|watch| watch.fire());
+            }
+            (Some(_), Err(ErrorCode::UnknownTopicOrPartition)) => missing.push((*key, replica)),
+            (Some(_), Err(_)) => is_complete = false, // this broker has yet to learn that it lost leadership
+        }
+    }
+    Some((missing.is_empty() || create_state(broker, group, missing).await?) && is_complete)
+}
+
+/// Stores the start offsets of partitions that the group has not consumed before. Returns whether all were stored.
+async fn create_state(
+    broker: &Broker,
+    group: &ShareGroup,
+    missing: Vec<(PartitionKey, &Arc<Partition>)>,
+) -> Option<bool> {
+    // State that belongs to no group could be neither listed nor deleted.
+    let members = broker.describe_share_group(&group.id).await?.members;
+    let subscribed: BTreeSet<&str> =
+        members.iter().flat_map(|member| &member.subscribed_topic_names).map(|name| name.as_str()).collect();
+    let (reset, mut offsets) = (group.lock().config.offset_reset, Vec::new());
+    for (key, replica) in missing.iter().filter(|(_, replica)| subscribed.contains(&*replica.name)) {
+        offsets.extend(find_start_offset(broker, replica, reset).await.ok().map(|offset| (*key, offset.0)));
+    }
+    let count = offsets.len();
+    if count > 0
+        && let Some(code) =
+            broker.initialize_share_state(&group.id, offsets, None).await?.into_iter().find(|it| it.is_error())
+    {
+        warn!(event = "share.state_not_created", group = %group.id.escape_debug(), %code,
+            "failed to store a share group's state, because there is too much; delete unused share groups");
+        return Some(false);
+    }
+    Some(count == missing.len())
+}
+
+async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetReset) -> Result<Offset, PartitionError> {
+    let latest = || Ok(replica.latest_offset(Isolation::ReadUncommitted)?.0);
+    match reset {
+        OffsetReset::Earliest => Ok(replica.earliest_offset()?.0),
+        OffsetReset::Latest => latest(),
+        OffsetReset::ByDurationMs(ago) => {
+            let (end, time) = (latest()?, WallMillis(broker.0.context.moment().wall.0.saturating_sub(ago).max(0)));
+            let (search, _) = replica.search_timestamp(time, Isolation::ReadUncommitted)?;
+            let worker = broker.world().executor.worker("share-search");
+            Ok(worker.call(move || search.run()).await?.map_or(end, |found| found.offset.min(end)))
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Routes requests and log records to share groups. Unlike other groups, a share group never changes its type.
+
+use super::classic::ClassicGroup;
+use super::consumer::{GroupError, JOIN_EPOCH, LEAVE_EPOCH};
+use super::env::{ClientInfo, Env};
+use super::kind::{Group, GroupKind};
+use super::records::OffsetsRecord;
+use super::shard::GroupCoordinatorShard;
+use super::share::ShareGroup;
+use crate::base::ids::Offset;
+use crate::base::limits::MAX_SHARE_GROUPS;
+use crate::coordinator::Reply;
+use crate::wire::messages::share_group_describe::DescribedGroup;
+use crate::wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use crate::wire::{ErrorCode, Text};
+
+impl GroupCoordinatorShard {
+    /// Handles ShareGroupHeartbeat, with which a member joins, stays alive, gets its assignment, or leaves.
+    pub fn share_heartbeat(
+        &mut self,
+        env: &mut Env<'_>,
+        client: ClientInfo<'_>,
+        request: &ShareGroupHeartbeatRequest,
+    ) -> Reply<ShareGroupHeartbeatResponse> {
+        let result = validate(request)
+            .and_then(|()| self.share_group(&request.group_id, request.member_epoch == JOIN_EPOCH))
+            .and_then(|group| group.heartbeat(env, client, request));
+        self.reschedule(env, &request.group_id, env.now);
+        result.unwrap_or_else(|GroupError { code, message }| {
+            let error_message = Some(message.into());
+            Reply::now(ShareGroupHeartbeatResponse { error_code: code, error_message, ..Default::default() })
+        })
+    }
+
+    pub fn describe_share_group(&mut self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
+        let response = match self.share_group(id, false) {
+            Ok(group) => group.describe(env.image),
+            Err(GroupError { code, message }) => DescribedGroup {
+                group_id: id.clone(),
+                error_code: code,
+                error_message: Some(message.into()),
+                ..Default::default()
+            },
+        };
+        Reply { response, after: self.written_at(id) }
+    }
+
+    /// Checks that a share group has no members, so that its offsets may be changed. Creates it if `create` is set.
+    pub fn require_empty_share_group(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        create: bool,
+    ) -> Reply<Result<(), GroupError>> {
+        let response = self.share_group(id, create).and_then(|group| match group.size() {
+            0 => Ok(group.persist(env)?),
+            _ => Err(GroupError::new(ErrorCode::NonEmptyGroup, ErrorCode::NonEmptyGroup.message())),
+        });
+        self.remove_if_unused(id);
+        Reply { response, after: self.written_at(id) }
+    }
+
+    pub fn is_empty_share_group(&self, id: &Text) -> bool {
+        self.by_id.get(id).is_some_and(|group| matches!(group.kind, GroupKind::Share(_)) && group.is_empty())
+    }
+
+    fn share_group(&mut self, id: &Text, create: bool) -> Result<&mut ShareGroup, GroupError> {
+        if id.is_empty() {
+            return Err(GroupError::new(ErrorCode::InvalidGroupId, ErrorCode::InvalidGroupId.message()));
+        }
+        if create && !self.by_id.contains_key(id) {
+            if self.by_id.values().filter(|it| matches!(it.kind, GroupKind::Share(_))).count() >= MAX_SHARE_GROUPS {
+                let message = "This coordinator has too many share groups. Delete those that are no longer used.";
+                return Err(GroupError::new(ErrorCode::GroupMaxSizeReached, message));
+            }
+            let id = id.detached();
+            let group = self.by_id.entry(id.clone()).or_insert_with(|| Group::new(id.clone()));
+            group.kind = GroupKind::Share(ShareGroup::new(id));
+        }
+        match self.by_id.get_mut(id).map(|group| &mut group.kind) {
+            Some(GroupKind::Share(group)) => Ok(group),
+            Some(_) => Err(GroupError::new(ErrorCode::GroupIdNotFound, format!("Group {id} is not a share group."))),
+            None => Err(GroupError::new(ErrorCode::GroupIdNotFound, format!("Group {id} not found."))),
+        }
+    }
+
+    pub(super) fn apply_to_share_group(&mut self, offset: Offset, record: OffsetsRecord) {
+        let (id, is_tombstone) = match &record {
+            OffsetsRecord::ShareGroupMetadata(key, value) => (key.group_id.clone(), value.is_none()),
+            OffsetsRecord::ShareGroupMemberMetadata(key, value) => (key.group_id.clone(), value.is_none()),
+            _ => return,
+        };
+        let group = self.by_id.entry(id.clone()).or_insert_with(|| Group::new(id.clone()));
+        if !is_tombstone && !matches!(group.kind, GroupKind::Share(_)) {
+            group.kind = GroupKind::Share(ShareGroup::new(id.clone()));
+        }
+        match (&mut group.kind, record) {
+            (GroupKind::Share(_), OffsetsRecord::ShareGroupMetadata(_, None)) => {
+                group.kind = GroupKind::Classic(ClassicGroup::new(id.clone()));
+                self.deleted_at = Some(offset);
+            }
+            (GroupKind::Share(group), record) => group.apply(offset, record),
+            _ => {}
+        }
+        self.remove_if_unused(&id);
+    }
+}
+
+fn validate(request: &ShareGroupHeartbeatRequest) -> Result<(), GroupError> {
+    let problem = if request.group_id.trim().is_empty() {
+        "The group id is empty."
+    } else if request.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()) {
+        "The rack id is empty."
+    } else if request.member_epoch < LEAVE_EPOCH {
+        "The member epoch is invalid."
+    } else if request.member_epoch == JOIN_EPOCH && request.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty) {
+        "A member must subscribe to a topic when it joins."
+    } else {
+        return Ok(());
+    };
+    Err(GroupError::new(ErrorCode::InvalidRequest, problem))
+}

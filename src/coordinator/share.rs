@@ -1,0 +1,359 @@
+//! The share coordinator, which stores the delivery state of share groups in one partition of `__share_group_state`.
+//!
+//! A partition's leader reads the state once, and then writes it after each change. Two epochs fence stale writers:
+//! - Reading the state stores the reader's leader epoch, so an earlier leader can confirm nothing from then on.
+//! - Creating or resetting the state gives it a new state epoch, so a leader that read it earlier must read it again.
+//!
+//! A write is merged into the stored state, and a merge only moves records forwards. A write that is repeated or
+//! delayed therefore cannot undo a later one.
+//!
+//! Every record is a complete snapshot, so the topic can be compacted. All state of a group is in the partition that
+//! the group's id maps to, so one append can carry the acknowledgements of all its members.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::log::{collect_batch, write_in_chunks};
+use super::{CoordinatorLog, Reply};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{Offset, TopicId, Uuid};
+use crate::base::limits::MAX_SHARE_STATE_PARTITIONS;
+use crate::metadata::Image;
+use crate::wire::internal_topics::share_group_state::share_snapshot::{
+    ShareSnapshotKey, ShareSnapshotValue, StateBatch,
+};
+use crate::wire::internal_topics::share_group_state::{AVAILABLE, ShareStateRecord};
+use crate::wire::{DecodeError, ErrorCode, Text, Writer};
+
+/// A topic id and a partition index.
+pub type PartitionKey = (Uuid, i32);
+
+/// The stored delivery state of one partition.
+pub type StoredState = ShareSnapshotValue;
+
+/// The results for the partitions of a request, in order. Fails as a whole if the log could not be written.
+pub type Results<T> = Reply<Result<Vec<T>, ErrorCode>>;
+
+/// A non-negative hash of a group's state, which changes whenever a leader reads or writes that state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StateVersion(pub i32);
+
+impl StateVersion {
+    /// Computes the version from the states of all partitions, in order.
+    pub fn of<'a>(states: impl Iterator<Item = (&'a PartitionKey, &'a StoredState)>) -> Self {
+        let words = states.flat_map(|((_, partition), state)| [*partition, state.state_epoch, state.snapshot_epoch]);
+        Self(words.fold(1_i32, |hash, word| hash.wrapping_mul(0x0100_0193).wrapping_add(word)) & i32::MAX)
+    }
+}
+
+/// The context of one call into the share coordinator.
+pub struct Env<'a> {
+    pub wall: WallMillis,
+    pub image: &'a Image,
+    pub log: &'a mut dyn CoordinatorLog,
+}
+
+/// The delivery state of the groups that map to one partition of `__share_group_state`.
+#[derive(Default)]
+pub struct ShareCoordinatorShard {
+    groups: BTreeMap<Text, BTreeMap<PartitionKey, StoredState>>,
+    last_offset: Option<Offset>,
+}
+
+impl ShareCoordinatorShard {
+    pub fn replay(&mut self, offset: Offset, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
+        let record = ShareStateRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))?;
+        if let Some(ShareStateRecord::ShareSnapshot(key, value)) = record {
+            self.apply(offset, &key.group_id, (key.topic_id, key.partition), value);
+        }
+        Ok(())
+    }
+
+    /// Returns the state of each partition to its leader, which gives its leader epoch, and fences earlier leaders.
+    /// The result is UNKNOWN_TOPIC_OR_PARTITION for a partition that has no state yet.
+    pub fn read(
+        &mut self,
+        env: &mut Env<'_>,
+        group: &Text,
+        partitions: Vec<(PartitionKey, i32)>,
+    ) -> Results<Result<StoredState, ErrorCode>> {
+        self.update(env, group, partitions, |stored, leader_epoch| match stored {
+            None => Err(ErrorCode::UnknownTopicOrPartition),
+            Some(stored) if stored.leader_epoch > leader_epoch => Err(ErrorCode::FencedLeaderEpoch),
+            Some(stored) => Ok(StoredState { leader_epoch, ..stored.clone() }),
+        })
+    }
+
+    /// Merges a leader's state of each partition into the stored one.
+    ///
+    /// Appends a record even if nothing changes. Its commit proves to the leader that it has not been fenced.
+    pub fn write(
+        &mut self,
+        env: &mut Env<'_>,
+        group: &Text,
+        partitions: Vec<(PartitionKey, StoredState)>,
+    ) -> Results<Result<StoredState, ErrorCode>> {
+        self.update(env, group, partitions, |stored, new| match stored {
+            Some(stored) if stored.state_epoch == new.state_epoch && stored.leader_epoch != new.leader_epoch => {
+                Err(ErrorCode::FencedLeaderEpoch)
+            }
+            Some(stored) if stored.state_epoch == new.state_epoch => Ok(merge(stored, &new)),
+            _ => Err(ErrorCode::FencedStateEpoch),
+        })
+    }
+
+    /// Creates the state of each partition with a start offset. Existing state is replaced only by a `reset`, which
+    /// fails unless it names the current version.
+    pub fn initialize(
+        &mut self,
+        env: &mut Env<'_>,
+        group: &Text,
+        partitions: Vec<(PartitionKey, i64)>,
+        reset: Option<StateVersion>,
+    ) -> Results<Result<StoredState, ErrorCode>> {
+        if reset.is_some_and(|version| version != self.version(group)) {
+            return Reply::now(Err(ErrorCode::FencedStateEpoch));
+        }
+        // An epoch that comes from the log offset also differs from those of state that has been deleted.
+        let state_epoch = (self.last_offset.map_or(0, |last| last.0 + 1) & i64::from(i32::MAX)) as i32;
+        let (mut count, create_timestamp) = (self.groups.values().map(BTreeMap::len).sum::<usize>(), env.wall.0);
+        self.update(env, group, partitions, |stored, start_offset| match stored {
+            Some(stored) if reset.is_none() => Ok(stored.clone()),
+            None if count >= MAX_SHARE_STATE_PARTITIONS => Err(ErrorCode::PolicyViolation),
+            _ => {
+                count += usize::from(stored.is_none());
+                let (leader_epoch, delivery_complete_count) = (-1, 0);
+                Ok(StoredState {
+                    state_epoch,
+                    leader_epoch,
+                    start_offset,
+                    delivery_complete_count,
+                    create_timestamp,
+                    ..Default::default()
+                })
+            }
+        })
+    }
+
+    fn version(&self, group: &Text) -> StateVersion {
+        StateVersion::of(self.groups.get(group).into_iter().flatten())
+    }
+
+    /// Deletes a group's state of the topics that match `is_selected`, and returns the deleted partitions. Fails unless
+    /// `version` is the current one.
+    pub fn delete(
+        &mut self,
+        env: &mut Env<'_>,
+        group: &Text,
+        is_selected: impl Fn(Uuid) -> bool,
+        version: StateVersion,
+    ) -> Results<PartitionKey> {
+        if version != self.version(group) {
+            return Reply::now(Err(ErrorCode::FencedStateEpoch));
+        }
+        let keys = self.groups.get(group).into_iter().flat_map(BTreeMap::keys);
+        let keys: Vec<PartitionKey> = keys.copied().filter(|(topic, _)| is_selected(*topic)).collect();
+        let tombstones: Vec<_> = keys.iter().map(|key| (*key, None)).collect();
+        let response = self.append(env, group, &tombstones).map(|()| keys);
+        Reply { response, after: self.last_offset }
+    }
+
+    /// Deletes the state of topics that can no longer be restored. After a failure, the next call tries again.
+    pub fn delete_purged_topics(&mut self, env: &mut Env<'_>) {
+        let topics = env.image.topics();
+        for group in self.groups.keys().cloned().collect::<Vec<_>>() {
+            drop(self.delete(env, &group, |topic| topics.was_deleted(TopicId(topic)), self.version(&group)));
+        }
+    }
+
+    /// Returns a group's state of all partitions, without the state of individual records.
+    pub fn summarize(&self, group: &Text) -> Results<(PartitionKey, StoredState)> {
+        let summaries = self.groups.get(group).into_iter().flatten().map(|(key, state)| {
+            (*key, StoredState { state_batches: Vec::new(), tagged_fields: Default::default(), ..*state })
+        });
+        Reply { response: Ok(summaries.collect()), after: self.last_offset }
+    }
+
+    /// Computes the new state of each partition with `change`, and appends the states that it returns.
+    fn update<T>(
+        &mut self,
+        env: &mut Env<'_>,
+        group: &Text,
+        partitions: Vec<(PartitionKey, T)>,
+        mut change: impl FnMut(Option<&StoredState>, T) -> Result<StoredState, ErrorCode>,
+    ) -> Results<Result<StoredState, ErrorCode>> {
+        let (stored, mut results, mut snapshots) = (self.groups.get(group), Vec::new(), Vec::new());
+        for (key, input) in partitions {
+            let result = change(stored.and_then(|stored| stored.get(&key)), input);
+            if let Ok(state) = &result {
+                let snapshot_epoch = state.snapshot_epoch.checked_add(1).unwrap_or(0);
+                snapshots
+                    .push((key, Some(StoredState { snapshot_epoch, write_timestamp: env.wall.0, ..state.clone() })));
+            }
+            results.push(result);
+        }
+        let response = self.append(env, group, &snapshots).map(|()| results);
+        Reply { response, after: self.last_offset }
+    }
+
+    fn append(
+        &mut self,
+        env: &mut Env<'_>,
+        group: &Text,
+        snapshots: &[(PartitionKey, Option<StoredState>)],
+    ) -> Result<(), ErrorCode> {
+        let written = write_in_chunks(snapshots, |chunk| {
+            let mut writer = Writer::for_values(2 * chunk.len());
+            let mut records = collect_batch(chunk.iter().map(|((topic_id, partition), state)| {
+                let key = ShareSnapshotKey { group_id: group.clone(), topic_id: *topic_id, partition: *partition };
+                ShareStateRecord::ShareSnapshot(key, state.clone()).encode(&mut writer)
+            }))?;
+            // The size of a window is bounded, and a window that could not be stored would never advance.
+            let offset = match records.len() {
+                1 => env.log.append_unlimited(records.remove(0))?,
+                _ => env.log.append(records)?,
+            };
+            chunk.iter().for_each(|(key, state)| self.apply(offset, group, *key, state.clone()));
+            Ok(())
+        });
+        written.map_err(|error| error.code())
+    }
+
+    fn apply(&mut self, offset: Offset, group: &Text, key: PartitionKey, state: Option<StoredState>) {
+        self.last_offset = Some(offset);
+        match (self.groups.get_mut(group), state) {
+            (Some(partitions), Some(state)) => drop(partitions.insert(key, state)),
+            (None, Some(state)) => drop(self.groups.insert(group.detached(), [(key, state)].into())),
+            (Some(partitions), None) => {
+                partitions.remove(&key);
+                if partitions.is_empty() {
+                    self.groups.remove(group);
+                }
+            }
+            (None, None) => {}
+        }
+    }
+}
+
+/// Combines two states of a partition. For each record, a finished state wins, and then the higher delivery count.
+fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
+    let start_offset = stored.start_offset.max(new.start_offset);
+    let lists = [&stored.state_batches, &new.state_batches];
+    let bounds = lists.into_iter().flatten().flat_map(|batch| [batch.first_offset, batch.last_offset + 1]);
+    let mut bounds: Vec<i64> = bounds.map(|bound| bound.max(start_offset)).collect();
+    bounds.sort();
+    bounds.dedup();
+    let (mut state_batches, mut complete) = (Vec::<StateBatch>::new(), 0);
+    for (first_offset, end) in bounds.iter().copied().zip(bounds.iter().copied().skip(1)) {
+        let covering = lists.into_iter().filter_map(|list| {
+            let batch = list.get(list.partition_point(|batch| batch.last_offset < first_offset))?;
+            (batch.first_offset <= first_offset).then_some((batch.delivery_state, batch.delivery_count))
+        });
+        let Some((delivery_state, delivery_count)) = covering.max() else { continue };
+        complete += if delivery_state == AVAILABLE { 0 } else { end - first_offset };
+        match state_batches.last_mut() {
+            Some(last)
+                if (last.last_offset + 1, last.delivery_state, last.delivery_count)
+                    == (first_offset, delivery_state, delivery_count) =>
+            {
+                last.last_offset = end - 1;
+            }
+            _ => state_batches.push(StateBatch {
+                first_offset,
+                last_offset: end - 1,
+                delivery_state,
+                delivery_count,
+                ..Default::default()
+            }),
+        }
+    }
+    let StoredState { snapshot_epoch, state_epoch, leader_epoch, create_timestamp, .. } = *stored;
+    StoredState {
+        snapshot_epoch,
+        state_epoch,
+        leader_epoch,
+        start_offset,
+        delivery_complete_count: i32::try_from(complete).unwrap_or(i32::MAX),
+        create_timestamp,
+        state_batches,
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coordinator::{AppendError, LogRecord};
+    use crate::wire::internal_topics::share_group_state::ACKNOWLEDGED;
+
+    const GROUP: Text = Text::from_static("group");
+    const KEY: PartitionKey = (Uuid([1; 16]), 0);
+
+    impl CoordinatorLog for Vec<LogRecord> {
+        fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+            self.extend(records);
+            Ok(Offset(self.len() as i64 - 1))
+        }
+
+        fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError> {
+            CoordinatorLog::append(self, vec![record])
+        }
+    }
+
+    fn only(results: Results<Result<StoredState, ErrorCode>>) -> Result<StoredState, ErrorCode> {
+        results.response.unwrap().remove(0)
+    }
+
+    fn with_batches(base: &StoredState, start_offset: i64, batches: &[(i64, i64, i8, i16)]) -> StoredState {
+        let batch = |&(first_offset, last_offset, delivery_state, delivery_count): &(i64, i64, i8, i16)| StateBatch {
+            first_offset,
+            last_offset,
+            delivery_state,
+            delivery_count,
+            ..Default::default()
+        };
+        StoredState { start_offset, state_batches: batches.iter().map(batch).collect(), ..base.clone() }
+    }
+
+    #[test]
+    fn a_delayed_write_does_not_undo_a_later_one() {
+        let base = StoredState::default();
+        let earlier = with_batches(&base, 0, &[(0, 9, AVAILABLE, 1)]);
+        let later = with_batches(&base, 2, &[(2, 3, AVAILABLE, 2), (6, 11, ACKNOWLEDGED, 1)]);
+        let expected = with_batches(&base, 2, &[(2, 3, AVAILABLE, 2), (4, 5, AVAILABLE, 1), (6, 11, ACKNOWLEDGED, 1)]);
+        let expected = StoredState { delivery_complete_count: 6, ..expected };
+        assert_eq!([merge(&later, &earlier), merge(&earlier, &later)], [expected.clone(), expected]);
+    }
+
+    #[test]
+    fn a_new_leader_a_reset_and_a_deletion_fence_earlier_writers() {
+        let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
+        let env = &mut Env { wall: WallMillis(0), image: &image, log: &mut log };
+        assert_eq!(only(shard.read(env, &GROUP, vec![(KEY, 1)])), Err(ErrorCode::UnknownTopicOrPartition));
+        shard.initialize(env, &GROUP, vec![(KEY, 5)], None);
+        shard.initialize(env, &GROUP, vec![(KEY, 7)], None);
+        let first = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
+        let second = only(shard.read(env, &GROUP, vec![(KEY, 2)])).unwrap();
+        assert_eq!(second.start_offset, 5);
+        assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, first)])), Err(ErrorCode::FencedLeaderEpoch));
+        assert_eq!(only(shard.read(env, &GROUP, vec![(KEY, 1)])), Err(ErrorCode::FencedLeaderEpoch));
+
+        let stale = shard.version(&GROUP);
+        only(shard.write(env, &GROUP, vec![(KEY, second.clone())])).unwrap();
+        assert!(shard.initialize(env, &GROUP, vec![(KEY, 0)], Some(stale)).response.is_err());
+        assert!(shard.delete(env, &GROUP, |_| true, stale).response.is_err());
+        shard.initialize(env, &GROUP, vec![(KEY, 0)], Some(shard.version(&GROUP)));
+        assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, second.clone())])), Err(ErrorCode::FencedStateEpoch));
+        assert_eq!(shard.delete(env, &GROUP, |_| true, shard.version(&GROUP)).response, Ok(vec![KEY]));
+        shard.initialize(env, &GROUP, vec![(KEY, 0)], None);
+        shard.read(env, &GROUP, vec![(KEY, 2)]);
+        assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, second)])), Err(ErrorCode::FencedStateEpoch));
+
+        let mut replayed = ShareCoordinatorShard::default();
+        for (offset, record) in (0..).zip(&log) {
+            replayed.replay(Offset(offset), &record.key, record.value.as_deref()).unwrap();
+        }
+        assert_eq!((replayed.groups, replayed.last_offset), (shard.groups, shard.last_offset));
+    }
+}

@@ -1,0 +1,123 @@
+//! The checks, session lookup and acknowledgements that the handlers of share group requests have in common.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use super::auth::{Authorized, Operation, Permission, Resource, TopicRef};
+use super::request::context::RequestContext;
+use super::request::partitions;
+use crate::broker::{Confirmation, SessionGuard, ShareSession};
+use crate::coordinator::share::{PartitionKey, StateVersion};
+use crate::partition::{NotLeaderReason, PartitionError};
+use crate::replica::share::are_well_formed;
+use crate::wire::messages::share_fetch::AcknowledgementBatch;
+use crate::wire::{ErrorCode, Text};
+
+/// The session epochs with which a request opens or closes its session.
+pub(crate) const OPEN_EPOCH: i32 = 0;
+pub(crate) const CLOSE_EPOCH: i32 = -1;
+
+/// The permission that a share consumer needs on its topics, in addition to that on its group.
+pub(crate) const READ_TOPIC: Permission = Permission::topic(Operation::Read);
+
+/// The length of a UUID as text, which is Kafka's limit for the member id of a share consumer.
+const MAX_MEMBER_ID_BYTES: usize = 36;
+
+/// Acknowledgements that have been applied or rejected. A partition without any needs no confirmation.
+pub(crate) struct Acknowledged(Vec<(PartitionKey, Result<Option<Confirmation>, PartitionError>)>);
+
+pub(crate) fn check_member_id(id: Option<&Text>) -> Result<&Text, ErrorCode> {
+    id.filter(|id| (1..=MAX_MEMBER_ID_BYTES).contains(&id.len())).ok_or(ErrorCode::InvalidRequest)
+}
+
+impl RequestContext {
+    /// Checks that share groups are enabled, and that the client has the API's permission on the group.
+    pub(crate) fn authorize_share_group(&self, group: &str) -> Result<Authorized, ErrorCode> {
+        if !self.view().cluster().has_share_groups() {
+            return Err(ErrorCode::UnsupportedVersion);
+        }
+        self.authorize_one(Resource::Group(group)).map_err(|error| error.code)
+    }
+
+    /// Fails unless this broker coordinates the group, and it is a share group without members.
+    ///
+    /// Returns the version that the group's state had before this check. A change that names this version fails if a
+    /// member has used the state since, however long the change is delayed.
+    pub(crate) async fn require_empty_share_group(
+        &self,
+        group: &Text,
+        create: bool,
+    ) -> Result<StateVersion, ErrorCode> {
+        let broker = self.broker(&self.authorize_share_group(group)?);
+        let (_, version) = broker.summarize_share_state(group).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
+        let id = group.clone();
+        self.call_group(group, move |groups, env| groups.require_empty_share_group(env, &id, create)).await??;
+        Ok(version)
+    }
+
+    /// Opens or continues a member's session. If `rejection` is set, an authorized request fails with that code.
+    pub(crate) fn share_session(
+        &self,
+        group: Option<&Text>,
+        member: Option<&Text>,
+        epoch: i32,
+        rejection: Option<ErrorCode>,
+    ) -> Result<ShareSession, ErrorCode> {
+        let group = group.ok_or(ErrorCode::InvalidRequest)?;
+        let broker = self.broker(&self.authorize_share_group(group)?);
+        let (member, owner) = (check_member_id(member)?, self.client.principal());
+        rejection.map_or(Ok(()), Err)?;
+        if epoch != OPEN_EPOCH {
+            return broker.continue_share_session(group, member, owner, Some(epoch).filter(|it| *it != CLOSE_EPOCH));
+        }
+        let session = broker.open_share_session(group, member, owner)?;
+        let mut guards = self.client.share_sessions.borrow_mut();
+        guards.retain(|guard| guard.0.is_open());
+        guards.push(SessionGuard(session.clone()));
+        Ok(session)
+    }
+
+    /// Applies the acknowledgements of each partition.
+    pub(crate) fn acknowledge<'a>(
+        &self,
+        session: &ShareSession,
+        partitions: impl Iterator<Item = (PartitionKey, &'a [AcknowledgementBatch])>,
+        may_renew: bool,
+    ) -> Acknowledged {
+        let view = self.view_with(READ_TOPIC);
+        let mut seen = BTreeSet::new();
+        let mut apply = |(topic, index): PartitionKey, batches: &[AcknowledgementBatch]| {
+            let replica = partitions::partition(self, view.topic(TopicRef::Id(topic))?, index)?;
+            let result = match batches {
+                [] => Ok(None),
+                _ if !seen.insert((topic, index)) || !are_well_formed(batches, may_renew) => {
+                    Err(ErrorCode::InvalidRequest)
+                }
+                _ => session.acknowledge(&replica, batches)?.map(Some),
+            };
+            result.map_err(|code| PartitionError::Coordinator { code })
+        };
+        Acknowledged(partitions.map(|(key, batches)| (key, apply(key, batches))).collect())
+    }
+}
+
+impl Acknowledged {
+    /// Waits until the acknowledgements are committed, and returns the result for each partition.
+    pub async fn wait(self, deadline: Instant) -> Vec<(PartitionKey, Result<(), PartitionError>)> {
+        let mut results = Vec::with_capacity(self.0.len());
+        for (key, applied) in self.0 {
+            let result = match applied {
+                Ok(Some(confirmation)) => confirmation.wait(deadline).await.map_err(|code| match code {
+                    ErrorCode::NotLeaderOrFollower => {
+                        PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed }
+                    }
+                    code => PartitionError::Coordinator { code },
+                }),
+                other => other.map(drop),
+            };
+            results.push((key, result));
+        }
+        results
+    }
+}

@@ -1,0 +1,363 @@
+//! Tests of share groups: locks, acknowledgements, failover and changes of offsets.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use dohle::base::ids::Uuid;
+use dohle::wire::ErrorCode;
+use dohle::wire::messages::alter_share_group_offsets::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::wire::messages::delete_groups::DeleteGroupsRequest;
+use dohle::wire::messages::delete_share_group_offsets::{
+    DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic,
+};
+use dohle::wire::messages::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
+};
+use dohle::wire::messages::share_acknowledge::{
+    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, ShareAcknowledgeRequest,
+};
+use dohle::wire::messages::share_fetch::{FetchPartition, FetchTopic, ShareFetchRequest};
+use dohle::wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+
+use super::admin::{SET, alter, change, create, topic};
+use super::coordinators::group_coordinator;
+use super::wire::WireClient;
+use crate::cluster::Cluster;
+use crate::health::json;
+use crate::process::{eventually, http_text, poll_until, wait_for_count};
+
+const GROUP: &str = "workers";
+const TOPIC: &str = "jobs";
+const GROUP_RESOURCE: i8 = 32;
+
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
+
+/// A member's session on one broker.
+struct Worker {
+    wire: WireClient,
+    member: String,
+    topic_id: Uuid,
+    next_epoch: i32,
+}
+
+impl Worker {
+    /// Joins the group, and connects to the topic's leader as node `via` knows it.
+    fn join(cluster: &Cluster, via: usize, member: &str) -> Self {
+        let send = || heartbeat(cluster, via, member, 0);
+        poll_until("the member joins", send, |response| !response.error_code.is_error());
+        Self::connect(cluster, leader(cluster, via), member)
+    }
+
+    fn connect(cluster: &Cluster, node: usize, member: &str) -> Self {
+        let mut wire = WireClient::connect(cluster.kafka(node));
+        Self { topic_id: wire.topic_id(TOPIC), wire, member: member.to_owned(), next_epoch: 0 }
+    }
+
+    fn take_epoch(&mut self) -> i32 {
+        self.next_epoch += 1;
+        self.next_epoch - 1
+    }
+
+    /// Sends one fetch, and returns the offset and delivery count of each acquired record, or `None` after an error.
+    fn try_fetch(&mut self, max_records: i32) -> Option<Vec<(i64, i16)>> {
+        let partitions = vec![FetchPartition::default()];
+        let request = ShareFetchRequest {
+            group_id: Some(GROUP.into()),
+            member_id: Some(self.member.as_str().into()),
+            share_session_epoch: self.take_epoch(),
+            max_wait_ms: 200,
+            max_records,
+            topics: vec![FetchTopic { topic_id: self.topic_id, partitions, ..Default::default() }],
+            ..Default::default()
+        };
+        let response = self.wire.try_call(2, &request).filter(|response| !response.error_code.is_error())?;
+        let mut records = Vec::new();
+        for partition in response.responses.iter().flat_map(|topic| &topic.partitions) {
+            if partition.error_code.is_error() {
+                return None;
+            }
+            for range in &partition.acquired_records {
+                records.extend((range.first_offset..=range.last_offset).map(|offset| (offset, range.delivery_count)));
+            }
+        }
+        Some(records)
+    }
+
+    fn fetch(&mut self, max_records: i32) -> Vec<(i64, i16)> {
+        poll_until(
+            "records are acquired",
+            || self.try_fetch(max_records).unwrap_or_default(),
+            |records| !records.is_empty(),
+        )
+    }
+
+    /// Acknowledges consecutive records, with one type for each.
+    fn acknowledge(&mut self, first_offset: i64, types: &[i8]) -> ErrorCode {
+        let (last_offset, acknowledge_types) = (first_offset + types.len() as i64 - 1, types.to_vec());
+        let batch = AcknowledgementBatch { first_offset, last_offset, acknowledge_types, ..Default::default() };
+        let partitions = vec![AcknowledgePartition { acknowledgement_batches: vec![batch], ..Default::default() }];
+        let request = ShareAcknowledgeRequest {
+            group_id: Some(GROUP.into()),
+            member_id: Some(self.member.as_str().into()),
+            share_session_epoch: self.take_epoch(),
+            topics: vec![AcknowledgeTopic { topic_id: self.topic_id, partitions, ..Default::default() }],
+            ..Default::default()
+        };
+        let response = self.wire.try_call(2, &request).filter(|response| !response.error_code.is_error());
+        response.map_or(ErrorCode::NetworkException, |response| response.responses[0].partitions[0].error_code)
+    }
+}
+
+fn leader(cluster: &Cluster, via: usize) -> usize {
+    let leader = || WireClient::connect(cluster.kafka(via)).partition(TOPIC).leader_id;
+    poll_until("the topic has a leader", leader, |leader| *leader > 0) as usize
+}
+
+fn coordinator(cluster: &Cluster, via: usize) -> WireClient {
+    WireClient::connect(cluster.kafka(group_coordinator(cluster.kafka(via), GROUP)))
+}
+
+fn heartbeat(cluster: &Cluster, via: usize, member: &str, member_epoch: i32) -> ShareGroupHeartbeatResponse {
+    coordinator(cluster, via).call_latest(&ShareGroupHeartbeatRequest {
+        group_id: GROUP.into(),
+        member_id: member.into(),
+        member_epoch,
+        subscribed_topic_names: Some(vec![TOPIC.into()]),
+        ..Default::default()
+    })
+}
+
+/// Returns a share group's start offset and lag for the first partition of a topic.
+pub fn start_offset_and_lag(address: &str, group: &str, topic: &str) -> (i64, i64) {
+    let topic =
+        DescribeShareGroupOffsetsRequestTopic { topic_name: topic.into(), partitions: vec![0], ..Default::default() };
+    let group = DescribeShareGroupOffsetsRequestGroup {
+        group_id: group.into(),
+        topics: Some(vec![topic]),
+        ..Default::default()
+    };
+    let request = DescribeShareGroupOffsetsRequest { groups: vec![group], ..Default::default() };
+    let describe = || WireClient::connect(address).call_latest(&request).groups.remove(0);
+    let group = poll_until("the offsets are described", describe, |group| !group.error_code.is_error());
+    (group.topics[0].partitions[0].start_offset, group.topics[0].partitions[0].lag)
+}
+
+/// Starts a cluster with ten records in batches of their own. The group starts at the first one.
+fn start(size: usize, settings: &[&str]) -> Cluster {
+    let cluster = Cluster::start(size, &[settings, &["share.coordinator.state.topic.num.partitions=3"]].concat());
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let earliest = change(GROUP_RESOURCE, GROUP, &[("share.auto.offset.reset", SET, Some("earliest"))]);
+    assert_eq!(alter(&mut wire, vec![earliest]), [ErrorCode::None]);
+    create(&mut wire, vec![topic(TOPIC, 1, size as i16)], false);
+    let (topic_id, mut wire) = (wire.topic_id(TOPIC), WireClient::connect(cluster.kafka(leader(&cluster, 1))));
+    let first = || wire.try_produce(TOPIC, super::wire::batch(b"job"));
+    poll_until("the leader accepts records", first, |code| !code.is_error());
+    (1..10).for_each(|_| wire.produce(topic_id, 0, b"job"));
+    cluster
+}
+
+#[test]
+fn members_share_a_partition_and_acknowledge_only_their_own_records() {
+    let cluster = start(1, &["group.share.delivery.count.limit=2"]);
+    let [mut first, mut second] = ["first", "second"].map(|member| Worker::join(&cluster, 1, member));
+    assert_eq!(first.fetch(3), [(0, 1), (1, 1), (2, 1)]);
+    assert_eq!(second.fetch(2), [(3, 1), (4, 1)]);
+    assert_eq!(second.acknowledge(2, &[ACCEPT, ACCEPT]), ErrorCode::InvalidRecordState);
+    assert_eq!(second.acknowledge(3, &[ACCEPT, ACCEPT]), ErrorCode::None);
+    assert_eq!(first.acknowledge(0, &[ACCEPT, RELEASE, REJECT]), ErrorCode::None);
+    assert_eq!(start_offset_and_lag(cluster.kafka(1), GROUP, TOPIC), (1, 6));
+    let described = json(&cluster, 1, "group describe workers");
+    assert!(described["type"] == "share" && described["partitions"][0]["committed"] == 1, "{described}");
+
+    assert_eq!(second.fetch(1), [(1, 2)]);
+    assert_eq!(second.acknowledge(1, &[RELEASE]), ErrorCode::None);
+    assert_eq!(start_offset_and_lag(cluster.kafka(1), GROUP, TOPIC), (5, 5), "the delivery limit was reached");
+    let (_, metrics) = http_text(cluster.admin(1), "/metrics").unwrap();
+    for sample in ["sessions 2", "records_total{event=\"accepted\"} 3", "records_total{event=\"exhausted\"} 1"] {
+        assert!(metrics.contains(&format!("dohle_share_{sample}\n")), "{sample} is missing from {metrics}");
+    }
+}
+
+#[test]
+fn records_are_delivered_again_after_a_disconnect_and_after_a_lock_expires() {
+    let cluster =
+        start(1, &["group.share.record.lock.duration.ms=1000", "group.share.min.record.lock.duration.ms=1000"]);
+    let [mut first, mut second] = ["first", "second"].map(|member| Worker::join(&cluster, 1, member));
+    assert_eq!(first.fetch(10).len(), 10);
+    assert_eq!(second.fetch(1), [(0, 2)]);
+    assert_eq!(first.acknowledge(0, &[ACCEPT]), ErrorCode::InvalidRecordState);
+
+    let cluster =
+        start(1, &["group.share.record.lock.duration.ms=3600000", "group.share.max.record.lock.duration.ms=3600000"]);
+    let [mut first, mut second] = ["first", "second"].map(|member| Worker::join(&cluster, 1, member));
+    assert_eq!(first.fetch(10).len(), 10);
+    assert_eq!(second.try_fetch(1), Some(Vec::new()));
+    drop(first);
+    assert_eq!(second.fetch(1), [(0, 2)]);
+}
+
+#[test]
+fn acknowledgements_survive_killing_each_node_in_turn() {
+    let mut cluster = start(3, &["auto.leader.rebalance.enable=false"]);
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(10).len(), 10);
+    assert_eq!(worker.acknowledge(1, &[ACCEPT, RELEASE, REJECT, ACCEPT]), ErrorCode::None);
+    assert_eq!(worker.acknowledge(7, &[ACCEPT]), ErrorCode::None);
+    let old_leader = leader(&cluster, 1);
+    cluster.kill(old_leader);
+    let new_leader = poll_until("the leader changes", || leader(&cluster, old_leader % 3 + 1), |it| *it != old_leader);
+    let mut worker = Worker::connect(&cluster, new_leader, "worker");
+    // As in Kafka, a delivery counts only once it has ended and that has been stored.
+    assert_eq!(worker.fetch(10), [(0, 1), (2, 2), (5, 1), (6, 1), (8, 1), (9, 1)]);
+    assert_eq!(worker.acknowledge(0, &[ACCEPT]), ErrorCode::None);
+    cluster.restart(old_leader);
+    for node in 1..=3 {
+        cluster.kill(node);
+        cluster.restart(node);
+        let describe = || start_offset_and_lag(cluster.kafka(node), GROUP, TOPIC);
+        assert_eq!(poll_until("the lag is known", describe, |(_, lag)| *lag >= 0), (2, 5));
+    }
+}
+
+/// The offsets that workers have received, and those whose acceptance was confirmed.
+#[derive(Default)]
+struct History {
+    received: BTreeSet<i64>,
+    confirmed: BTreeSet<i64>,
+    /// The confirmed offsets that a later fetch returned.
+    repeated: BTreeSet<i64>,
+}
+
+/// Fetches records and accepts them. Returns `None` if a request fails, for example on a broker that is not the leader.
+fn work_once(worker: &mut Worker, history: &Mutex<History>) -> Option<()> {
+    let confirmed = history.lock().unwrap().confirmed.clone();
+    let offsets: Vec<i64> = worker.try_fetch(5)?.into_iter().map(|(offset, _)| offset).collect();
+    history.lock().unwrap().received.extend(&offsets);
+    history.lock().unwrap().repeated.extend(offsets.iter().filter(|offset| confirmed.contains(offset)));
+    for offset in offsets {
+        (worker.acknowledge(offset, &[ACCEPT]) == ErrorCode::None).then_some(())?;
+        history.lock().unwrap().confirmed.insert(offset);
+    }
+    Some(())
+}
+
+/// Sets a flag when it is dropped, so that threads also stop after a failed assertion.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn busy_workers_get_every_record_and_no_confirmed_one_again_while_nodes_are_killed() {
+    const RECORDS: usize = 3_000;
+    let mut cluster = start(3, &["group.share.delivery.count.limit=10"]);
+    let mut first = Worker::join(&cluster, 1, "first");
+    (10..RECORDS).for_each(|_| first.wire.produce(first.topic_id, 0, b"job"));
+    assert_eq!(first.fetch(1), [(0, 1)]);
+    let (topic_id, addresses) = (first.topic_id, &[1, 2, 3].map(|node| cluster.kafka(node).to_owned()));
+    drop(first);
+    let (history, is_done) = (&Mutex::new(History::default()), &AtomicBool::new(false));
+    thread::scope(|scope| {
+        let _stop = SetOnDrop(is_done);
+        for member in ["a", "b", "c", "d"] {
+            let connect = move |address: &String| {
+                let wire = WireClient::try_connect(address).ok()?;
+                let mut worker = Worker { wire, member: member.to_owned(), topic_id, next_epoch: 0 };
+                work_once(&mut worker, history).map(|()| worker)
+            };
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    let find_leader = || addresses.iter().find_map(connect).ok_or("no broker serves the fetch");
+                    let mut worker = eventually("the worker finds the leader", find_leader);
+                    while !is_done.load(Ordering::Relaxed) && work_once(&mut worker, history).is_some() {}
+                }
+            });
+        }
+        let received = || history.lock().unwrap().received.len();
+        for round in 0..3 {
+            wait_for_count("records are received", 100 + round * 300, received);
+            let victim = if round == 1 { leader(&cluster, 1) % 3 + 1 } else { leader(&cluster, 1) };
+            cluster.kill(victim);
+            wait_for_count("records are received again", (received() + 100).min(RECORDS), received);
+            cluster.restart(victim);
+        }
+        wait_for_count("all records are received", RECORDS, received);
+        let describe = || start_offset_and_lag(cluster.kafka(1), GROUP, TOPIC);
+        poll_until("all records are finished", describe, |it| *it == (RECORDS as i64, 0));
+    });
+    assert_eq!(history.lock().unwrap().repeated, BTreeSet::new());
+}
+
+#[test]
+fn offsets_change_only_while_the_group_is_empty() {
+    let cluster = start(1, &[]);
+    let partitions = vec![AlterShareGroupOffsetsRequestPartition { start_offset: 1, ..Default::default() }];
+    let topics =
+        vec![AlterShareGroupOffsetsRequestTopic { topic_name: TOPIC.into(), partitions, ..Default::default() }];
+    let reset = AlterShareGroupOffsetsRequest { group_id: GROUP.into(), topics, ..Default::default() };
+    let topics = vec![DeleteShareGroupOffsetsRequestTopic { topic_name: TOPIC.into(), ..Default::default() }];
+    let delete_offsets = DeleteShareGroupOffsetsRequest { group_id: GROUP.into(), topics, ..Default::default() };
+    let delete = DeleteGroupsRequest { groups_names: vec![GROUP.into()], ..Default::default() };
+
+    let (mut worker, mut admin) = (Worker::join(&cluster, 1, "worker"), coordinator(&cluster, 1));
+    assert_eq!(worker.fetch(10).len(), 10);
+    assert_eq!(worker.acknowledge(0, &[ACCEPT; 10]), ErrorCode::None);
+    assert_eq!(admin.call_latest(&reset).error_code, ErrorCode::NonEmptyGroup);
+    assert_eq!(admin.call_latest(&delete_offsets).error_code, ErrorCode::NonEmptyGroup);
+    assert_eq!(admin.call_latest(&delete).results[0].error_code, ErrorCode::NonEmptyGroup);
+
+    assert_eq!(heartbeat(&cluster, 1, "worker", -1).error_code, ErrorCode::None);
+    assert_eq!(admin.call_latest(&reset).error_code, ErrorCode::None);
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(1), [(1, 1)], "the leader should discard the state that it has cached");
+    heartbeat(&cluster, 1, "worker", -1);
+    assert_eq!(admin.call_latest(&delete_offsets).responses[0].error_code, ErrorCode::None);
+    assert_ne!(worker.acknowledge(1, &[ACCEPT]), ErrorCode::None);
+    assert_eq!(start_offset_and_lag(cluster.kafka(1), GROUP, TOPIC), (-1, -1));
+
+    let consumer = ConsumerGroupHeartbeatRequest {
+        group_id: GROUP.into(),
+        member_id: "consumer".into(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec![TOPIC.into()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    assert_eq!(admin.call_latest(&consumer).error_code, ErrorCode::GroupIdNotFound);
+    assert_eq!(admin.call_latest(&delete).results[0].error_code, ErrorCode::None);
+    assert_eq!(admin.call_latest(&consumer).error_code, ErrorCode::None);
+    assert_eq!(heartbeat(&cluster, 1, "worker", 0).error_code, ErrorCode::GroupIdNotFound);
+}
+
+#[test]
+fn share_groups_need_a_finalized_upgrade() {
+    let cluster = Cluster::start(1, &["dohle.feature.level.max=6"]);
+    assert_eq!(heartbeat(&cluster, 1, "worker", 0).error_code, ErrorCode::UnsupportedVersion);
+}
+
+#[test]
+fn invented_partitions_do_not_use_up_the_sessions_of_a_broker() {
+    let cluster = start(1, &[]);
+    let partitions = (0..100).map(|partition_index| FetchPartition { partition_index, ..Default::default() }).collect();
+    let mut request = ShareFetchRequest {
+        group_id: Some(GROUP.into()),
+        member_id: Some("intruder".into()),
+        max_records: 1,
+        topics: vec![FetchTopic { topic_id: Uuid([7; 16]), partitions, ..Default::default() }],
+        ..Default::default()
+    };
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    assert_eq!(wire.call_latest(&request).responses[0].partitions[99].error_code, ErrorCode::UnknownTopicId);
+    request.share_session_epoch = 1;
+    assert_eq!(wire.call_latest(&request).error_code, ErrorCode::ShareSessionNotFound);
+}
