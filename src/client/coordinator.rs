@@ -23,7 +23,7 @@ use crate::wire::messages::offset_commit::{
 };
 use crate::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponseGroup};
 use crate::wire::messages::share_group_describe::ShareGroupDescribeRequest;
-use crate::wire::{ErrorCode, Text};
+use crate::wire::{ErrorCode, Request, Text};
 
 /// The timeout of a group coordinator request. Allows time for the coordinator to write to the offsets topic.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -156,13 +156,18 @@ impl Coordinator {
         Ok(groups)
     }
 
+    /// Sends a request, and returns `None` if the broker does not serve its API.
+    async fn call_if_supported<R: Request>(&self, request: &R) -> Result<Option<R::Response>, ClientError> {
+        match self.0.call(request, REQUEST_TIMEOUT).await {
+            Err(ClientError::UnsupportedVersion { .. }) => Ok(None),
+            response => response.map(Some),
+        }
+    }
+
     /// Describes consumer groups (KIP-848). The list is empty if the broker lacks ConsumerGroupDescribe.
     async fn consumer_groups(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
         let request = ConsumerGroupDescribeRequest { group_ids: ids.to_vec(), ..Default::default() };
-        let response = match self.0.call(&request, REQUEST_TIMEOUT).await {
-            Err(ClientError::UnsupportedVersion { .. }) => return Ok(Vec::new()),
-            response => response?,
-        };
+        let Some(response) = self.call_if_supported(&request).await? else { return Ok(Vec::new()) };
         let mut groups = Vec::new();
         for group in response.groups {
             if exists(&group.group_id, group.error_code)? {
@@ -175,10 +180,7 @@ impl Coordinator {
     /// Describes share groups, with their start offsets. The list is empty if the broker lacks ShareGroupDescribe.
     async fn share_groups(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
         let request = ShareGroupDescribeRequest { group_ids: ids.to_vec(), ..Default::default() };
-        let response = match self.0.call(&request, REQUEST_TIMEOUT).await {
-            Err(ClientError::UnsupportedVersion { .. }) => return Ok(Vec::new()),
-            response => response?,
-        };
+        let Some(response) = self.call_if_supported(&request).await? else { return Ok(Vec::new()) };
         let mut groups = Vec::new();
         for group in response.groups {
             if exists(&group.group_id, group.error_code)? {

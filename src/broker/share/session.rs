@@ -19,7 +19,7 @@ use crate::base::ids::Offset;
 use crate::base::limits::{MAX_SHARE_READ_BYTES, MIN_SHARE_READ_BYTES};
 use crate::broker::Broker;
 use crate::coordinator::share::PartitionKey;
-use crate::partition::{FetchSpec, Partition, PartitionError, TrafficKind, Watch};
+use crate::partition::{FetchSpec, NotLeaderReason, Partition, PartitionError, TrafficKind, Watch};
 use crate::record::{AbortedTransaction, BatchHeader};
 use crate::replica::share::{BatchSpan, Demand, Lock, RENEW};
 use crate::security::Principal;
@@ -84,8 +84,10 @@ impl Broker {
         });
         let id = shares.next_session.fetch_add(1, Ordering::Relaxed);
         let (partitions, changes) = Default::default();
-        let state = SessionState { id, owner: owner.clone(), epoch: 1, partitions, changes, _slot };
-        group.lock().sessions.insert(member.detached(), state);
+        let session = SessionState { id, owner: owner.clone(), epoch: 1, partitions, changes, _slot };
+        let mut state = group.lock();
+        state.sessions.insert(member.detached(), session);
+        task::refresh_config(self, group, &mut state);
         Ok(self.share_session(group, member, id))
     }
 
@@ -150,7 +152,6 @@ impl ShareSession {
         removed: impl Iterator<Item = PartitionKey>,
     ) -> Result<Vec<PartitionKey>, ErrorCode> {
         let mut state = self.group.lock();
-        task::refresh_config(&self.broker, &self.group, &mut state);
         for key in added {
             let session = self.state(&mut state).ok_or(ErrorCode::ShareSessionNotFound)?;
             if !session.partitions.contains_key(&key) {
@@ -184,21 +185,20 @@ impl ShareSession {
         &self,
         replica: &Arc<Partition>,
         batches: &[AcknowledgementBatch],
-    ) -> Result<Result<Confirmation, ErrorCode>, PartitionError> {
+    ) -> Result<Confirmation, PartitionError> {
         let epoch = replica.require_leader()?;
         let (key, mut state) = ((replica.topic.0, replica.index.0), self.group.lock());
         let is_current = state.partitions.get(&key).is_some_and(|partition| partition.leader_epoch == epoch);
         if !is_current || !state.config.may_renew && batches.iter().any(|it| it.acknowledge_types.contains(&RENEW)) {
-            return Ok(Err(ErrorCode::InvalidRecordState));
+            return Err(PartitionError::Coordinator { code: ErrorCode::InvalidRecordState });
         }
         let lock = self.new_lock(&state.config);
         let result =
             self.group.change_window(&mut state, key, |window, limits| window.acknowledge(lock, batches, limits));
+        result.unwrap_or(Err(ErrorCode::InvalidRecordState)).map_err(|code| PartitionError::Coordinator { code })?;
         let (waiter, confirmation) = oneshot::channel();
-        Ok(result.unwrap_or(Err(ErrorCode::InvalidRecordState)).map(|()| {
-            self.group.schedule_write(&mut state, key, Some(waiter));
-            Confirmation(confirmation)
-        }))
+        self.group.schedule_write(&mut state, key, Some(waiter));
+        Ok(Confirmation(confirmation))
     }
 
     /// Reads a partition once and locks records, without waiting for new ones. `worker` runs reads that need the disk.
@@ -328,11 +328,11 @@ impl Drop for SessionGuard {
 
 impl Confirmation {
     /// Waits until the write is committed. After an error, the write may still take effect.
-    pub async fn wait(self, deadline: Instant) -> Result<(), ErrorCode> {
+    pub async fn wait(self, deadline: Instant) -> Result<(), PartitionError> {
         match timeout_at(deadline, self.0).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
-            Err(_) => Err(ErrorCode::CoordinatorNotAvailable),
+            Ok(Err(_)) => Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed }),
+            Err(_) => Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable }),
         }
     }
 }

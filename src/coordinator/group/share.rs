@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::consumer::{GroupError, JOIN_EPOCH, LEAVE_EPOCH, default_heartbeat_interval_ms};
+use super::consumer::{GroupError, JOIN_EPOCH, LEAVE_EPOCH, default_heartbeat_interval_ms, hash_topics};
 use super::diagnosis::{Diagnosis, MemberStatus};
 use super::env::{ClientInfo, Env};
 use super::events::{Cause, GroupEvent, GroupEventKind, MemberLabel, Reason};
@@ -209,8 +209,9 @@ impl ShareGroup {
             return Ok(plan);
         }
         let plan = Plan::new(&self.members, env.image);
-        if plan.topics_hash() != self.metadata.metadata_hash {
-            self.write(env, None, plan.topics_hash())?;
+        let hash = hash_topics(plan.0.keys(), env.image);
+        if hash != self.metadata.metadata_hash {
+            self.write(env, None, hash)?;
         }
         Ok(plan)
     }
@@ -310,13 +311,6 @@ impl Plan {
             }
         }
         Self(topics)
-    }
-
-    /// Returns a hash (FNV-1a) of the topics' ids and partition counts.
-    fn topics_hash(&self) -> i64 {
-        let bytes = self.0.values().flat_map(|it| it.id.0.0.into_iter().chain((it.partitions as u64).to_be_bytes()));
-        bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
-            as i64
     }
 
     /// Returns the name, id and assigned partitions of each topic that a member subscribes to.

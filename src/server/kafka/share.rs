@@ -9,7 +9,7 @@ use super::request::context::RequestContext;
 use super::request::partitions;
 use crate::broker::{Confirmation, SessionGuard, ShareSession};
 use crate::coordinator::share::{PartitionKey, StateVersion};
-use crate::partition::{NotLeaderReason, PartitionError};
+use crate::partition::PartitionError;
 use crate::replica::share::are_well_formed;
 use crate::wire::messages::share_fetch::AcknowledgementBatch;
 use crate::wire::{ErrorCode, Text};
@@ -89,14 +89,13 @@ impl RequestContext {
         let mut seen = BTreeSet::new();
         let mut apply = |(topic, index): PartitionKey, batches: &[AcknowledgementBatch]| {
             let replica = partitions::partition(self, view.topic(TopicRef::Id(topic))?, index)?;
-            let result = match batches {
+            match batches {
                 [] => Ok(None),
                 _ if !seen.insert((topic, index)) || !are_well_formed(batches, may_renew) => {
-                    Err(ErrorCode::InvalidRequest)
+                    Err(PartitionError::Coordinator { code: ErrorCode::InvalidRequest })
                 }
-                _ => session.acknowledge(&replica, batches)?.map(Some),
-            };
-            result.map_err(|code| PartitionError::Coordinator { code })
+                _ => session.acknowledge(&replica, batches).map(Some),
+            }
         };
         Acknowledged(partitions.map(|(key, batches)| (key, apply(key, batches))).collect())
     }
@@ -108,12 +107,7 @@ impl Acknowledged {
         let mut results = Vec::with_capacity(self.0.len());
         for (key, applied) in self.0 {
             let result = match applied {
-                Ok(Some(confirmation)) => confirmation.wait(deadline).await.map_err(|code| match code {
-                    ErrorCode::NotLeaderOrFollower => {
-                        PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed }
-                    }
-                    code => PartitionError::Coordinator { code },
-                }),
+                Ok(Some(confirmation)) => confirmation.wait(deadline).await,
                 other => other.map(drop),
             };
             results.push((key, result));

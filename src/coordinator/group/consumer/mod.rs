@@ -35,5 +35,6 @@ mod tests;
 pub use change::Change;
 pub use group::ConsumerGroup;
 pub(crate) use group::{CommitPermission, default_heartbeat_interval_ms};
+pub(crate) use topics::hash_topics;
 pub use validation::GroupError;
 pub(crate) use validation::{JOIN_EPOCH, LEAVE_EPOCH, check_heartbeat};

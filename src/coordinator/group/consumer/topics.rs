@@ -184,7 +184,7 @@ fn resolve_pattern(pattern: &Text, filter: Option<&TopicFilter>, env: &Env<'_>) 
 
 /// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics.
 /// Kafka uses a different hash. Loading a group that Kafka wrote therefore causes one harmless group epoch bump.
-fn hash_topics<'a>(names: impl IntoIterator<Item = &'a Text>, image: &Image) -> i64 {
+pub(crate) fn hash_topics<'a>(names: impl IntoIterator<Item = &'a Text>, image: &Image) -> i64 {
     let topics = names.into_iter().filter_map(|name| image.topics().named(name));
     let bytes = topics.flat_map(|topic| topic.id.0.0.into_iter().chain((topic.partition_count() as u32).to_be_bytes()));
     let hash =
