@@ -77,6 +77,7 @@ fn compile_protobuf() -> Result<(), Box<dyn Error>> {
 /// Makes admin messages serializable for `-o json`, with protobuf's field names and enum values as strings.
 fn with_admin_json(builder: Builder) -> Builder {
     const NODE_STATE: &str = "#[serde(serialize_with = \"crate::rpc::words::write_node_state\")]";
+    const SKIP_IF_NONE: &str = "#[serde(skip_serializing_if = \"Option::is_none\")]";
     const CHANGE: &str = "#[serde(serialize_with = \"crate::rpc::words::write_change\")]";
     builder
         .type_attribute(".dohle.admin.v1", "#[derive(serde::Serialize)]")
@@ -88,6 +89,9 @@ fn with_admin_json(builder: Builder) -> Builder {
         .field_attribute(".dohle.admin.v1.ScramKeys", "#[serde(skip)]")
         // Without a leading dot, prost applies the attribute only to the `kind` field, not to its oneof variants.
         .field_attribute("dohle.admin.v1.Event.kind", "#[serde(flatten)]")
+        .field_attribute("other_members", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")
+        .field_attribute("dead_letter_topic", SKIP_IF_NONE)
+        .field_attribute("dead_letter_problem", SKIP_IF_NONE)
         .field_attribute(".dohle.admin.v1.GroupDetails.summary", "#[serde(flatten)]")
         .field_attribute(".dohle.admin.v1.TransactionDetails.summary", "#[serde(flatten)]")
         .field_attribute(".dohle.admin.v1.Node.state", NODE_STATE)

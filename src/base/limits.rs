@@ -343,6 +343,16 @@ pub(crate) const FLUSH_STALL_WARNING: Duration = Duration::from_secs(30);
 pub(crate) const MIN_FREE_PERCENT: u64 = 5;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 
+/// A replica that moves to another log directory is copied and synced in steps of this size. The last step, during
+/// which the partition waits, is at most twice as large.
+pub(crate) const MAX_LOG_MOVE_STEP_BYTES: u64 = 4 << 20;
+/// A small file counts as this many bytes of a step, because each file needs a sync.
+pub(crate) const LOG_MOVE_FILE_COST: u64 = 256 << 10;
+/// A move is abandoned after this many of its steps have failed.
+pub(crate) const LOG_MOVE_ATTEMPTS: u32 = 5;
+/// How often a broker checks whether the replicas that it is rebuilding have caught up.
+pub(crate) const REBUILD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Disk space reserved so that the metadata store can open on a full disk. On opening, RocksDB flushes up to 24 MiB of
 /// recovered writes and preallocates a 4 MiB manifest. Later it preallocates an 18 MiB write-ahead log.
 pub const STORE_RESERVE_BYTES: u64 = 32 * 1024 * 1024;

@@ -120,10 +120,26 @@ pub enum Mutant {
     ExpiredLoginAccepted,
     /// Planted bug: a follower of `_schemas` reports that a schema id is unknown without checking with the leader.
     FollowerDeniesSchemaId,
+    /// Planted bug: a share consumer acquires records that another one has locked.
+    ShareLocksIgnored,
+    /// Planted bug: the locks of a connected share consumer never expire.
+    ShareLocksNeverExpire,
+    /// Planted bug: locked records are stored as finished, so a new leader skips them.
+    ShareLocksStoredAsDone,
+    /// Planted bug: a new leader delivers the finished records above the start offset again.
+    ShareBatchesForgotten,
+    /// Planted bug: an acknowledgement is confirmed before its state is committed.
+    ShareAcknowledgedBeforeWrite,
+    /// Planted bug: a new leader archives records whose dead letters have not been written.
+    DeadLettersForgotten,
+    /// Planted bug: consumers read past the high watermark of a follower.
+    FollowerServesUncommitted,
+    /// Planted bug: a replica is removed from its old log directory before its copy is durable.
+    MovedLogNotSynced,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 55] = [
+    pub const ALL: [Self; 63] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -179,6 +195,14 @@ impl Mutant {
         Self::PrincipalNotForwarded,
         Self::ExpiredLoginAccepted,
         Self::FollowerDeniesSchemaId,
+        Self::ShareLocksIgnored,
+        Self::ShareLocksNeverExpire,
+        Self::ShareLocksStoredAsDone,
+        Self::ShareBatchesForgotten,
+        Self::ShareAcknowledgedBeforeWrite,
+        Self::DeadLettersForgotten,
+        Self::FollowerServesUncommitted,
+        Self::MovedLogNotSynced,
     ];
 
     /// Returns whether this mutant is enabled.

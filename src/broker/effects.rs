@@ -137,7 +137,7 @@ impl EffectRunner {
                 PartitionEffect::Flush(partition) => self.flush_sequentially(vec![partition]),
                 PartitionEffect::DiskFailed(partition, cause) => {
                     let (broker, worker) = (self.broker.clone(), Arc::clone(&self.worker));
-                    let job = move || broker.fail_log_dir(partition.log_dir(), &cause);
+                    let job = move || broker.fail_log_dir(&partition.log_dir(), &cause);
                     self.in_flight.push(Box::pin(async move { worker.call(job).await }));
                 }
                 PartitionEffect::LogFailed(partition, cause) => {
@@ -146,7 +146,7 @@ impl EffectRunner {
                     self.in_flight.push(Box::pin(async move { worker.call(job).await }));
                 }
                 PartitionEffect::DiskFull(partition) => {
-                    self.broker.0.context.full_log_dirs.mark_full(partition.log_dir())
+                    self.broker.0.context.full_log_dirs.mark_full(&partition.log_dir())
                 }
                 PartitionEffect::Maintenance(partition) => self.maintenance.schedule_now(&partition),
                 PartitionEffect::Truncate(partition, to, epoch) => {
@@ -247,7 +247,7 @@ impl FlushWorkers {
         if elapsed >= FLUSH_STALL_WARNING {
             warn!(
                 event = "log.flush_stalled",
-                dir = %partition.dir.display(),
+                dir = %partition.log_dir().display(),
                 seconds = elapsed.as_secs(),
                 "a flush has not finished; if the disk has hung, kill this node so that its partitions get new leaders"
             );
@@ -270,7 +270,7 @@ impl FlushWorkers {
 }
 
 fn flush(broker: &Broker, partition: &Arc<Partition>) {
-    match partition.flush(|error| broker.fail_log_dir(partition.log_dir(), error)) {
+    match partition.flush(|error| broker.fail_log_dir(&partition.log_dir(), error)) {
         Ok(()) => {}
         Err(PartitionError::NoSpace) => partition.on_disk_full(),
         Err(_) if partition.is_removed() || *broker.0.stopping.borrow() => {} // the log was deleted or closed

@@ -21,6 +21,7 @@ use super::peers::suspect_wait::wait_for_suspects;
 use super::share::ShareGroups;
 use super::storage::directory_queue::Disposal;
 use super::storage::log_dirs::{LogDirReport, LogDirs};
+use super::storage::relocation_state::LogMoves;
 use super::storage::wiped_replicas::warn_about_wiped;
 use crate::base::World;
 use crate::base::executor::{Reactor, Worker};
@@ -28,7 +29,7 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
 };
 use crate::base::limits::{LEADER_TRANSFER_TIMEOUT, MAX_DIRECTORY_WAIT, METADATA_BROKER_WAIT, PRODUCER_IDS_TIMEOUT};
-use crate::config::ResolvedConfig;
+use crate::config::{ResolvedConfig, key};
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::registry::Registry;
@@ -53,6 +54,7 @@ pub struct Broker(pub(super) Arc<Inner>);
 pub(super) struct Inner {
     pub(super) context: Arc<BrokerContext>,
     pub(super) log_dirs: Arc<LogDirs>,
+    pub(super) log_moves: LogMoves,
     pub(super) partitions: Arc<Partitions>,
     pub(super) leading: Arc<ReplicationLeader>,
     pub(super) following: ReplicationFollower,
@@ -435,6 +437,9 @@ impl Broker {
     }
 
     pub(super) fn write_checkpoints(&self) {
+        if let Some((dir, cause)) = self.0.log_dirs.find_missing() {
+            self.fail_log_dir(dir, &cause);
+        }
         let image = self.image();
         if let Some(me) = self.registration_in(&image) {
             self.0.log_dirs.record_run(me.epoch, Some(&image), false);
@@ -464,7 +469,7 @@ impl Broker {
 
     /// Fails if the partition's log directory is full. Call this before work that must not fail halfway.
     pub(super) fn check_free_space(&self, partition: &Partition) -> Result<(), PartitionError> {
-        match self.0.context.full_log_dirs.is_full(partition.log_dir()) {
+        match self.0.context.full_log_dirs.is_full(&partition.log_dir()) {
             true => Err(PartitionError::NoSpace),
             false => Ok(()),
         }
@@ -479,7 +484,7 @@ impl Broker {
                 full_log_dirs.mark_available(dir);
             }
             let partitions = self.0.partitions.all();
-            partitions.iter().filter(|partition| partition.log_dir() == dir).for_each(Partition::on_space_freed);
+            partitions.iter().filter(|partition| *partition.log_dir() == **dir).for_each(Partition::on_space_freed);
         }
     }
 
@@ -491,6 +496,9 @@ impl Broker {
         // failure itself, or is in the partition table when `fail_dir` takes it offline.
         if !self.0.log_dirs.fail(dir, &cause.to_string()) {
             return;
+        }
+        if self.settings().boolean(key!("dohle.log.dir.rebuild.enable")) {
+            self.0.log_dirs.plan_rebuilds(dir, &self.partitions());
         }
         self.0.partitions.fail_dir(dir, cause);
         self.0.context.full_log_dirs.remove(dir);
@@ -549,7 +557,7 @@ impl Broker {
 
     /// Describes each log directory and its partitions. Blocks on disk I/O.
     pub(crate) fn log_dirs(&self) -> Vec<LogDirReport> {
-        self.0.log_dirs.report(&self.0.partitions.all())
+        self.0.log_dirs.report(&self.0.partitions.all(), &self.log_moves())
     }
 
     pub(super) fn close_logs(&self) -> Option<BrokerEpoch> {

@@ -17,6 +17,7 @@ use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
 use super::share::ShareGroups;
 use super::storage::log_dirs::LogDirs;
+use super::storage::log_moves;
 use super::storage::low_space::purge_when_low;
 use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
 use super::{coordinators, effects, transactions};
@@ -50,7 +51,7 @@ pub struct BrokerIdentity {
 pub struct RunningBroker {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 7],
+    _tasks: [Task; 8],
 }
 
 impl RunningBroker {
@@ -64,7 +65,7 @@ impl RunningBroker {
         let context = Arc::new(BrokerContext::new(identity.node, world.clone()).with_reactors(reactors));
         let dirs = &identity.log_dirs;
         let log_dirs = LogDirs::open(world, dirs, &identity.directory, identity.last_run)?;
-        let mut log_dirs = log_dirs.with_saved_ids(&identity.data_dir);
+        let mut log_dirs = log_dirs.with_saved_ids(&identity.data_dir).with_relocations_resolved(&identity.data_dir);
         let mut join_info = identity.join_info.with_directories(log_dirs.ids());
         if log_dirs.load_last_run(identity.cluster, identity.expected_last_run) {
             // A log directory is outdated. Omit the epoch, so the controller assumes replicas may lack records.
@@ -87,6 +88,7 @@ impl RunningBroker {
         };
         let broker = Broker(Arc::new(Inner {
             partitions,
+            log_moves: watch::Sender::default(),
             leading: ReplicationLeader::new(Arc::clone(&context), Arc::clone(&view)),
             following: ReplicationFollower::new(Arc::clone(&context), view, incarnation),
             link: ControllerLink::new(world.clone(), identity.cluster, identity.controllers),
@@ -117,6 +119,7 @@ impl RunningBroker {
             essential("broker.feed", Box::pin(metadata_feed::follow(broker.clone()))),
             essential("broker.directories", Box::pin(process_directory_queue(broker.clone()))),
             essential("broker.low_space", Box::pin(purge_when_low(broker.clone()))),
+            essential("broker.log_moves", Box::pin(log_moves::run(broker.clone()))),
             essential("broker.effects", Box::pin(effects::run(broker.clone()))),
             essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
             essential("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),

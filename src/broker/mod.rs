@@ -33,4 +33,6 @@ pub use partitions::{OfflineReplica, Partitions};
 pub(crate) use share::{Acquisition, Confirmation, SessionGuard, ShareSession};
 pub(crate) use storage::log_dirs::LogDirReport;
 pub use storage::log_dirs::{LogDirs, MissingLogDir, check_for_missing_log_dirs};
+pub(crate) use storage::relocation_state::LogMove;
+pub use storage::relocation_state::MoveError;
 pub(crate) use transactions::{TransactionClaim, offset_commit_error};

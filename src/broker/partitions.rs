@@ -22,6 +22,7 @@ use crate::log::LogError;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{LogEnds, Node};
 use crate::metadata::partitions::Partition as Assigned;
+use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, Partition, PartitionError, TargetRole, TopicSettings, TrafficCounts};
@@ -194,7 +195,9 @@ impl Partitions {
     /// Returns the local log end offset and epoch of each replicated partition that has no leader in `image`.
     pub(super) fn leaderless_log_ends(&self, image: &Image) -> LogEnds {
         let log_end = |(&(topic, index), &is_missing): (&PartitionKey, &bool)| {
-            let assigned = image.topics().get(topic)?.partition(index).filter(|it| it.state.leader.is_none())?;
+            // The controller must not take the end of a rebuilt log for everything that this broker has.
+            let known = image.topics().get(topic).filter(|it| !self.log_dirs.has_failed_log(&it.name, index))?;
+            let assigned = known.partition(index).filter(|it| it.state.leader.is_none())?;
             let end = self.get(topic, index).map(|it| it.end_with_epoch()).or(is_missing.then_some(LogEnd::MISSING))?;
             Some(((topic, index), (assigned.state.leader_epoch, end)))
         };
@@ -281,6 +284,11 @@ impl Partitions {
 
     fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex, settings: &SettingsCache) -> OpenResult {
         let Some(assigned) = topic.partition(index) else { return Ok(None) };
+        // Another replica leads and has all committed records, so one from a failed disk may start again empty.
+        let is_rebuilt = assigned.only(self.context.me).is_subset_of(assigned.state.offline)
+            && assigned.state.leader.is_some()
+            && image.cluster().feature_level >= FeatureLevel::LOG_DIR_MOVES
+            && self.log_dirs.start_rebuild(&topic.name, index)?;
         // Restore a stray copy, unless a reassignment adds this replica: it would be truncated to match the leader.
         // In a restored topic, the copy is from the deletion, and a reassignment continues with it.
         let is_original = assigned.original_replicas().any(|node| node == self.context.me);
@@ -289,7 +297,7 @@ impl Partitions {
             self.log_dirs.restore_stray((topic.id, &topic.name, index), &assigned.state)?;
         }
         // The lookup fails if the restored log may be in a failed log directory, even after the restore has finished.
-        let expects_restored_log = assigned.awaits_restore() || was_restored && is_original;
+        let expects_restored_log = assigned.awaits_restore() || was_restored && is_original && !is_rebuilt;
         let is_missing = expects_restored_log && self.log_dirs.lacks_restored(topic.id, &topic.name, index)?;
         // An empty log could be elected. It is created once another replica leads, because this one then left the ELR.
         if is_missing && assigned.awaits_restore() {
@@ -351,7 +359,7 @@ impl Partitions {
 
     /// Takes all partitions in a failed log directory offline.
     pub(crate) fn fail_dir(&self, dir: &Path, cause: &LogError) {
-        let removed: Vec<_> = self.table().extract_if(.., |_, partition| partition.log_dir() == dir).collect();
+        let removed: Vec<_> = self.table().extract_if(.., |_, partition| *partition.log_dir() == *dir).collect();
         let error = PartitionError::Storage(cause.to_string());
         for (key, partition) in removed {
             self.mark_offline(key, &partition.name, &error);
@@ -517,6 +525,7 @@ fn target_role(image: &Image, topic: &Topic, index: PartitionIndex, me: NodeId) 
             leader_epoch: state.leader_epoch,
             unclean_epoch: state.unclean_epoch,
             is_being_added: assigned.only(me).is_subset_of(state.adding.without(state.isr)),
+            is_in_isr: assigned.only(me).is_subset_of(state.isr),
             is_fully_replicated: assigned.all().is_subset_of(state.isr),
         }),
         None => TargetRole::Wait,

@@ -13,7 +13,7 @@ use crate::wire::Records;
 use crate::wire::messages::fetch::PartitionData;
 
 /// A record, with the type of its timestamp.
-pub(crate) struct ConsumedRecord {
+pub struct ConsumedRecord {
     pub record: Record,
     /// Whether the broker set the timestamp, instead of the producer.
     pub has_append_time: bool,

@@ -10,6 +10,9 @@ use super::metadata::{address, by_topic};
 use super::{BrokerConnection, ClientError, GroupView, KafkaCluster, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::limits::MAX_DECODED_GROUP_BYTES;
+use crate::wire::messages::alter_share_group_offsets::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
 use crate::wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use crate::wire::messages::delete_groups::DeleteGroupsRequest;
 use crate::wire::messages::describe_groups::DescribeGroupsRequest;
@@ -229,6 +232,25 @@ impl Coordinator {
         let response = self.0.send_up_to(MAX_TOPIC_NAME_VERSION, &request, deadline)?.recv().await?;
         let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         partitions.try_for_each(|partition| check_code(group, partition.error_code))
+    }
+
+    /// Sets the start offsets of a share group that has no members.
+    pub async fn restart_at(&self, group: &Text, offsets: BTreeMap<TopicPartition, Offset>) -> Result<(), ClientError> {
+        let partition = |(partition_index, Offset(start_offset))| AlterShareGroupOffsetsRequestPartition {
+            partition_index,
+            start_offset,
+            ..Default::default()
+        };
+        let topic = |(topic_name, partitions): (Text, Vec<_>)| AlterShareGroupOffsetsRequestTopic {
+            topic_name,
+            partitions: partitions.into_iter().map(partition).collect(),
+            ..Default::default()
+        };
+        let topics = by_topic(offsets).into_iter().map(topic).collect();
+        let request = AlterShareGroupOffsetsRequest { group_id: group.clone(), topics, ..Default::default() };
+        let response = self.0.call(&request, REQUEST_TIMEOUT).await?;
+        let codes = response.responses.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code);
+        codes.chain([response.error_code]).try_for_each(|code| check_code(group, code))
     }
 
     /// Deletes an empty group and its offsets. Succeeds if the group does not exist.

@@ -25,6 +25,8 @@ pub struct GroupView {
     pub members: Vec<MemberView>,
     /// The committed offset of each partition. For a share group, this is the offset of its oldest unfinished record.
     pub committed: BTreeMap<TopicPartition, Offset>,
+    /// The number of unfinished records in each partition of a share group, where it is known.
+    pub unfinished: BTreeMap<TopicPartition, i64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,6 +41,10 @@ pub struct MemberView {
 }
 
 impl GroupView {
+    pub(crate) fn is_share_group(&self) -> bool {
+        self.group_type == "share"
+    }
+
     /// Converts a DescribeGroups entry. Partitions are decoded only for groups of consumers, not for Kafka Connect.
     /// Members choose the bytes of an assignment, so one that is malformed, or exceeds what is left of the group's
     /// `budget_bytes`, counts as empty.
@@ -63,6 +69,7 @@ impl GroupView {
             members: group.members.into_iter().map(member).collect(),
             coordinator: String::new(),
             committed: BTreeMap::new(),
+            unfinished: BTreeMap::new(),
         }
     }
 
@@ -83,6 +90,7 @@ impl GroupView {
             members: group.members.into_iter().map(member).collect(),
             coordinator: String::new(),
             committed: BTreeMap::new(),
+            unfinished: BTreeMap::new(),
         }
     }
 
@@ -95,10 +103,9 @@ impl GroupView {
             host: member.client_host,
             assigned: member.assignment.topic_partitions.into_iter().flat_map(assigned).collect(),
         };
-        let committed = offsets.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().filter(|it| it.start_offset >= 0).map(|it| {
-                (TopicPartition::new(&topic.topic_name, PartitionIndex(it.partition_index)), Offset(it.start_offset))
-            })
+        let started = offsets.topics.iter().flat_map(|topic| {
+            let started = topic.partitions.iter().filter(|it| it.start_offset >= 0);
+            started.map(|it| (TopicPartition::new(&topic.topic_name, PartitionIndex(it.partition_index)), it))
         });
         Self {
             id: group.group_id,
@@ -107,7 +114,8 @@ impl GroupView {
             assignor: group.assignor_name,
             members: group.members.into_iter().map(member).collect(),
             coordinator: coordinator.to_owned(),
-            committed: committed.collect(),
+            committed: started.clone().map(|(partition, it)| (partition, Offset(it.start_offset))).collect(),
+            unfinished: started.filter(|(_, it)| it.lag >= 0).map(|(partition, it)| (partition, it.lag)).collect(),
         }
     }
 }

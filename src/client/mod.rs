@@ -53,12 +53,16 @@ mod consumer;
 pub use consumer::{Consumer, FetchedRecords};
 
 mod batches;
-pub(crate) use batches::ConsumedRecord;
+pub use batches::ConsumedRecord;
 
 mod membership;
 
 mod reader;
-pub(crate) use reader::{ReadOptions, StartPosition, TopicReader};
+pub(crate) use reader::{ReadOptions, RecordChunk, StartPosition, TopicReader};
+
+mod share;
+pub(crate) use share::ShareReader;
+pub use share::{Acknowledgement, ShareDelivery, ShareMember};
 
 mod offsets;
 pub use offsets::OffsetSpec;

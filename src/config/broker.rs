@@ -5,6 +5,10 @@ use super::key::{boolean, double, int, list, long, scoped, short, text, unset};
 use super::topic::{CLEANUP, COMPRESSION, DURABILITY, TIMESTAMP};
 use crate::base::limits::MAX_BATCH_BYTES;
 
+/// The values of `replica.selector.class`, which are the names of Kafka's two built-in selectors.
+const LEADER_SELECTOR: &str = "org.apache.kafka.common.replica.LeaderSelector";
+pub(crate) const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+
 /// Keys that are read once at startup.
 pub(super) const STATIC: &[Key] = &scoped(
     Scope::ReadOnly,
@@ -34,6 +38,14 @@ pub(super) const STATIC: &[Key] = &scoped(
             "Time that a follower may lag behind the leader before it is removed from the ISR. Kafka's default is \
              30000. This only affects stuck replicas, because a dead broker is fenced much sooner. The leader's value \
              applies, so set it on every broker. A follower with a full disk is removed within 200 ms.",
+        ),
+        unset("replica.selector.class", ValueType::Text).one_of(&[LEADER_SELECTOR, RACK_AWARE_SELECTOR]).doc(
+            "Policy that picks the replica from which a consumer reads. By default, consumers read from the leader. \
+             With RackAwareReplicaSelector, they read from an in-sync replica in their client.rack.",
+        ),
+        boolean("dohle.log.dir.rebuild.enable", true).doc(
+            "Whether the replicas in a log directory that fails are copied from their leaders to the broker's other \
+             log directories, provided that these have enough free space.",
         ),
         int("fetch.max.bytes", 55 * MIB).at_least(1024).doc("Maximum size of a Fetch response."),
         int("max.incremental.fetch.session.cache.slots", 1_000)
@@ -105,6 +117,9 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
         long("follower.replication.throttled.rate", LONG_MAX)
             .at_least(0)
             .doc("Maximum bytes per second that a broker receives for replicas being added by a reassignment."),
+        long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
+            .at_least(0)
+            .doc("Maximum bytes per second for moving replicas between the log directories of a broker."),
     ],
 );
 
@@ -198,6 +213,11 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         long("log.cleaner.backoff.ms", 15 * SECOND)
             .at_least(0)
             .doc("Time that the log cleaner sleeps when no log needs compaction."),
+        // Dead-letter queues.
+        text("errors.deadletterqueue.topic.name.prefix", "dlq.")
+            .doc("Prefix that the name of a dead-letter topic must have. An empty prefix allows all names."),
+        boolean("errors.deadletterqueue.auto.create.topics.enable", false)
+            .doc("Whether a missing dead-letter topic is created when a share group first needs it."),
         // Producers.
         int("producer.id.expiration.ms", DAY)
             .at_least(1)

@@ -90,6 +90,11 @@ pub(super) const KEYS: &[Key] = &scoped(
             .one_of(&["read_uncommitted", "read_committed"])
             .doc("Whether a share group receives records from uncommitted transactions."),
         boolean("share.renew.acknowledge.enable", true).doc("Whether share consumers may renew the lock on a record."),
+        text("errors.deadletterqueue.topic.name", "")
+            .allow(Constraint::Format("a name that does not start with __", |name| !name.starts_with("__")))
+            .doc("Topic to which a share group writes a dead letter for each record that it gives up, if any."),
+        boolean("errors.deadletterqueue.copy.record.enable", false)
+            .doc("Whether a dead letter has the key and value of its record, in addition to the headers."),
         int("streams.session.timeout.ms", 45 * SECOND)
             .at_least(1)
             .inherits(&[synonym("group.streams.session.timeout.ms")])

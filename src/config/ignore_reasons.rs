@@ -180,10 +180,6 @@ const KEYS: &[IgnoreRule] = &[
     note(&["telemetry.max.bytes"], "client telemetry is not supported"),
     warning(&["transaction.two.phase.commit.enable"], "two-phase commit is not supported"),
     warning(&["cordoned.log.dirs"], "Dohle cannot exclude a log directory from receiving new partitions"),
-    note(
-        &["replica.alter.log.dirs.io.max.bytes.per.second"],
-        "Dohle does not move replicas between the log directories of a broker",
-    ),
     note(&["queued.max.requests", "queued.max.request.bytes"], "Dohle has no request queue"),
     note(
         &["producer.purgatory.*", "fetch.purgatory.*", "delete.records.purgatory.*", "share.fetch.purgatory.*"],
@@ -243,7 +239,6 @@ const KEYS: &[IgnoreRule] = &[
     ),
     note(&["unstable.*"], "Dohle has no unstable API or feature versions to enable"),
     note(&["broker.id.generation.enable", "reserved.broker.max.id"], "the controller assigns node ids automatically"),
-    warning(&["replica.selector.class"], "consumers always fetch from the leader, regardless of rack"),
     note(&["sasl.oauthbearer.scope.claim.name"], "permissions come from ACLs, not from the scopes of a token"),
     warning(&["sasl.kerberos.*"], "Kerberos is not supported"),
     warning(

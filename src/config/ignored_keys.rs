@@ -158,8 +158,6 @@ pub(super) const STATIC: &[Key] = &scoped(
         long("replica.high.watermark.checkpoint.interval.ms", 5 * SECOND)
             .at_least(1)
             .doc("Interval between checkpoints of the high watermarks."),
-        unset("replica.selector.class", ValueType::Text)
-            .doc("Java class that picks the replica a consumer reads from."),
         int("replica.socket.receive.buffer.bytes", 65_536).doc("Receive buffer size of a follower's socket."),
         int("replica.socket.timeout.ms", 30_000).doc("Timeout of a follower's request to the leader."),
         int("replication.quota.window.num", 11).doc("Number of quota windows for throttled replication."),
@@ -253,9 +251,6 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
     Scope::PerBroker,
     [
         list("cordoned.log.dirs", "").doc("Log directories that receive no new partitions, or * for all directories."),
-        long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
-            .at_least(0)
-            .doc("Maximum bytes per second for moving replicas between the log directories of a broker."),
         text("sasl.kerberos.kinit.cmd", "/usr/bin/kinit").doc("Command that obtains a Kerberos ticket."),
         long("sasl.kerberos.min.time.before.relogin", 60_000).doc("Minimum time between two Kerberos login attempts."),
         list("sasl.kerberos.principal.to.local.rules", "DEFAULT").doc("Rules that map Kerberos principals to users."),

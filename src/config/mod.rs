@@ -50,6 +50,7 @@ pub mod sasl;
 
 pub mod report;
 
+pub(crate) use broker::RACK_AWARE_SELECTOR;
 pub(crate) use cluster_settings::{CLUSTER_SETTING_KEYS, cluster_settings};
 pub(crate) use group::OffsetReset;
 pub use ignore_reasons::ignore_reason;

@@ -143,6 +143,8 @@ pub(super) const KEYS: &[Key] = &scoped(
             "Whether each produced value must be null or start with the id of a version of the subject TOPIC-value in \
              the built-in schema registry. Needs feature level 6.",
         ),
+        boolean("errors.deadletterqueue.group.enable", false)
+            .doc("Whether share groups may use the topic as their dead-letter topic. Needs feature level 8."),
         // Replication throttling.
         list("leader.replication.throttled.replicas", "")
             .allow(THROTTLED)

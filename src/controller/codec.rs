@@ -45,6 +45,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         }
         Command::Drain { node, draining } => Request::Drain(proto::Drain { node_id: node.0, draining: *draining }),
         Command::Remove { node } => Request::Remove(proto::Remove { node_id: node.0 }),
+        Command::BringOnline(it) => Request::BringOnline(encode_take_offline(it)),
         Command::TakeOffline(it) => Request::TakeOffline(encode_take_offline(it)),
         Command::ReportDiskSize { node, epoch, bytes } => {
             Request::ReportDiskSize(proto::ReportDiskSize { node_id: node.0, broker_epoch: epoch.0, bytes: *bytes })
@@ -108,6 +109,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::ShutDown(it) => Command::ShutDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
         Request::Drain(it) => Command::Drain { node: NodeId(it.node_id), draining: it.draining },
         Request::Remove(it) => Command::Remove { node: NodeId(it.node_id) },
+        Request::BringOnline(it) => Command::BringOnline(decode_take_offline(it)?),
         Request::TakeOffline(it) => Command::TakeOffline(decode_take_offline(it)?),
         Request::ReportDiskSize(it) => {
             Command::ReportDiskSize { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), bytes: it.bytes }

@@ -57,8 +57,11 @@ impl<'a> Draft<'a> {
 
     /// Validates a configuration entry, and checks that the cluster's feature level allows its key.
     pub(crate) fn check_config(&self, scope: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
-        let level = FeatureLevel::SCHEMA_REGISTRY;
-        if SCHEMA_VALIDATION_KEYS.contains(&key) && self.image.cluster().feature_level < level {
+        let level = match key {
+            _ if SCHEMA_VALIDATION_KEYS.contains(&key) => Some(FeatureLevel::SCHEMA_REGISTRY),
+            _ => key.starts_with("errors.deadletterqueue.").then_some(FeatureLevel::DEAD_LETTERS),
+        };
+        if let Some(level) = level.filter(|level| self.image.cluster().feature_level < *level) {
             return Err(format!("{key} needs feature level {level}: finalize the upgrade first"));
         }
         (self.env.check_config)(scope, key, value)

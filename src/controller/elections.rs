@@ -55,6 +55,8 @@ pub(super) struct ChangePlan {
     /// Replicas that have flushed all committed records to disk. Only ISR and ELR members stay in this set.
     pub flushed: ReplicaSet,
     pub election: Election,
+    /// Whether the partition gets a new leader epoch even if its leader stays the same.
+    pub bumps_leader_epoch: bool,
 }
 
 /// The policy for choosing a partition's leader.
@@ -74,7 +76,8 @@ impl ChangePlan {
     /// Creates an election input from the partition's current state. Used after a node or the configuration changes.
     pub fn new(partition: &Partition, election: Election) -> Self {
         let PartitionState { isr, offline, recovery, flushed, .. } = partition.state;
-        Self { isr, lost: ReplicaSet::EMPTY, wiped: false, offline, recovery, flushed, election }
+        let lost = ReplicaSet::EMPTY;
+        Self { isr, lost, wiped: false, offline, recovery, flushed, election, bumps_leader_epoch: false }
     }
 }
 
@@ -155,7 +158,7 @@ impl<'a> Elector<'a> {
         if new == *old {
             return None;
         }
-        if new.leader != old.leader {
+        if new.leader != old.leader || plan.bumps_leader_epoch {
             new.leader_epoch = old.leader_epoch.next(); // rule R11: a new leader gets a new epoch
         }
         if !clean {

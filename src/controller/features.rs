@@ -59,7 +59,10 @@ fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), Strin
         let Feature { lowest, highest, .. } = feature;
         return Err(format!("Local controller {controller} only supports versions {lowest}-{highest}"));
     }
-    let current = cluster.features.level(feature);
+    if *level > feature.highest_at(cluster.feature_level) {
+        return Err("Finalize the upgrade with `dohle cluster upgrade finalize` first.".to_owned());
+    }
+    let current = cluster.level_of(feature);
     if *level < current && !is_downgrade {
         return Err("Can't downgrade the version of this feature without setting the upgrade type to either safe or \
                     unsafe downgrade."

@@ -16,11 +16,12 @@ use std::collections::BTreeSet;
 
 use super::draft::{Changes, Draft};
 use super::elections::{ChangePlan, Election, Elector, update_hosted};
-use super::{Rejection, RejectionCode, reassignments};
+use super::{Rejection, RejectionCode, features, reassignments};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::NodeState;
 use crate::metadata::partitions::{LeaderRecovery, Partition, ReplicaSet};
+use crate::metadata::record::FeatureLevel;
 
 /// The ISR changes that a leader proposes for some of its partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -166,7 +167,7 @@ fn plan_change(draft: &Draft<'_>, partition: &Partition, change: &AlterPartition
     }
 }
 
-/// A node's report that it can no longer serve some of its replicas.
+/// A node's report that it can no longer serve some of its replicas, or can serve them again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakeOffline {
     pub node: NodeId,
@@ -176,8 +177,8 @@ pub struct TakeOffline {
 
 /// Marks the reported replicas as offline. Ignores replicas that no longer exist or are already offline.
 ///
-/// An offline replica is never the leader, and is in neither the ISR nor the ELR. It comes back online only when its
-/// node registers again (`nodes.rs`), and must then catch up.
+/// An offline replica is never the leader, and is in neither the ISR nor the ELR. It comes back online when its
+/// node registers again (`nodes.rs`) or has rebuilt it, and must then catch up.
 pub(super) fn take_offline(draft: &mut Draft<'_>, request: &TakeOffline) -> Result<(), Rejection> {
     let node = draft.node(request.node, request.epoch)?.id;
     let reported: BTreeSet<_> = request.replicas.iter().collect();
@@ -187,6 +188,23 @@ pub(super) fn take_offline(draft: &mut Draft<'_>, request: &TakeOffline) -> Resu
         let isr = partition.state.isr.without(replica);
         let plan = || ChangePlan { isr, lost: replica, offline, ..ChangePlan::new(partition, Election::Keep) };
         reported.contains(&(topic, index)).then(plan)
+    });
+    Ok(())
+}
+
+/// Brings offline replicas back online after their node has rebuilt them on another disk. Ignores partitions without a
+/// leader, so that a rebuilt log never enters an election that is in progress.
+///
+/// The leader epoch is bumped, which makes the leader forget how far the old log had been replicated.
+pub(super) fn bring_online(draft: &mut Draft<'_>, request: &TakeOffline) -> Result<(), Rejection> {
+    features::require_level(draft, FeatureLevel::LOG_DIR_MOVES)?;
+    let node = draft.node(request.node, request.epoch)?.id;
+    let reported: BTreeSet<_> = request.replicas.iter().collect();
+    update_hosted(draft, node, |topic, index, partition| {
+        let offline = partition.state.offline.without(partition.only(node));
+        let plan = ChangePlan { offline, bumps_leader_epoch: true, ..ChangePlan::new(partition, Election::Keep) };
+        let is_change = offline != partition.state.offline && partition.state.leader.is_some();
+        (is_change && reported.contains(&(topic, index))).then_some(plan)
     });
     Ok(())
 }

@@ -121,6 +121,7 @@ pub enum Command {
         node: NodeId,
     },
     TakeOffline(TakeOffline),
+    BringOnline(TakeOffline),
     ReportFull(ReportFull),
     /// Reports the total size of the disks that hold a node's log directories.
     ReportDiskSize {
@@ -256,6 +257,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::Drain { node, draining } => nodes::drain(draft, *node, *draining).map(|()| Reply::Done),
         Command::Remove { node } => nodes::remove(draft, *node).map(|()| Reply::Done),
         Command::TakeOffline(request) => isr::take_offline(draft, request).map(|()| Reply::Done),
+        Command::BringOnline(request) => isr::bring_online(draft, request).map(|()| Reply::Done),
         Command::ReportFull(request) => nodes::report_full(draft, request).map(|()| Reply::Done),
         Command::ReportSchemaRegistry { node, epoch, is_enabled } => {
             schema_registry::report(draft, *node, *epoch, *is_enabled).map(|()| Reply::Done)

@@ -23,7 +23,7 @@ use crate::metadata::Image;
 use crate::wire::internal_topics::share_group_state::share_snapshot::{
     ShareSnapshotKey, ShareSnapshotValue, StateBatch,
 };
-use crate::wire::internal_topics::share_group_state::{AVAILABLE, ShareStateRecord};
+use crate::wire::internal_topics::share_group_state::{ARCHIVING, AVAILABLE, ShareStateRecord};
 use crate::wire::{DecodeError, ErrorCode, Text, Writer};
 
 /// A topic id and a partition index.
@@ -236,7 +236,7 @@ impl ShareCoordinatorShard {
     }
 }
 
-/// Combines two states of a partition. For each record, a finished state wins, and then the higher delivery count.
+/// Combines two states of a partition. For each record, the later state wins, and then the higher delivery count.
 fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
     let start_offset = stored.start_offset.max(new.start_offset);
     let lists = [&stored.state_batches, &new.state_batches];
@@ -251,7 +251,7 @@ fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
             (batch.first_offset <= first_offset).then_some((batch.delivery_state, batch.delivery_count))
         });
         let Some((delivery_state, delivery_count)) = covering.max() else { continue };
-        complete += if delivery_state == AVAILABLE { 0 } else { end - first_offset };
+        complete += if matches!(delivery_state, AVAILABLE | ARCHIVING) { 0 } else { end - first_offset };
         match state_batches.last_mut() {
             Some(last)
                 if (last.last_offset + 1, last.delivery_state, last.delivery_count)

@@ -97,6 +97,11 @@ impl<E: IndexEntry> Index<E> {
         self.last = Some(entry);
     }
 
+    /// Returns whether the index file has entries.
+    pub(super) fn is_stored(&self) -> bool {
+        self.stored > 0
+    }
+
     /// Writes the buffered entries to the index file.
     pub(super) fn store(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         if self.buffered.is_empty() && self.stored > 0 {

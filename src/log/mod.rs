@@ -10,6 +10,7 @@
 //!    .kafka_cleanshutdown               present only after a clean shutdown
 //!    last-run.json                      the broker's last incarnation, used to detect stale copies
 //!    stray/<topic id>/                  replicas of topics that are not in the cluster metadata
+//!    future/<topic>-<partition>/        the unfinished copy of a log that is moving here
 //!    <topic>-<partition>/
 //!      partition.metadata               the topic id
 //!      leader-epoch-checkpoint          the start offset of each leader epoch
@@ -79,6 +80,10 @@ mod recovery;
 pub use recovery::{LastShutdown, ProducerVisitor, RecoveredLog, RecoveryParams, TruncatedTail};
 
 pub use recovery::snapshot::ProducerEntry;
+
+mod copy;
+pub use copy::LogCopy;
+pub(crate) use copy::LogFiles;
 
 mod checkpoint;
 pub(crate) use checkpoint::PartitionOffsets;

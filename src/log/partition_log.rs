@@ -62,6 +62,8 @@ pub struct Log {
     pub(super) dir_changes_synced: u64,
     /// Whether the partition directory and its topic id are durable. If not, no data survives a machine crash.
     pub(super) is_dir_durable: bool,
+    /// Whether the log is being copied to another log directory.
+    pub(super) is_moving: bool,
     pub(super) failed: Option<Arc<str>>,
 }
 
@@ -100,6 +102,7 @@ impl Log {
             dir_changes: 0,
             dir_changes_synced: 0,
             is_dir_durable: false,
+            is_moving: false,
             failed: None,
         }
     }
@@ -119,6 +122,11 @@ impl Log {
     /// Returns the path of the partition directory.
     pub fn dir(&self) -> &Path {
         &self.dir.path
+    }
+
+    /// Returns the log directory that contains the partition directory.
+    pub(crate) fn log_dir(&self) -> &Path {
+        self.dir.path.parent().expect("a partition directory must be inside a log directory")
     }
 
     /// Returns the first readable offset.

@@ -108,6 +108,13 @@ impl Segment {
         self.times.last().and_then(|_| self.offsets.last()).copied()
     }
 
+    /// Returns the kinds of the index files that the segment has. Only a segment with records has any.
+    pub(super) fn stored_indexes(&self) -> impl Iterator<Item = FileKind> + use<> {
+        let aborted = self.aborted.as_ref().is_some_and(|index| index.is_stored()).then_some(FileKind::TxnIndex);
+        let has_records = self.size > 0;
+        [FileKind::OffsetIndex, FileKind::TimeIndex].into_iter().chain(aborted).filter(move |_| has_records)
+    }
+
     pub(super) fn is_store_due(&self) -> bool {
         self.since_store >= STORE_INTERVAL_BYTES
     }

@@ -89,14 +89,20 @@ impl LogDir {
         Ok(target)
     }
 
-    /// Archives a stray replica under `truncated/`, to make room for a newer stray replica of the same partition.
-    fn archive(&self, stray: &Path, name: &str, partition: PartitionIndex) -> io::Result<()> {
+    /// Archives a partition's obsolete log under `truncated/`, and returns its new path.
+    pub fn archive_partition(&self, name: &str, partition: PartitionIndex) -> Result<PathBuf, LogError> {
+        let path = self.partition_path(name, partition);
+        self.archive(&path, name, partition).map_err(LogError::io(&path))
+    }
+
+    /// Archives a log under `truncated/`, to make room for a newer log of the same partition. Returns the new path.
+    fn archive(&self, stray: &Path, name: &str, partition: PartitionIndex) -> io::Result<PathBuf> {
         let roots = (1..u32::MAX).map(|number| self.path().join(TRUNCATED_DIR).join(format!("stray-{number}")));
         let mut targets = roots.map(|root| Self::new(self.disk.clone(), &root).partition_path(name, partition));
         let target = targets.find(|target| self.disk.list(target).is_err()).ok_or(ErrorKind::AlreadyExists)?;
         target.parent().map_or(Ok(()), |root| self.disk.create_dir(root))?;
         target.ancestors().skip(2).take(2).try_for_each(|directory| self.disk.sync_dir(directory))?;
-        move_directory(&*self.disk, stray, &target)
+        move_directory(&*self.disk, stray, &target).map(|()| target)
     }
 
     /// Moves a stray replica back into the log directory, under the topic's current name.
@@ -262,7 +268,7 @@ fn sync_segments(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Res
     Ok(())
 }
 
-fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     match disk.rename(from, to) {
         // An overlay file system cannot rename a directory from the container image, but it can move its files.
         Err(error) if error.kind() == ErrorKind::CrossesDevices => {

@@ -141,7 +141,7 @@ impl Image {
     fn set_feature(&mut self, name: &str, level: i16) -> Result<(), Violation> {
         let feature = Feature::named(name).ok_or("unknown feature")?;
         require(feature.supports(level), "unsupported feature level")?;
-        self.change_cluster(|it| it.features.set(feature, level));
+        self.change_cluster(|it| it.features.set(feature, level, it.feature_level));
         Ok(())
     }
 
@@ -434,7 +434,9 @@ fn validate_change(before: &Partition, now: &Partition) -> Result<(), Violation>
     require(new.partition_epoch == old.partition_epoch.next(), "the partition epoch did not increase by one")?;
     let keeps_epoch = new.leader == old.leader && !now.lacks_replica_of(before);
     let epoch = if keeps_epoch { old.leader_epoch } else { old.leader_epoch.next() };
-    require(new.leader_epoch == epoch, "unexpected leader epoch")?;
+    // A replica that was rebuilt on another disk comes back online in a new epoch.
+    let is_rebuilt = new.offline.len() < old.offline.len() && new.leader_epoch == old.leader_epoch.next();
+    require(new.leader_epoch == epoch || is_rebuilt, "unexpected leader epoch")?;
     validate_partition(now)
 }
 

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::hash::Digest;
+use super::record::FeatureLevel;
 
 /// The name under which Kafka's tools list the metadata log's format version.
 pub(crate) const DOHLE_VERSION: &str = "dohle.version";
@@ -21,8 +22,9 @@ pub(crate) struct Feature {
     pub highest: i16,
 }
 
-/// The feature that switches share groups on. Brokers ignore it below `FeatureLevel::SHARE_GROUPS`.
-pub(crate) const SHARE_VERSION: Feature = Feature { name: "share.version", lowest: 0, highest: 1 };
+/// The feature that switches on share groups (1) and their dead-letter queues (2). Brokers ignore it below
+/// `FeatureLevel::SHARE_GROUPS`.
+pub(crate) const SHARE_VERSION: Feature = Feature { name: "share.version", lowest: 0, highest: 2 };
 
 /// The supported features. `metadata.version` uses the level numbers of Kafka 4.3. `streams.version` is omitted, so
 /// that clients do not try to use streams groups.
@@ -39,6 +41,11 @@ impl Feature {
         FEATURES.iter().find(|feature| feature.name == name)
     }
 
+    /// Returns the highest level that a cluster at `cluster_level` can use, which is also the default.
+    pub fn highest_at(&self, cluster_level: FeatureLevel) -> i16 {
+        if *self == SHARE_VERSION && cluster_level < FeatureLevel::DEAD_LETTERS { 1 } else { self.highest }
+    }
+
     pub fn supports(&self, level: i16) -> bool {
         (self.lowest..=self.highest).contains(&level)
     }
@@ -51,16 +58,16 @@ pub struct Features {
 }
 
 impl Features {
-    pub(crate) fn level(&self, feature: &Feature) -> i16 {
-        self.lowered.get(feature.name).copied().unwrap_or(feature.highest)
+    pub(super) fn level(&self, feature: &Feature, cluster_level: FeatureLevel) -> i16 {
+        self.lowered.get(feature.name).copied().unwrap_or(feature.highest_at(cluster_level))
     }
 
     pub(crate) fn lowered(&self) -> impl Iterator<Item = (&'static str, i16)> + '_ {
         self.lowered.iter().map(|(name, level)| (*name, *level))
     }
 
-    pub(super) fn set(&mut self, feature: &'static Feature, level: i16) {
-        if level == feature.highest {
+    pub(super) fn set(&mut self, feature: &'static Feature, level: i16, cluster_level: FeatureLevel) {
+        if level == feature.highest_at(cluster_level) {
             self.lowered.remove(feature.name);
         } else {
             self.lowered.insert(feature.name, level);

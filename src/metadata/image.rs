@@ -8,7 +8,7 @@ use super::StateHash;
 use super::acls::Acls;
 use super::configs::Configs;
 use super::deleted::RestorableTopics;
-use super::features::{Features, SHARE_VERSION};
+use super::features::{Feature, Features, SHARE_VERSION};
 use super::hash::{Digest, DigestKind};
 use super::nodes::Nodes;
 use super::quotas::Quotas;
@@ -130,7 +130,12 @@ pub struct ActiveController {
 impl Cluster {
     /// Returns whether clients may use share groups.
     pub(crate) fn has_share_groups(&self) -> bool {
-        self.feature_level >= FeatureLevel::SHARE_GROUPS && self.features.level(&SHARE_VERSION) > 0
+        self.feature_level >= FeatureLevel::SHARE_GROUPS && self.level_of(&SHARE_VERSION) > 0
+    }
+
+    /// Returns the finalized level of one of Kafka's features.
+    pub(crate) fn level_of(&self, feature: &Feature) -> i16 {
+        self.features.level(feature, self.feature_level)
     }
 
     pub(super) fn digest(&self) -> Digest {

@@ -26,7 +26,8 @@ pub struct PartitionState {
     /// The eligible leader replicas (KIP-966). They left the ISR when it fell below `min.insync.replicas`. Nothing is
     /// committed while the ISR is that small, so they still have all committed records.
     pub elr: ReplicaSet,
-    /// The replicas with a failed disk or a corrupt log. They stay offline until their node registers again.
+    /// The replicas with a failed disk or a corrupt log. They stay offline until they are rebuilt or their node
+    /// registers again.
     pub offline: ReplicaSet,
     pub leader: Option<NodeId>,
     /// The previous leader, set only while the partition has no leader.

@@ -182,9 +182,15 @@ impl FeatureLevel {
     pub const SCHEMA_REGISTRY: Self = Self(6);
     /// The level that adds share groups.
     pub const SHARE_GROUPS: Self = Self(7);
+    /// The level that adds dead-letter queues.
+    pub const DEAD_LETTERS: Self = Self(8);
+    /// The level at which every broker serves consumers from its followers.
+    pub(crate) const FOLLOWER_FETCH: Self = Self(8);
+    /// The level at which replicas move between log directories, and are rebuilt after a disk failure.
+    pub(crate) const LOG_DIR_MOVES: Self = Self(8);
 
     /// The highest level that this release supports.
-    pub const MAX: Self = Self::SHARE_GROUPS;
+    pub const MAX: Self = Self::DEAD_LETTERS;
 
     /// Returns the highest feature level that this node advertises: `MAX`, capped by `dohle.feature.level.max`.
     pub(crate) fn max_supported(settings: &ResolvedConfig) -> Self {

@@ -221,7 +221,7 @@ impl Partition {
         let wall = self.context.wall();
         let mut state = self.lock();
         let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
-        if state.maintenance.compaction_stalled_at == Some(state.log.active_base()) {
+        if state.log.is_moving() || state.maintenance.compaction_stalled_at == Some(state.log.active_base()) {
             return Ok(None);
         }
         let bound = state.last_stable_offset();
@@ -238,7 +238,7 @@ impl Partition {
     ) -> Result<Option<Compaction>, PartitionError> {
         let now = self.context.wall();
         let mut state = self.lock();
-        let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
+        let Some(rules) = state.settings.cleanup.compact.filter(|_| !state.log.is_moving()) else { return Ok(None) };
         let producers = last_batches(&state.producers.export());
         let is_fully_replicated = match &state.role {
             Role::Leading(leader) => leader.core.is_fully_replicated(),

@@ -13,6 +13,7 @@ mod error;
 mod full_log_dirs;
 mod maintenance;
 mod read;
+mod relocation;
 mod replication;
 mod settings;
 mod traffic;

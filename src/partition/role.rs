@@ -133,6 +133,7 @@ impl PartitionInner {
         after: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
         let (context, now) = (&partition.context, partition.context.now());
+        self.wake_follower_readers(after);
         match target_role {
             TargetRole::Lead(assignment) => {
                 self.mark_used(partition, after);

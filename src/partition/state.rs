@@ -30,8 +30,8 @@ pub struct Partition {
     pub topic: TopicId,
     pub name: Arc<str>,
     pub index: PartitionIndex,
-    /// The directory that holds the partition's log.
-    pub dir: PathBuf,
+    /// The log directory that holds the log. It has its own lock, so that reading it never waits for a disk.
+    pub(super) log_dir: Mutex<Arc<Path>>,
     pub traffic: Arc<Traffic>,
     pub(super) context: Arc<BrokerContext>,
     pub(super) state: Mutex<PartitionInner>,
@@ -59,6 +59,8 @@ pub(super) struct PartitionInner {
     pub(super) watches: Watches,
     /// The subscriptions of `read_committed` consumers that are blocked by an open transaction.
     pub(super) txn_watches: Watches,
+    /// Whether a consumer may be waiting for records while this replica is a follower.
+    pub(super) has_follower_readers: bool,
     pub(super) maintenance: MaintenanceState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
@@ -186,7 +188,7 @@ impl Partition {
         }
         let high_watermark = high_watermark.max(ends.log_start).min(ends.end);
         producers.on_high_watermark(high_watermark);
-        let dir = log.dir().to_path_buf();
+        let log_dir = Mutex::new(log.log_dir().into());
         let state = PartitionInner {
             log,
             tail: TailShare::new(&context.tail_memory),
@@ -198,6 +200,7 @@ impl Partition {
             parked: ParkedAppends::default(),
             watches: Watches::default(),
             txn_watches: Watches::default(),
+            has_follower_readers: false,
             maintenance: MaintenanceState::default(),
             is_disk_full: false,
             has_coordinator: false,
@@ -209,7 +212,7 @@ impl Partition {
         };
         let traffic = Arc::default();
         let (state, role_lock, flush_lock) = (Mutex::new(state), Mutex::default(), Mutex::default());
-        Arc::new(Self { topic, name, index, dir, traffic, context, state, role_lock, flush_lock })
+        Arc::new(Self { topic, name, index, log_dir, traffic, context, state, role_lock, flush_lock })
     }
 
     /// Locks the partition's state.
@@ -235,8 +238,13 @@ impl Partition {
     }
 
     /// Returns the log directory that contains this partition's directory.
-    pub fn log_dir(&self) -> &Path {
-        self.dir.parent().expect("a partition directory must be inside a log directory")
+    pub fn log_dir(&self) -> Arc<Path> {
+        Arc::clone(&self.log_dir.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the directory that holds the partition's log.
+    pub fn dir(&self) -> PathBuf {
+        self.lock().log.dir().to_path_buf()
     }
 
     /// Returns the offsets to checkpoint: high watermark, recovery point, log start offset and cleaner offset.

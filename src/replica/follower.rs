@@ -36,6 +36,7 @@ pub struct Leadership {
     pub unclean_epoch: Option<LeaderEpoch>,
     /// A reassignment is adding this replica, and it is not in the ISR yet.
     pub is_being_added: bool,
+    pub is_in_isr: bool,
     /// Every replica of the partition is in the ISR.
     pub is_fully_replicated: bool,
 }
@@ -79,6 +80,8 @@ pub(crate) struct Follower {
     rejections: u32,
     /// Whether this follower must discard its log and copy it from the leader before it joins the ISR.
     needs_fresh_copy: bool,
+    /// Whether the log has at some point reached a leader's high watermark.
+    has_caught_up: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,7 +103,8 @@ impl Follower {
     pub fn new(log: LogOffsets, high_watermark: Offset) -> Self {
         assert!(high_watermark <= log.end, "log end {} is below the high watermark {high_watermark}", log.end);
         let (leadership, matched_epoch, phase) = (None, None, Phase::Detached);
-        Self { log, high_watermark, leadership, matched_epoch, phase, rejections: 0, needs_fresh_copy: false }
+        let (needs_fresh_copy, has_caught_up) = (false, false);
+        Self { log, high_watermark, leadership, matched_epoch, phase, rejections: 0, needs_fresh_copy, has_caught_up }
     }
 
     /// Creates a follower from a replica that was the leader in `leader_epoch`.
@@ -299,9 +303,19 @@ impl Follower {
         self.high_watermark
     }
 
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up
+    }
+
     /// Returns whether this follower is receiving records on `stream`.
     pub fn is_streaming_on(&self, stream: StreamId) -> bool {
         self.phase == Phase::Streaming(stream)
+    }
+
+    /// Returns the leader epoch if consumers may read from this follower. See replication rule R13.
+    pub fn readable_epoch(&self) -> Option<LeaderEpoch> {
+        let leadership = self.leadership.filter(|it| it.is_in_isr && matches!(self.phase, Phase::Streaming(_)));
+        leadership.map(|leadership| leadership.leader_epoch)
     }
 
     /// Returns whether this replica must flush its log before it may join the ISR. See replication rule R8.
@@ -365,6 +379,7 @@ impl Follower {
     /// replication rule R5.
     fn apply_watermarks(&mut self, watermarks: Watermarks, effects: &mut FollowerEffects) {
         let reached = self.log.end.min(watermarks.high_watermark);
+        self.has_caught_up |= reached == watermarks.high_watermark;
         if reached > self.high_watermark {
             self.high_watermark = reached;
             effects.push(FollowerEffect::HighWatermark(reached));

@@ -398,6 +398,13 @@ impl Leader {
         (self.log.end, self.epoch_start, ends.collect())
     }
 
+    /// Returns the live ISR members that have `offset` in their logs, or will append it next.
+    pub fn followers_with(&self, offset: Offset) -> impl Iterator<Item = NodeId> {
+        let has_offset = move |log: LogOffsets| (log.log_start..=log.end).contains(&offset);
+        let is_usable = move |it: &&RemoteReplica| it.in_isr && it.is_live() && it.offsets().is_some_and(has_offset);
+        self.followers.iter().filter(is_usable).map(|follower| follower.id)
+    }
+
     /// Returns the low watermark for DeleteRecords: the lowest log start among the leader and its live followers.
     pub fn low_watermark(&self) -> Offset {
         let live = self.followers.iter().filter(|follower| follower.is_live()).filter_map(RemoteReplica::offsets);

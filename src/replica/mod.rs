@@ -48,7 +48,8 @@
 //! * **R11.** A change to the ISR alone keeps the leader epoch and closes no stream (`leader.rs`).
 //! * **R12.** The controller fences brokers and removes them from the ISR. The leader takes that ISR as given
 //!   (`controller/nodes.rs`).
-//! * **R13.** Consumers read only from the leader; KIP-392 is not supported (`partition/read/fetch.rs`).
+//! * **R13.** A follower serves consumers only below its high watermark, and only while it is in the ISR and its log
+//!   is known to match the leader's (`follower.rs`, `partition/read/fetch.rs`).
 //! * **R14.** A new leader starts at the last high watermark it knew, and reports no latest offset until that reaches
 //!   the start of its epoch. Producer sequences survive a change of leader (`leader.rs`, `producers.rs`).
 //!

@@ -4,9 +4,11 @@
 //!                  acquire                  accept
 //!   Available ───────────────► Acquired ───────────────► Acknowledged
 //!       ▲                        │  │       reject, or too many deliveries
-//!       └────────────────────────┘  └──────────────────► Archived
+//!       └────────────────────────┘  └──────────────────► Archiving ──► Archived
 //!     release, lock expiry, or end of the session
 //! ```
+//!
+//! A record is in the state Archiving until its dead letter is written. A group without a dead-letter topic skips it.
 //!
 //! The *window* covers the offsets from the oldest unfinished record to the last one that was delivered. All later
 //! records are available. Offsets that hold no deliverable record are archived when a read passes them, so aborted
@@ -15,10 +17,11 @@
 use std::collections::BTreeMap;
 
 use crate::base::limits::MAX_SHARE_WINDOW_RECORDS;
+use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::wire::ErrorCode;
 use crate::wire::internal_topics::share_group_state::share_snapshot::StateBatch;
-use crate::wire::internal_topics::share_group_state::{ACKNOWLEDGED, ARCHIVED, AVAILABLE};
+use crate::wire::internal_topics::share_group_state::{ACKNOWLEDGED, ARCHIVED, ARCHIVING, AVAILABLE};
 use crate::wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRecords};
 
 #[cfg(test)]
@@ -45,7 +48,19 @@ enum RecordState {
     Available,
     Acquired(Lock),
     Acknowledged,
+    Archiving {
+        is_rejected: bool,
+    },
     Archived,
+}
+
+/// A record that was given up, and that has no dead letter yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct DeadLetter {
+    pub offset: i64,
+    pub delivery_count: i16,
+    /// Whether a member rejected the record. Otherwise it reached the delivery limit.
+    pub is_rejected: bool,
 }
 
 /// The state that all records of a range have in common.
@@ -71,6 +86,14 @@ pub(crate) struct BatchSpan {
 pub(crate) struct DeliveryLimits {
     pub max_deliveries: i16,
     pub max_locks: i64,
+    pub has_dead_letters: bool,
+}
+
+impl DeliveryLimits {
+    /// Returns the next state of a record that is given up.
+    fn give_up(self, is_rejected: bool) -> RecordState {
+        if self.has_dead_letters { RecordState::Archiving { is_rejected } } else { RecordState::Archived }
+    }
 }
 
 /// The number of records that a fetch requests.
@@ -88,12 +111,16 @@ pub(crate) enum DeliveryEvent {
     Accepted,
     Rejected,
     Released,
-    /// The record was archived because it had reached the delivery limit.
+    /// The record was given up because it had reached the delivery limit.
     Exhausted,
+    DeadLettered,
+    /// The record was archived without a dead letter, because the dead-letter topic cannot be used.
+    DeadLetterDropped,
 }
 
 /// The label of each [`DeliveryEvent`].
-pub(crate) const DELIVERY_EVENTS: [&str; 5] = ["acquired", "accepted", "rejected", "released", "exhausted"];
+pub(crate) const DELIVERY_EVENTS: [&str; 7] =
+    ["acquired", "accepted", "rejected", "released", "exhausted", "dead_lettered", "dead_letter_dropped"];
 
 /// The state of the records that a share group is working on.
 #[derive(Debug)]
@@ -108,10 +135,13 @@ pub(crate) struct ShareWindow {
 
 impl ShareWindow {
     /// Restores a window from its stored state. `batches` must be in order and must not overlap.
-    pub fn restore(start: i64, batches: &[StateBatch]) -> Self {
+    pub fn restore(start: i64, batches: &[StateBatch], limits: DeliveryLimits) -> Self {
         let mut window = Self { start, end: start, ranges: BTreeMap::new(), events: Default::default() };
-        for batch in batches {
+        for batch in batches.iter().filter(|_| !Mutant::ShareBatchesForgotten.is_enabled()) {
             let state = match batch.delivery_state {
+                ARCHIVING if Mutant::DeadLettersForgotten.is_enabled() => RecordState::Archived,
+                // Kafka's format does not store why a record was given up.
+                ARCHIVING => RecordState::Archiving { is_rejected: batch.delivery_count < limits.max_deliveries },
                 ACKNOWLEDGED => RecordState::Acknowledged,
                 ARCHIVED => RecordState::Archived,
                 _ => RecordState::Available,
@@ -129,6 +159,8 @@ impl ShareWindow {
         let batches = self.ranges.iter().filter_map(|(first, (end, delivery))| {
             let (delivery_state, delivery_count) = match delivery.state {
                 RecordState::Available => (AVAILABLE, delivery.count),
+                RecordState::Acquired(_) if Mutant::ShareLocksStoredAsDone.is_enabled() => (ARCHIVED, delivery.count),
+                RecordState::Archiving { .. } => (ARCHIVING, delivery.count),
                 RecordState::Acquired(_) => (AVAILABLE, delivery.count - 1),
                 RecordState::Acknowledged => (ACKNOWLEDGED, delivery.count),
                 RecordState::Archived => (ARCHIVED, delivery.count),
@@ -157,6 +189,24 @@ impl ShareWindow {
 
     pub fn has_locks(&self) -> bool {
         self.ranges.values().any(|(_, delivery)| matches!(delivery.state, RecordState::Acquired(_)))
+    }
+
+    /// Returns the records that are in the state Archiving, in order.
+    pub fn dead_letters(&self) -> impl Iterator<Item = DeadLetter> {
+        let ranges = self.ranges.iter().filter_map(|(first, &(end, Delivery { state, count, .. }))| {
+            let RecordState::Archiving { is_rejected } = state else { return None };
+            Some((*first..end).map(move |offset| DeadLetter { offset, delivery_count: count, is_rejected }))
+        });
+        ranges.flatten()
+    }
+
+    /// Archives records that [`Self::dead_letters`] has returned, and counts them as `event`.
+    pub fn archive(&mut self, letters: &[DeadLetter], event: DeliveryEvent) {
+        for letter in letters {
+            self.update(letter.offset, letter.offset + 1, |it| Delivery { state: RecordState::Archived, ..it });
+        }
+        self.count(event, letters.len() as i64);
+        self.advance();
     }
 
     fn is_full(&self, limits: DeliveryLimits) -> bool {
@@ -212,7 +262,9 @@ impl ShareWindow {
         while at < last_end {
             let (range_end, delivery) = self.range_at(at);
             let mut until = range_end.min(last_end);
-            if delivery.state == RecordState::Available {
+            let is_stolen =
+                Mutant::ShareLocksIgnored.is_enabled() && matches!(delivery.state, RecordState::Acquired(_));
+            if delivery.state == RecordState::Available || is_stolen {
                 until = until.min(at.saturating_add(acquisition.allowance(delivery, limits.max_deliveries)));
                 if until == at {
                     return false;
@@ -260,6 +312,7 @@ impl ShareWindow {
                     ACCEPT => set_state(RecordState::Acknowledged),
                     RENEW => set_state(RecordState::Acquired(lock)),
                     RELEASE => self.release_range(at, end, limits),
+                    REJECT => set_state(limits.give_up(true)),
                     _ => set_state(RecordState::Archived),
                 }
                 match run[0] {
@@ -303,7 +356,7 @@ impl ShareWindow {
             let is_pending = matches!(delivery.state, RecordState::Acquired(lock) if lock.is_pending);
             let count = delivery.count - i16::from(is_pending);
             let (state, event) = match !is_pending && count >= limits.max_deliveries {
-                true => (RecordState::Archived, DeliveryEvent::Exhausted),
+                true => (limits.give_up(false), DeliveryEvent::Exhausted),
                 false => (RecordState::Available, DeliveryEvent::Released),
             };
             self.set(at, until.min(end), Delivery { state, count, ..delivery });

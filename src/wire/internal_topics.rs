@@ -55,9 +55,11 @@ pub mod share_group_state {
 
     include!(concat!(env!("OUT_DIR"), "/kafka/share_group_state.rs"));
 
-    /// The stored states of a record: it may be delivered, it was accepted, or it was given up.
+    /// The stored states of a record: it may be delivered, it was accepted, it awaits its dead letter, or it was
+    /// given up.
     pub const AVAILABLE: i8 = 0;
     pub const ACKNOWLEDGED: i8 = 2;
+    pub const ARCHIVING: i8 = 3;
     pub const ARCHIVED: i8 = 4;
 }
 

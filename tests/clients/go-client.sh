@@ -15,7 +15,7 @@ fetch() {
     cp "$source"/*.go .
     [ -e go.mod ] || go mod init clients
     go get "${clients[@]}"
-    for program in story load copy secure schemas; do
+    for program in story load copy secure schemas queue; do
         go build "${go_flags[@]}" -o "$program" "$program.go"
     done
 }

@@ -9,6 +9,7 @@
 //!     cargo sim --from 7               Rerun one seed
 //!     cargo sim --trace 7              Print the event trace of one seed
 //!     cargo sim --transactions …       Simulate clusters with transactional clients
+//!     cargo sim --queues …             Add share groups, fetches from followers and moves between disks
 //!     cargo sim --security …           Simulate locked clusters; even seeds lock an open one
 //!     cargo sim --quorum …             Simulate only the metadata quorum
 //!     cargo sim --bootstrap …          Simulate cluster bootstrap, one scenario per seed

@@ -31,6 +31,8 @@ enum Suite {
     Cluster,
     /// Complete nodes with clients that process records in transactions.
     Transactions,
+    /// Like `Transactions`, with a share group, consumers on followers, and moves between log directories.
+    Queues,
     /// Complete nodes with TLS, logins and changing ACLs. Even seeds start with an open cluster and lock it.
     Security,
     /// Three Raft nodes without brokers, under crashes, network partitions and disk failures.
@@ -80,6 +82,7 @@ impl Suite {
         let run = AssertUnwindSafe(|| match self {
             Self::Cluster => cluster::run(seed, Workload::Records, trace),
             Self::Transactions => cluster::run(seed, Workload::Transactions, trace),
+            Self::Queues => cluster::run(seed, Workload::Queues, trace),
             Self::Security if seed.is_multiple_of(2) => cluster::run(seed, Workload::Conversion, trace),
             Self::Security => cluster::run(seed, Workload::Locked, trace),
             Self::Quorum => quorum::run(seed, defect, trace),
@@ -95,6 +98,7 @@ impl Suite {
         match self {
             Self::Cluster => cluster::COVERAGE,
             Self::Transactions => cluster::TXN_COVERAGE,
+            Self::Queues => cluster::QUEUE_COVERAGE,
             Self::Security => cluster::SECURITY_COVERAGE,
             Self::Quorum => quorum::COVERAGE,
             Self::Bootstrap => bootstrap::COVERAGE,
@@ -107,6 +111,7 @@ impl Suite {
         match self {
             Self::Cluster => "--cluster",
             Self::Transactions => "--transactions",
+            Self::Queues => "--queues",
             Self::Security => "--security",
             Self::Quorum => "--quorum",
             Self::Bootstrap => "--bootstrap",
@@ -175,6 +180,7 @@ impl Action {
             match argument.as_str() {
                 "--cluster" => suite = Suite::Cluster,
                 "--transactions" => suite = Suite::Transactions,
+                "--queues" => suite = Suite::Queues,
                 "--security" => suite = Suite::Security,
                 "--quorum" => suite = Suite::Quorum,
                 "--bootstrap" => suite = Suite::Bootstrap,
@@ -397,6 +403,7 @@ fn run_default_sets() -> Vec<Failure> {
     let sets = [
         SeedSet::first(Suite::Cluster, 32, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
+        SeedSet::first(Suite::Queues, 4, 1),
         SeedSet::first(Suite::Security, 2, 0),
         SeedSet::first(Suite::Quorum, 2, 2),
         SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
@@ -518,6 +525,14 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::PendingOffsetsIgnored
         | Mutant::PendingOffsetsForgotten
         | Mutant::AbortedRecordsCompacted => Suite::Transactions,
+        Mutant::ShareLocksIgnored
+        | Mutant::ShareLocksNeverExpire
+        | Mutant::ShareLocksStoredAsDone
+        | Mutant::ShareBatchesForgotten
+        | Mutant::ShareAcknowledgedBeforeWrite
+        | Mutant::DeadLettersForgotten
+        | Mutant::FollowerServesUncommitted
+        | Mutant::MovedLogNotSynced => Suite::Queues,
         Mutant::UnknownTopicDeleted
         | Mutant::BootstrapIdOmitted
         | Mutant::LastLeaderElected

@@ -41,3 +41,10 @@ pub(crate) const SHARE_PARTITION_IDLE: Duration = Duration::from_secs(60);
 /// The range of the size of one log read. Within it, the size follows the size of recently delivered records.
 pub(crate) const MIN_SHARE_READ_BYTES: usize = 64 * 1024;
 pub(crate) const MAX_SHARE_READ_BYTES: usize = 4 * 1024 * 1024;
+
+/// The limits of one batch of dead letters. A record that does not fit gets a dead letter without its key and value.
+pub(crate) const MAX_DEAD_LETTER_BATCH_RECORDS: usize = 1_000;
+pub(crate) const MAX_DEAD_LETTER_BATCH_BYTES: usize = super::MAX_PEER_MESSAGE_BYTES / 2;
+
+/// The minimum interval between two log messages about the dead letters of one group.
+pub(crate) const SHARE_WARNING_INTERVAL: Duration = Duration::from_secs(10);

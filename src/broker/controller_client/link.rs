@@ -404,6 +404,8 @@ pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
         "Unfence" => "the node caught up with the metadata",
         "ControlledShutdown" => "controlled shutdown",
         "CreateTopics" => "a client needed the internal topic",
+        "CreateDeadLetterTopic" => "a share group needed its dead-letter topic",
+        "BringOnline" => "the node recreated the replicas of a failed disk on another one",
         "AlterConfigs" => "the node's configuration sets a value that the cluster lacked",
         "AllocateProducerIds" => "the node needed more producer ids",
         "TakeOffline" => "the node could not read or write the replicas",

@@ -18,7 +18,7 @@ use crate::base::executor::Task;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{
     COMMAND_TIMEOUT, CONTROLLER_RETRY, FEED_TIMEOUT, HEARTBEAT_INTERVAL, HEARTBEAT_TIMEOUT, MAX_PROBES,
-    MAX_QUEUED_SESSION_MESSAGES,
+    MAX_QUEUED_SESSION_MESSAGES, REBUILD_CHECK_INTERVAL,
 };
 use crate::broker::Broker;
 use crate::broker::handle::JoinInfo;
@@ -32,6 +32,7 @@ use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::nodes::Node;
 use crate::metadata::record::FeatureLevel;
 use crate::net::{LivenessResult, Prober};
+use crate::partition::Partition;
 use crate::rpc::controller as proto;
 
 /// Registers the broker and keeps it unfenced. On shutdown, tries to notify every controller before returning.
@@ -79,6 +80,7 @@ pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
                     changed = strays.changed() => changed,
                     changed = images.changed() => changed,
                     changed = membership.changed() => changed,
+                    () = sleep(REBUILD_CHECK_INTERVAL), if !rebuilding_replicas(&broker, &image).is_empty() => Ok(()),
                 },
                 Err(error) => {
                     info!(event = "broker.join_delayed", %error, "failed to update the broker's state, retrying");
@@ -163,6 +165,7 @@ async fn report_and_unfence(
         return pending().await;
     }
     report_offline(broker, image, epoch).await?;
+    report_rebuilt(broker, image, epoch).await?;
     report_full_dirs(broker, image, epoch).await?;
     report_disk_size(broker, image, epoch).await?;
     report_schema_registry(broker, image, epoch, *was_unfenced).await?;
@@ -280,6 +283,30 @@ async fn report_offline(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> R
     warn!(event = "broker.replicas_offline", replicas = replicas.len(), "reporting offline replicas to the controller");
     let request = Command::TakeOffline(TakeOffline { node: broker.node(), epoch, replicas });
     broker.submit(&request, &broker_origin("TakeOffline"), COMMAND_TIMEOUT).await.map(drop)
+}
+
+/// Returns the replicas of a failed disk that have a new log on another one, and are still marked as offline.
+fn rebuilding_replicas(broker: &Broker, image: &Image) -> Vec<Arc<Partition>> {
+    if !broker.0.log_dirs.any_failed() || image.cluster().feature_level < FeatureLevel::LOG_DIR_MOVES {
+        return Vec::new();
+    }
+    let offline = image
+        .topics()
+        .hosted_by(broker.node())
+        .filter(|(_, _, it)| it.only(broker.node()).is_subset_of(it.state.offline) && it.state.leader.is_some());
+    offline.filter_map(|(topic, index, _)| broker.0.partitions.get(topic.id, index)).collect()
+}
+
+/// Reports the rebuilt replicas that have caught up, so that they may rejoin the ISR. Until then they stay offline,
+/// which keeps an unclean election from choosing an almost empty log.
+async fn report_rebuilt(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let rebuilt = rebuilding_replicas(broker, image).into_iter().filter(|it| it.has_caught_up());
+    let (node, replicas) = (broker.node(), Vec::from_iter(rebuilt.map(|it| (it.topic, it.index))));
+    if replicas.is_empty() {
+        return Ok(());
+    }
+    let request = Command::BringOnline(TakeOffline { node, epoch, replicas });
+    broker.submit(&request, &broker_origin("BringOnline"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Asks the controller to unfence this broker, once the broker's registration appears in `image`. If the broker has

@@ -1,8 +1,10 @@
 //! Resolves the settings that govern the delivery of a share group's records.
 
+use crate::base::ids::NodeId;
 use crate::config::{GroupKeyName, KeyName, OffsetReset, ResolvedConfig, key};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
+use crate::metadata::features::SHARE_VERSION;
 use crate::partition::Isolation;
 use crate::replica::share::DeliveryLimits;
 
@@ -37,6 +39,7 @@ impl ShareConfig {
                     key!("share.partition.max.record.locks"),
                     key!("group.share.partition.max.record.locks"),
                 ),
+                has_dead_letters: dead_letter_topic(group, image).is_some(),
             },
             isolation: if is_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted },
             may_renew: is_on(key!("share.renew.acknowledge.enable")),
@@ -45,4 +48,40 @@ impl ShareConfig {
                 .map_or(OffsetReset::Latest, |it| OffsetReset::parse(it).unwrap_or(OffsetReset::Earliest)),
         }
     }
+}
+
+/// The settings of a group that has a dead-letter topic.
+pub(super) struct DeadLetterConfig {
+    pub topic: String,
+    pub copies_records: bool,
+    /// The prefix that the topic's name must have.
+    pub prefix: String,
+    pub creates_topic: bool,
+}
+
+impl DeadLetterConfig {
+    pub fn would_create_topic(&self, image: &Image) -> bool {
+        self.creates_topic && self.topic.starts_with(&self.prefix) && image.topics().named(&self.topic).is_none()
+    }
+
+    pub fn resolve(group: &str, image: &Image, me: NodeId, settings: &ResolvedConfig) -> Option<Self> {
+        let value = |scope: ConfigScope, name| image.configs().value(&scope, name).map(str::trim);
+        let dynamic = |name| value(ConfigScope::Node(me), name).or_else(|| value(ConfigScope::Cluster, name));
+        let is_true = |text: &str| text.eq_ignore_ascii_case("true");
+        let copies: GroupKeyName<bool> = key!("errors.deadletterqueue.copy.record.enable");
+        let prefix: KeyName<String> = key!("errors.deadletterqueue.topic.name.prefix");
+        let creates: KeyName<bool> = key!("errors.deadletterqueue.auto.create.topics.enable");
+        Some(Self {
+            topic: dead_letter_topic(group, image)?.to_owned(),
+            copies_records: value(ConfigScope::Group(group.into()), copies.name()).is_some_and(is_true),
+            prefix: dynamic(prefix.name()).unwrap_or_else(|| settings.text(prefix)).to_owned(),
+            creates_topic: dynamic(creates.name()).map_or_else(|| settings.boolean(creates), is_true),
+        })
+    }
+}
+
+fn dead_letter_topic<'a>(group: &str, image: &'a Image) -> Option<&'a str> {
+    let key: GroupKeyName<String> = key!("errors.deadletterqueue.topic.name");
+    let name = image.configs().value(&ConfigScope::Group(group.into()), key.name())?.trim();
+    (!name.is_empty() && image.cluster().level_of(&SHARE_VERSION) >= 2).then_some(name)
 }

@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::config::ShareConfig;
-use crate::base::executor::Task;
+use crate::base::executor::{Task, Worker};
 use crate::base::ids::{LeaderEpoch, MetadataIndex};
 use crate::base::limits::MAX_SHARE_PARTITIONS;
 use crate::base::time::Millis;
 use crate::config::{ResolvedConfig, key};
 use crate::coordinator::share::PartitionKey;
 use crate::partition::{Partition, Watch, WatchQueue, Watches};
-use crate::replica::share::{DELIVERY_EVENTS, DeliveryLimits, Lock, ShareWindow};
+use crate::replica::share::{DELIVERY_EVENTS, DeliveryEvent, DeliveryLimits, Lock, ShareWindow};
 use crate::security::Principal;
 use crate::wire::Text;
 
@@ -27,6 +27,8 @@ pub(in crate::broker) struct ShareGroups {
     pub(super) partition_slots: Arc<Semaphore>,
     pub(super) next_session: AtomicU64,
     pub(super) events: Arc<EventCounts>,
+    /// The worker that searches logs and builds dead letters. It starts on first use.
+    pub(super) worker: OnceLock<Arc<dyn Worker>>,
 }
 
 type EventCounts = [AtomicU64; DELIVERY_EVENTS.len()];
@@ -43,6 +45,7 @@ pub(super) struct ShareGroup {
     state: Mutex<GroupState>,
     pub needs_load: Notify,
     pub needs_write: Notify,
+    pub has_dead_letters: Notify,
     events: Arc<EventCounts>,
 }
 
@@ -55,6 +58,8 @@ pub(super) struct GroupState {
     pub partitions: BTreeMap<PartitionKey, SharePartition>,
     /// The partitions whose state must be written, oldest first.
     pub dirty: VecDeque<PartitionKey>,
+    /// The time since which every request to the group's coordinators has failed, and whether that has been logged.
+    pub outage: Option<(Millis, bool)>,
 }
 
 pub(super) struct SessionState {
@@ -92,6 +97,12 @@ pub(super) struct SharePartition {
     pub _slot: OwnedSemaphorePermit,
 }
 
+impl SharePartition {
+    pub fn has_dead_letters(&self) -> bool {
+        self.window.as_ref().is_some_and(|window| window.dead_letters().next().is_some())
+    }
+}
+
 impl ShareGroups {
     pub fn new(settings: &ResolvedConfig) -> Self {
         let max_sessions = usize::try_from(settings.number(key!("group.share.max.share.sessions"))).unwrap_or(1);
@@ -102,6 +113,7 @@ impl ShareGroups {
             partition_slots: Arc::new(Semaphore::new(MAX_SHARE_PARTITIONS)),
             next_session: AtomicU64::new(0),
             events: Arc::default(),
+            worker: OnceLock::new(),
         }
     }
 
@@ -122,8 +134,9 @@ impl ShareGroups {
 impl ShareGroup {
     pub fn new(id: Text, config: ShareConfig, config_index: MetadataIndex, events: Arc<EventCounts>) -> Self {
         let (sessions, partitions, dirty) = Default::default();
-        let state = Mutex::new(GroupState { config, config_index, sessions, partitions, dirty });
-        Self { id, state, needs_load: Notify::new(), needs_write: Notify::new(), events }
+        let state = Mutex::new(GroupState { config, config_index, sessions, partitions, dirty, outage: None });
+        let (needs_load, needs_write, has_dead_letters) = Default::default();
+        Self { id, state, needs_load, needs_write, has_dead_letters, events }
     }
 
     /// Locks the group. After a panic, forgets the windows, which may be inconsistent. They are then loaded again.
@@ -149,6 +162,10 @@ impl ShareGroup {
         let result = change(window, limits);
         if window.next_offset(limits).is_some_and(|now| next.is_none_or(|before| now < before)) {
             partition.watches.take().for_each(|watch| watch.fire());
+        }
+        let given_up = [DeliveryEvent::Rejected, DeliveryEvent::Exhausted];
+        if limits.has_dead_letters && given_up.into_iter().any(|event| window.events[event as usize] > 0) {
+            self.has_dead_letters.notify_one();
         }
         for (total, count) in self.events.iter().zip(std::mem::take(&mut window.events)).filter(|(_, it)| *it > 0) {
             total.fetch_add(count, Ordering::Relaxed);

@@ -12,9 +12,10 @@
 //! A fetch also waits for a write before it returns records. That write fails if another leader has loaded the
 //! partition, so a deposed leader cannot deliver a record that has been accepted elsewhere.
 //!
-//! Start with `groups.rs`, and then read `session.rs`, `task.rs` and `state.rs`.
+//! Start with `groups.rs`, and then read `session.rs`, `task.rs`, `state.rs` and `dead_letters.rs`.
 
 mod config;
+mod dead_letters;
 mod groups;
 mod session;
 mod state;

@@ -16,7 +16,8 @@ use super::groups::{GroupState, SessionPartition, SessionState, ShareGroup, Shar
 use super::task;
 use crate::base::executor::Worker;
 use crate::base::ids::Offset;
-use crate::base::limits::{MAX_SHARE_READ_BYTES, MIN_SHARE_READ_BYTES};
+use crate::base::limits::{MAX_SHARE_READ_BYTES, MIN_SHARE_READ_BYTES, SHARE_WRITE_TIMEOUT};
+use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::coordinator::share::PartitionKey;
 use crate::partition::{FetchSpec, NotLeaderReason, Partition, PartitionError, TrafficKind, Watch};
@@ -127,6 +128,12 @@ impl ShareSession {
         self.state(&mut self.group.lock()).is_some()
     }
 
+    /// Returns whether the group's state has been unavailable for longer than a request waits for it.
+    pub fn is_state_unavailable(&self) -> bool {
+        let outage = self.group.lock().outage;
+        outage.is_some_and(|(since, _)| self.broker.0.context.now().since(since) >= SHARE_WRITE_TIMEOUT)
+    }
+
     pub fn lock_duration_ms(&self) -> i32 {
         i32::try_from(self.group.lock().config.lock_ms).unwrap_or(i32::MAX)
     }
@@ -196,9 +203,12 @@ impl ShareSession {
         let result =
             self.group.change_window(&mut state, key, |window, limits| window.acknowledge(lock, batches, limits));
         result.unwrap_or(Err(ErrorCode::InvalidRecordState)).map_err(|code| PartitionError::Coordinator { code })?;
-        let (waiter, confirmation) = oneshot::channel();
-        self.group.schedule_write(&mut state, key, Some(waiter));
-        Ok(Confirmation(confirmation))
+        let confirmation = Confirmation::request(&self.group, &mut state, key);
+        if Mutant::ShareAcknowledgedBeforeWrite.is_enabled() {
+            let (sender, confirmed) = oneshot::channel();
+            return sender.send(()).map(|()| Confirmation(confirmed)).or(Ok(confirmation));
+        }
+        Ok(confirmation)
     }
 
     /// Reads a partition once and locks records, without waiting for new ones. `worker` runs reads that need the disk.
@@ -241,8 +251,7 @@ impl ShareSession {
             ranges
         });
         let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) else { return Ok(None) };
-        let (waiter, confirmation) = oneshot::channel();
-        self.group.schedule_write(&mut state, key, Some(waiter));
+        let confirmation = Confirmation::request(&self.group, &mut state, key);
         let (bytes, offsets) =
             batches.iter().fold((0, 0), |sum, (span, bytes)| (sum.0 + bytes.len(), sum.1 + span.end - span.first));
         if let Some(partition) = state.partitions.get_mut(&key) {
@@ -251,7 +260,7 @@ impl ShareSession {
         drop(state);
         let records = join_acquired(batches, &ranges);
         replica.traffic.add(TrafficKind::BytesOut, records.len() as u64);
-        Ok(Some(Acquisition { records, ranges, confirmation: Confirmation(confirmation) }))
+        Ok(Some(Acquisition { records, ranges, confirmation }))
     }
 
     /// Returns the next read of a partition, or `None` if its window is full or not loaded yet.
@@ -301,10 +310,8 @@ impl ShareSession {
             partition.record_bytes.map_or(usize::MAX, |size| size.saturating_mul(demand.records as usize * 5 / 4));
         let max_bytes = max_bytes.min(wanted.clamp(MIN_SHARE_READ_BYTES, MAX_SHARE_READ_BYTES));
         let (offset, leader_epoch) = (Offset(offset), Some(partition.leader_epoch));
-        Ok(Some((
-            FetchSpec { offset, max_bytes, at_least_one, leader_epoch, last_fetched_epoch: None, isolation },
-            log_watch,
-        )))
+        let spec = FetchSpec { offset, max_bytes, at_least_one, leader_epoch, last_fetched_epoch: None, isolation };
+        Ok(Some((spec, log_watch)))
     }
 
     /// Completes an acquisition, and returns whether its records may be sent now. Otherwise they become available.
@@ -327,6 +334,13 @@ impl Drop for SessionGuard {
 }
 
 impl Confirmation {
+    /// Schedules a write of a partition's state.
+    pub(super) fn request(group: &ShareGroup, state: &mut GroupState, key: PartitionKey) -> Self {
+        let (waiter, confirmation) = oneshot::channel();
+        group.schedule_write(state, key, Some(waiter));
+        Self(confirmation)
+    }
+
     /// Waits until the write is committed. After an error, the write may still take effect.
     pub async fn wait(self, deadline: Instant) -> Result<(), PartitionError> {
         match timeout_at(deadline, self.0).await {

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use super::groups::ShareStats;
+use crate::base::executor::Worker;
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
 use crate::base::time::Millis;
 use crate::broker::Broker;
@@ -85,6 +86,10 @@ impl HostedCoordinator for ShareCoordinatorShard {
 impl Broker {
     pub(crate) fn share_stats(&self) -> ShareStats {
         self.0.shares.stats()
+    }
+
+    pub(super) fn share_worker(&self) -> &Arc<dyn Worker> {
+        self.0.shares.worker.get_or_init(|| self.world().executor.worker("share"))
     }
 
     async fn call_share_coordinator<R: PeerRequest>(&self, group: &Text, request: R) -> Option<R::Response> {

@@ -1,6 +1,8 @@
-//! The task of a share group on one broker. It loads and writes the state of partitions, and ends expired locks.
+//! The task of a share group on one broker. It loads and writes the state of partitions, ends expired locks and writes
+//! dead letters.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -8,13 +10,15 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use super::config::ShareConfig;
+use super::dead_letters;
 use super::groups::{GroupState, ShareGroup, SharePartition};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{
     MAX_SHARE_STATE_REQUEST_PARTITIONS, SHARE_LOAD_BACKOFF, SHARE_PARTITION_IDLE, SHARE_RETRY_BACKOFF,
-    SHARE_SWEEP_INTERVAL,
+    SHARE_SWEEP_INTERVAL, SHARE_WRITE_TIMEOUT,
 };
+use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::config::OffsetReset;
 use crate::coordinator::share::{PartitionKey, StoredState};
@@ -28,6 +32,7 @@ pub(super) async fn run(broker: Broker, group: Arc<ShareGroup>) {
         biased;
         () = write_changes(&broker, &group) => {}
         () = load_partitions(&broker, &group) => {}
+        () = dead_letters::forward_all(&broker, &group) => {}
         () = sweep_until_unused(&broker, &group) => {}
     }
 }
@@ -55,15 +60,29 @@ async fn sweep_until_unused(broker: &Broker, group: &ShareGroup) {
 
 /// Ends expired locks, and forgets the partitions that are no longer needed. Returns whether the group is unused.
 fn sweep(broker: &Broker, group: &ShareGroup) -> bool {
+    // A slow disk can hold a partition's lock, so the group's lock is released while the leaders are checked.
+    let to_entry = |(key, it): (&PartitionKey, &SharePartition)| (*key, it.leader_epoch, Arc::clone(&it.replica));
+    let mut deposed: Vec<_> = group.lock().partitions.iter().map(to_entry).collect();
+    deposed.retain(|(_, epoch, replica)| replica.epoch_if_leader() != Some(*epoch));
+
     let (now, mut state) = (broker.0.context.now(), group.lock());
     refresh_config(broker, group, &mut state);
-    group.release(&mut state, |lock| lock.expires_at <= now);
+    group.release(&mut state, |lock| lock.expires_at <= now && !Mutant::ShareLocksNeverExpire.is_enabled());
+    for (key, epoch, _) in deposed {
+        state.partitions.extract_if(key..=key, |_, partition| partition.leader_epoch == epoch).for_each(drop);
+    }
+    if let Some((since, is_logged @ false)) = &mut state.outage
+        && now.since(*since) >= SHARE_WRITE_TIMEOUT
+    {
+        *is_logged = true;
+        warn!(event = "share.state_unavailable", group = %group.id.escape_debug(),
+            "a share group delivers no records, because its state cannot be stored; run `dohle explain cluster`");
+    }
     let has_sessions = !state.sessions.is_empty();
     state.partitions.retain(|_, partition| {
         let is_recent = now.since(partition.last_used) < SHARE_PARTITION_IDLE;
         let is_busy = partition.is_writing || partition.window.as_ref().is_some_and(ShareWindow::has_locks);
-        partition.replica.epoch_if_leader() == Some(partition.leader_epoch)
-            && (is_busy || is_recent && (has_sessions || partition.is_dirty))
+        is_busy || is_recent && (has_sessions || partition.is_dirty || partition.has_dead_letters())
     });
     !has_sessions && state.partitions.is_empty()
 }
@@ -76,7 +95,7 @@ async fn write_changes(broker: &Broker, group: &ShareGroup) {
             continue;
         }
         let written: Vec<_> = states.iter().map(|(key, state)| (*key, LeaderEpoch(state.leader_epoch))).collect();
-        let codes = broker.write_share_state(&group.id, states).await;
+        let codes = track_outage(broker, group, pin!(broker.write_share_state(&group.id, states))).await;
         for (at, ((key, epoch), waiters)) in written.into_iter().zip(waiters).enumerate() {
             finish_write(group, key, epoch, waiters, codes.as_ref().map(|codes| codes[at]));
         }
@@ -84,6 +103,12 @@ async fn write_changes(broker: &Broker, group: &ShareGroup) {
             sleep(SHARE_RETRY_BACKOFF).await;
         }
     }
+}
+
+/// Runs a request to the group's coordinators. The request counts as part of an outage until it has succeeded.
+async fn track_outage<T>(broker: &Broker, group: &ShareGroup, request: impl Future<Output = Option<T>>) -> Option<T> {
+    group.lock().outage.get_or_insert((broker.0.context.now(), false));
+    request.await.inspect(|_| group.lock().outage = None)
 }
 
 type Waiters = Vec<oneshot::Sender<()>>;
@@ -154,7 +179,7 @@ async fn load_partitions(broker: &Broker, group: &ShareGroup) {
         }
         let mut backoff = None;
         for chunk in unloaded.chunks(MAX_SHARE_STATE_REQUEST_PARTITIONS) {
-            backoff = backoff.max(match load(broker, group, chunk).await {
+            backoff = backoff.max(match track_outage(broker, group, pin!(load(broker, group, chunk))).await {
                 Some(true) => None,
                 Some(false) => Some(SHARE_LOAD_BACKOFF),
                 None => Some(SHARE_RETRY_BACKOFF),
@@ -180,12 +205,14 @@ async fn load(broker: &Broker, group: &ShareGroup, partitions: &[Unloaded]) -> O
                 "a share group starts beyond the end of the log and will skip new records; reset its offsets");
         }
         let mut state = group.lock();
+        let limits = state.config.limits;
         let partition = state.partitions.get_mut(key).filter(|it| it.leader_epoch == *epoch && it.window.is_none());
         match (partition, stored) {
             (None, _) => {}
             (Some(partition), Ok(stored)) => {
                 partition.state_epoch = stored.state_epoch;
-                partition.window = Some(ShareWindow::restore(stored.start_offset, &stored.state_batches));
+                partition.window = Some(ShareWindow::restore(stored.start_offset, &stored.state_batches, limits));
+                group.has_dead_letters.notify_one();
                 partition.watches.take().for_each(|watch| watch.fire());
             }
             (Some(_), Err(ErrorCode::UnknownTopicOrPartition)) => missing.push((*key, replica)),
@@ -229,8 +256,7 @@ async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetRe
         OffsetReset::ByDurationMs(ago) => {
             let (end, time) = (latest()?, WallMillis(broker.0.context.moment().wall.0.saturating_sub(ago).max(0)));
             let (search, _) = replica.search_timestamp(time, Isolation::ReadUncommitted)?;
-            let worker = broker.world().executor.worker("share-search");
-            Ok(worker.call(move || search.run()).await?.map_or(end, |found| found.offset.min(end)))
+            Ok(broker.share_worker().call(move || search.run()).await?.map_or(end, |found| found.offset.min(end)))
         }
     }
 }

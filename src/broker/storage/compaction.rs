@@ -78,7 +78,7 @@ async fn compact(broker: Broker, partition: Arc<Partition>, worker: Arc<dyn Work
             // Recovery treats the offset gaps in a compacted log as corruption unless they are below the checkpointed
             // recovery point, so write the checkpoint first.
             let unwritten = broker.write_checkpoints_for(std::iter::once(&partition));
-            let is_written = !unwritten.contains(&partition.log_dir());
+            let is_written = !unwritten.contains(&&*partition.log_dir());
             if is_written { partition.begin_compaction(&dirty_range, key_bytes) } else { Ok(None) }
         };
         worker.call(begin).await

@@ -15,6 +15,7 @@
 mod deleted;
 mod dir;
 mod last_run;
+mod relocation;
 mod saved_ids;
 mod strays;
 
@@ -26,6 +27,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
+use super::relocation_state::{LogMove, Rebuilds};
 use crate::base::disk::DiskSpace;
 use crate::base::ids::{BrokerEpoch, DirectoryId, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
@@ -52,6 +54,9 @@ pub struct LogDirs {
     may_have_strays: AtomicBool,
     kept: Mutex<deleted::Kept>,
     last_run: Mutex<last_run::LastRun>,
+    /// The directory for the markers of logs that were rebuilt in another log directory.
+    rebuilt_dir: Option<PathBuf>,
+    rebuilds: Mutex<Rebuilds>,
 }
 
 /// The disk usage and partitions of one log directory.
@@ -60,6 +65,8 @@ pub(crate) struct LogDirReport {
     /// The free and total disk space, or `None` if the directory has failed or its space could not be read.
     pub space: Option<DiskSpace>,
     pub partitions: Vec<Arc<Partition>>,
+    /// The replicas that are moving to this directory.
+    pub incoming: Vec<LogMove>,
 }
 
 impl LogDirs {
@@ -102,6 +109,8 @@ impl LogDirs {
             may_have_strays,
             kept: Mutex::default(),
             last_run: Mutex::default(),
+            rebuilt_dir: None,
+            rebuilds: Mutex::default(),
         };
         match first_failure {
             Some(error) if log_dirs.all_failed() => Err(error),
@@ -269,6 +278,8 @@ impl LogDirs {
             }
         };
         dir.track_topic(topic, &name, index);
+        // An interrupted move leaves an entry in both log directories.
+        self.usable().filter(|other| !std::ptr::eq(*other, dir)).for_each(|other| other.forget(&name, index));
         self.take_unmoved((topic, index));
         Ok(Partition::new(Arc::clone(context), (topic, name, index), log, found.producers, high_watermark, settings))
     }
@@ -285,8 +296,13 @@ impl LogDirs {
         if let Some(dir) = self.dir_for_existing(topic, name, index)? {
             return Ok((dir, true));
         }
+        if let Some(dir) = self.rebuild_target(name, index) {
+            return Ok((dir.check_present().map(|()| dir)?, false));
+        }
         self.check_failed_dirs(name, index)?;
-        let emptiest = self.usable().min_by_key(|dir| (full_log_dirs.is_full(dir.files.path()), dir.partition_count()));
+        let mut dirs: Vec<_> = self.usable().collect();
+        dirs.sort_by_key(|dir| (full_log_dirs.is_full(dir.files.path()), dir.partition_count()));
+        let emptiest = dirs.into_iter().find(|dir| dir.check_present().is_ok());
         let no_dir = || PartitionError::Storage("no log directory is writable".to_owned());
         Ok((emptiest.ok_or_else(no_dir)?, false))
     }
@@ -375,6 +391,7 @@ impl LogDirs {
     /// Removes a replica that was deleted or reassigned. `remove_discarded` deletes its files later.
     pub fn remove_partition(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         self.take_unmoved((topic, index));
+        self.rebuilds().remove(&(name.to_owned(), index));
         for dir in &self.dirs {
             if dir.failure_reason().is_some() {
                 dir.forget(name, index); // the files are found again once the log directory is repaired
@@ -429,20 +446,18 @@ impl LogDirs {
     /// Updates the checkpoint entries of these partitions and writes the files. Returns the directories that failed.
     pub fn checkpoint<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<(&Path, LogError)> {
         for partition in partitions {
-            self.update_entry(partition, |entry| {
-                let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
-                CheckpointEntry { high_watermark, recovery_point, log_start, cleaned_to, is_restored: false, ..entry }
-            });
+            self.update_entry(partition, |_| CheckpointEntry::of(partition));
         }
         self.usable().filter_map(|dir| Some((dir.files.path(), dir.write_if_dirty().err()?))).collect()
     }
 
     /// Describes each log directory, listing those of `partitions` that it holds.
-    pub(crate) fn report(&self, partitions: &[Arc<Partition>]) -> Vec<LogDirReport> {
+    pub(crate) fn report(&self, partitions: &[Arc<Partition>], moves: &[LogMove]) -> Vec<LogDirReport> {
         let report = |dir: &Dir| LogDirReport {
             path: dir.files.path().to_path_buf(),
             space: self.world.disk.space(dir.files.path()).ok().filter(|_| dir.failure_reason().is_none()),
             partitions: partitions.iter().filter(|held| std::ptr::eq(self.dir_of(held), dir)).cloned().collect(),
+            incoming: moves.iter().filter(|it| *it.target == *dir.files.path()).cloned().collect(),
         };
         self.dirs.iter().map(report).collect()
     }
@@ -478,12 +493,15 @@ impl LogDirs {
     /// Offsets read earlier could be made stale by a concurrent truncation or removal.
     fn update_entry(&self, partition: &Partition, change: impl FnOnce(CheckpointEntry) -> CheckpointEntry) -> &Dir {
         let dir = self.dir_of(partition);
-        dir.update_entry(&partition.name, partition.index, |entry| (!partition.is_removed()).then(|| change(entry)));
+        // If the replica has just moved, its new directory already has the offsets from the time of the move.
+        let is_here = || !partition.is_removed() && *partition.log_dir() == *dir.files.path();
+        dir.update_entry(&partition.name, partition.index, |entry| is_here().then(|| change(entry)));
         dir
     }
 
     fn dir_of(&self, partition: &Partition) -> &Dir {
-        let has = |dir: &&Dir| partition.log_dir() == dir.files.path();
+        let path = partition.log_dir();
+        let has = |dir: &&Dir| *path == *dir.files.path();
         self.dirs.iter().find(has).expect("every partition should be in one of the log directories")
     }
 

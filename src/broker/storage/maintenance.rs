@@ -155,7 +155,7 @@ fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [D
     let mut expiring: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
     if !expiring.is_empty() {
         let failed_dirs = broker.write_checkpoints_for(expiring.iter().map(|(partition, _)| *partition));
-        expiring.retain(|(partition, _)| !failed_dirs.contains(&partition.log_dir()));
+        expiring.retain(|(partition, _)| !failed_dirs.contains(&&*partition.log_dir()));
     }
     let obsolete = expiring.into_iter().filter_map(|(partition, start)| delete_segments(partition, start)).collect();
     let compacts = broker.settings().boolean(key!("log.cleaner.enable"));

@@ -3,6 +3,8 @@
 pub(crate) mod compaction;
 pub(crate) mod directory_queue;
 pub(crate) mod log_dirs;
+pub(crate) mod log_moves;
 pub(crate) mod low_space;
 pub(crate) mod maintenance;
+pub(crate) mod relocation_state;
 pub(crate) mod wiped_replicas;

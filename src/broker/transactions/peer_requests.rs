@@ -15,6 +15,7 @@ use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use crate::wire::messages::delete_share_group_state::DeleteShareGroupStateRequest;
 use crate::wire::messages::initialize_share_group_state::InitializeShareGroupStateRequest;
 use crate::wire::messages::list_offsets::ListOffsetsRequest;
+use crate::wire::messages::produce::ProduceRequest;
 use crate::wire::messages::read_share_group_state::ReadShareGroupStateRequest;
 use crate::wire::messages::read_share_group_state_summary::ReadShareGroupStateSummaryRequest;
 use crate::wire::messages::share_group_describe::ShareGroupDescribeRequest;
@@ -52,6 +53,7 @@ impl Broker {
             RequestHeader::decode(frame).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let response = match header.api {
             ApiKey::AddPartitionsToTxn => self.decode_and_handle::<AddPartitionsToTxnRequest>(&header, body).await,
+            ApiKey::Produce => self.decode_and_handle::<ProduceRequest>(&header, body).await,
             ApiKey::ListOffsets => self.decode_and_handle::<ListOffsetsRequest>(&header, body).await,
             ApiKey::WriteTxnMarkers => self.decode_and_handle::<WriteTxnMarkersRequest>(&header, body).await,
             ApiKey::ShareGroupDescribe => self.decode_and_handle::<ShareGroupDescribeRequest>(&header, body).await,

@@ -78,7 +78,7 @@ pub(in crate::cli) struct Owner {
     /// Select a topic instead of the cluster
     #[arg(long, value_name = "NAME", conflicts_with_all = ["group", "node"])]
     topic: Option<String>,
-    /// Select a consumer group instead of the cluster
+    /// Select a group instead of the cluster
     #[arg(long, value_name = "ID", conflicts_with = "node")]
     group: Option<String>,
     /// Select a broker instead of the cluster
@@ -364,6 +364,9 @@ pub(super) async fn alter(
     let altered = admin.call(ConfigsClient::new(admin.channel()).alter(request)).await?;
     if let Some(capped) = altered.capped_min_isr.as_ref().filter(|_| output == Output::Table) {
         warn_about_min_isr(capped, console);
+    }
+    if let Some(problem) = altered.dead_letter_problem.as_ref().filter(|_| output == Output::Table) {
+        console.eprintln(&format!("warning: the group will drop its dead letters, because {problem}"));
     }
     let ((level, name), would) = (owner.describe(), if dry_run { "would " } else { "" });
     let old = |key: &str| before.iter().find(|entry| entry.name == key);

@@ -5,6 +5,7 @@
 pub(super) mod calendar;
 mod confirm;
 mod deleted_topics;
+mod disks;
 mod dry_run;
 mod failover;
 mod listing;
@@ -84,7 +85,7 @@ pub(super) enum AdminCommand {
     Top(top::TopArgs),
     /// List, adopt or purge replicas whose topic is missing from the metadata
     Stray(WithTarget<strays::StrayCommand>),
-    /// List, describe, reset and delete consumer groups
+    /// List, describe, reset and delete consumer groups and share groups
     Group(WithTarget<groups::GroupCommand>),
     /// List, describe and abort transactions
     Transaction(WithTarget<transactions::TransactionCommand>),

@@ -1,10 +1,11 @@
-//! `dohle node list|can-stop|drain|undrain|decommission|remove`.
+//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
 
+use super::disks::{self, DisksArgs, MoveReplicaArgs};
 use super::dry_run::DryRun;
 use super::rebalance::{MoveLimit, Progress, reassign, validate_emptying};
 use super::target::{AdminClient, CliError};
@@ -37,6 +38,19 @@ Examples:
   dohle node list -o json | jq '.[] | select(.state == \"fenced\")'"
     )]
     List,
+    /// Show a broker's log directories, with their free space and replicas
+    #[command(after_help = "Examples:
+  dohle node disks 3
+  dohle node disks 3 --replicas")]
+    Disks(DisksArgs),
+    /// Move a replica to another log directory of the same broker
+    #[command(after_help = "\
+The partition stays available. Ctrl-C stops the command but not the move. To cancel a move, name the directory that
+the replica is in. A restart of the broker also cancels it.
+
+Examples:
+  dohle node move-replica 3 orders 0 --to /disk2/dohle")]
+    MoveReplica(MoveReplicaArgs),
     /// Check whether a node can be stopped safely; exit with status 5 if it cannot
     #[command(after_help = "\
 Use this in scripts, Kubernetes hooks and systemd units. If the check fails, wait and try again.
@@ -174,6 +188,8 @@ pub(super) async fn run(
             let reply = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?;
             Ok(render(&reply.nodes, output, |nodes| format_nodes(nodes)))
         }
+        NodeCommand::Disks(args) => disks::describe(args, admin, output).await,
+        NodeCommand::MoveReplica(args) => disks::move_replica(args, admin, output, console).await,
         NodeCommand::Remove(args) => remove(args, admin, output, console).await,
     }
 }

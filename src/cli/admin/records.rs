@@ -30,8 +30,8 @@ use crate::host;
 use crate::rpc::admin::consume_records_request::Start;
 use crate::rpc::admin::records_client::RecordsClient;
 use crate::rpc::admin::{
-    CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, DescribeSchemaRequest, LogStats,
-    ProduceRecordsRequest, RecordHeader, RecordSearch, TopicRecord,
+    CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, DescribeCapabilitiesRequest, DescribeSchemaRequest,
+    LogStats, ProduceRecordsRequest, RecordHeader, RecordSearch, TopicRecord,
 };
 
 /// The size of the records in one Produce call. The remainder is for the topic's name and the framing of each record.
@@ -102,7 +102,10 @@ pub(in crate::cli) struct ProduceArgs {
 #[command(after_help = "\
 The command starts at the oldest record and stops at the current end of each partition. With --group, it starts at the
 group's committed offsets where they exist, and commits the records that it has written to standard output. A pipe
-accepts more records than its reader may use, so with --group, use --limit instead of `| head`.
+accepts more records than its reader may use, so with --group or --share-group, use --limit instead of `| head`.
+
+With --share-group, the group decides where to start. A new share group starts at the end of each partition, unless you
+have set its share.auto.offset.reset. Use `dohle group reset` to move a group that has already started.
 
 A key or value that starts with the id of a schema in the built-in registry is printed as JSON. `-o json` prints its
 exact bytes too, and --search looks only at those.
@@ -114,7 +117,8 @@ Examples:
   dohle topic consume orders -p 3 --offset -5 -o json   # Print the last five records of partition 3
   dohle topic consume orders --search alice             # Print the records that contain a text
   dohle topic consume orders --print timestamp,key,value
-  dohle topic consume orders --group billing")]
+  dohle topic consume orders --group billing
+  dohle topic consume jobs --share-group workers --follow")]
 pub(in crate::cli) struct ConsumeArgs {
     /// Name of the topic
     topic: String,
@@ -130,6 +134,10 @@ pub(in crate::cli) struct ConsumeArgs {
     /// Join this consumer group, and commit the printed records
     #[arg(short, long, conflicts_with = "partition", value_parser = NonEmptyStringValueParser::new())]
     group: Option<String>,
+    /// Join this share group, and accept the printed records; a new group starts at its share.auto.offset.reset
+    #[arg(long, value_name = "GROUP", value_parser = NonEmptyStringValueParser::new(),
+        conflicts_with_all = ["partition", "offset", "since", "group", "search", "read_committed"])]
+    share_group: Option<String>,
     /// Print only the records whose key, value or headers contain this text (case-sensitive)
     #[arg(long, value_name = "TEXT", conflicts_with = "group", value_parser = NonEmptyStringValueParser::new())]
     search: Option<String>,
@@ -308,10 +316,15 @@ async fn consume(
         Since::MillisAgo(ms) => Start::TimestampMs(world.clock.now().0.saturating_sub(ms)),
         Since::Timestamp(time) => Start::TimestampMs(time),
     });
+    let (is_share_group, group) = (args.share_group.is_some(), args.share_group.or(args.group));
+    if is_share_group {
+        check_share_groups(admin).await?;
+    }
     let request = ConsumeRecordsRequest {
         topic: args.topic,
         partitions: args.partition,
-        group: args.group.clone().unwrap_or_default(),
+        group: group.clone().unwrap_or_default(),
+        is_share_group,
         follow: args.follow,
         max_records: args.limit,
         read_committed: args.read_committed,
@@ -323,38 +336,59 @@ async fn consume(
     let mut chunks = admin.call(client.consume(request)).await?;
     // With a group, a signal must not end the process between printing and committing.
     let mut stop = pin!(host::wait_for_stop_signal());
-    let mut longest_pause = Duration::ZERO;
+    let (mut longest_pause, mut needs_hint) = (Duration::ZERO, is_share_group && !args.follow);
     loop {
         let chunk = tokio::select! {
             biased;
-            _ = &mut stop, if args.group.is_some() => None,
+            _ = &mut stop, if group.is_some() => None,
             chunk = chunks.message() => chunk.map_err(|it| explain_pause(admin.status_error(&it), longest_pause))?,
         };
-        let Some(chunk) = chunk else { return Ok(()) };
+        let Some(chunk) = chunk else { break };
+        needs_hint = false;
         if args.search.is_some() {
             check_search(&chunk, console)?;
         }
-        let mut text = Vec::new();
-        for record in &chunk.records {
-            text.extend(match output {
-                Output::Json => format_json(record).into_bytes(),
-                Output::Table => format_text(record, &args.print, escapes),
-            });
-            text.push(b'\n');
-        }
+        let text = format_records(&chunk.records, output, &args.print, escapes);
         let started_at = Instant::now();
         match console.out.write_all(&text).and_then(|()| console.out.flush()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()), // `head` has read enough
             result => result.map_err(|error| io_failure("write standard output", &error))?,
         }
         longest_pause = longest_pause.max(started_at.elapsed());
-        let Some(group) = args.group.as_ref().filter(|_| !chunk.commit_token.is_empty()) else { continue };
+        let Some(group) = group.as_ref().filter(|_| !chunk.commit_token.is_empty()) else { continue };
         let request = CommitRecordsRequest { commit_token: chunk.commit_token, validate_only: false };
         if !admin.call(client.commit(request)).await.map_err(|it| explain_pause(it, longest_pause))?.is_committed {
-            let group = printable(group);
-            console.eprintln(&format!("warning: group {group} has rebalanced, and may receive some records again"));
+            let (group, cause) = (printable(group), if is_share_group { "lost its locks" } else { "rebalanced" });
+            console.eprintln(&format!("warning: group {group} has {cause}, and may receive some records again"));
         }
     }
+    if needs_hint {
+        console
+            .eprintln("note: no records are available; a new share group starts at the end, see `dohle group reset`");
+    }
+    Ok(())
+}
+
+fn format_records(records: &[TopicRecord], output: Output, fields: &[Field], escapes: bool) -> Vec<u8> {
+    let mut text = Vec::new();
+    for record in records {
+        text.extend(match output {
+            Output::Json => format_json(record).into_bytes(),
+            Output::Table => format_text(record, fields, escapes),
+        });
+        text.push(b'\n');
+    }
+    text
+}
+
+/// Fails if the node would treat a share group as a consumer group.
+async fn check_share_groups(admin: &AdminClient) -> Result<(), CliError> {
+    if admin.call(admin.cluster_client().describe_capabilities(DescribeCapabilitiesRequest {})).await?.has_share_groups
+    {
+        return Ok(());
+    }
+    let message = "the node runs an older release without --share-group\nhint: use another node with --admin";
+    Err(CliError { exit: Exit::Failed, message: message.to_owned() })
 }
 
 /// Prints a note if a search has reached its limit. Fails if the node has ignored the search.

@@ -139,7 +139,8 @@ fn take_offline(rng: &mut Rng, world: &World, node: NodeId) -> Command {
     let hosted = world.image.topics().hosted_by(node).map(|(topic, index, _)| (topic.id, index));
     let mut replicas: Vec<_> = hosted.filter(|_| rng.one_in(2)).collect();
     replicas.push((TopicId(text_id("no-such-topic")), PartitionIndex(0)));
-    Command::TakeOffline(TakeOffline { node, epoch: world.epoch(node), replicas })
+    let request = TakeOffline { node, epoch: world.epoch(node), replicas };
+    if rng.one_in(3) { Command::BringOnline(request) } else { Command::TakeOffline(request) }
 }
 
 fn name(rng: &mut Rng) -> String {

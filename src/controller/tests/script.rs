@@ -230,7 +230,8 @@ impl ScriptRunner {
             }
             "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, args),
             "remove" => Command::Remove { node: args.node() },
-            "offline" => self.take_offline(args),
+            "offline" => Command::TakeOffline(self.replicas_of_node(args)),
+            "online" => Command::BringOnline(self.replicas_of_node(args)),
             "create" => self.create(args),
             "delete" => Command::DeleteTopics(DeleteTopics {
                 topics: self.names(args),
@@ -286,12 +287,12 @@ impl ScriptRunner {
         Register { cluster, node, previous_epoch, registration: it }
     }
 
-    fn take_offline(&self, args: &Args<'_>) -> Command {
+    fn replicas_of_node(&self, args: &Args<'_>) -> TakeOffline {
         let node = args.node();
         let replicas = args.plain[1..].iter().map(|text| self.partition(text));
         let replicas = replicas.map(|(topic, index)| (self.topic(&topic), index)).collect();
         let epoch = args.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
-        Command::TakeOffline(TakeOffline { node, epoch, replicas })
+        TakeOffline { node, epoch, replicas }
     }
 
     fn create(&self, args: &Args<'_>) -> Command {

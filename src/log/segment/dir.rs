@@ -15,7 +15,7 @@ pub(crate) const METADATA_PREFIX: &str = "version: 0\ntopic_id: ";
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 
 /// The type of a segment file, which determines its extension.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum FileKind {
     Log,
     OffsetIndex,

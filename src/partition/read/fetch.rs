@@ -1,14 +1,16 @@
-//! Serves consumer fetches and offset lookups on the leader.
+//! Serves consumer fetches on the leader and its followers (KIP-392), and offset lookups on the leader.
 //!
 //! Consumers read up to the high watermark. `read_committed` consumers read up to the last stable offset and also get a
 //! list of aborted transactions.
 
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::watch::Watches;
 use crate::base::clock::WallMillis;
+use crate::base::disk::{File, truncated_error};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::mutants::Mutant;
 use crate::log::{
@@ -16,10 +18,9 @@ use crate::log::{
     TimestampSearch,
 };
 use crate::partition::effects::PostUnlock;
-use crate::partition::state::{Partition, PartitionInner};
+use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{PartitionError, Traffic, TrafficKind, Watch};
 use crate::record::AbortedTransaction;
-use crate::wire::ErrorCode;
 
 /// The log end offset of each follower of a partition.
 type FollowerEnds = Vec<(NodeId, Offset)>;
@@ -57,6 +58,9 @@ pub struct FetchResult {
     pub log_start: Offset,
     /// The point where the consumer's log diverges from this log. If set, no records are returned.
     pub diverging: Option<LogEpochEnd>,
+    /// The follower from which the consumer should read instead. If set, no records are returned.
+    pub preferred_replica: Option<NodeId>,
+    pub is_from_follower: bool,
     /// The partition's counters, to which the caller adds the bytes that it sends.
     pub traffic: Arc<Traffic>,
 }
@@ -89,29 +93,32 @@ impl FetchResult {
         Ok(self)
     }
 
+    /// Replaces the records with the advice to fetch `offset` from `follower`.
+    pub(crate) fn redirect(&mut self, offset: Offset, follower: NodeId) {
+        (self.records, self.search) = (ReadLocation::Memory(LogSlice::empty(offset)), AbortedSearch::default());
+        self.preferred_replica = Some(follower);
+    }
+
     /// Reads the records into memory if that needs no disk I/O, and returns whether it did.
     pub(crate) fn try_load(&mut self) -> bool {
-        let ReadLocation::File(range, next) = &self.records else { return !self.is_incomplete() };
-        let mut buffer = vec![0; range.length];
-        if range.file.read_at_cached(&mut buffer, range.position).is_ok_and(|size| size == range.length) {
-            self.records =
-                ReadLocation::Memory(LogSlice { size: range.length, parts: vec![buffer.into()], next: *next });
-        }
-        matches!(self.records, ReadLocation::Memory(_)) && !self.is_incomplete()
+        self.read_range(<dyn File>::read_at_cached).is_ok() && !self.is_incomplete()
     }
 
     /// Reads the records into memory. Blocks on disk I/O.
     pub(crate) fn load(self) -> Result<Self, PartitionError> {
         let mut fetched = self.complete()?;
-        if let ReadLocation::File(range, next) = &fetched.records {
-            let mut buffer = vec![0; range.length];
-            let size = range.length;
-            if !range.file.read_at(&mut buffer, range.position).is_ok_and(|read| read == size) {
-                return Err(PartitionError::Coordinator { code: ErrorCode::KafkaStorageError });
-            }
-            fetched.records = ReadLocation::Memory(LogSlice { size, parts: vec![buffer.into()], next: *next });
-        }
+        fetched.read_range(<dyn File>::read_at).map_err(|error| PartitionError::Storage(error.to_string()))?;
         Ok(fetched)
+    }
+
+    fn read_range(&mut self, read: fn(&dyn File, &mut [u8], u64) -> io::Result<usize>) -> io::Result<()> {
+        let ReadLocation::File(range, next) = &self.records else { return Ok(()) };
+        let (mut buffer, size) = (vec![0; range.length], range.length);
+        if read(&*range.file, &mut buffer, range.position)? < size {
+            return Err(truncated_error());
+        }
+        self.records = ReadLocation::Memory(LogSlice { size, parts: vec![buffer.into()], next: *next });
+        Ok(())
     }
 
     /// Returns the batches and the next offset to read. The records must have been loaded.
@@ -124,9 +131,19 @@ impl FetchResult {
 impl Partition {
     /// Returns the records available now. `watch` is notified when more can be read or the leader changes.
     pub fn fetch(&self, spec: &FetchSpec, watch: Option<&Arc<Watch>>) -> Result<FetchResult, PartitionError> {
+        self.fetch_from_replica(spec, watch, false)
+    }
+
+    /// Like [`Self::fetch`], but a follower serves the fetch too if `allows_follower` is set.
+    pub(crate) fn fetch_from_replica(
+        &self,
+        spec: &FetchSpec,
+        watch: Option<&Arc<Watch>>,
+        allows_follower: bool,
+    ) -> Result<FetchResult, PartitionError> {
         self.traffic.add(TrafficKind::FetchRequests, 1);
         let located = self
-            .begin_fetch(spec, watch)
+            .begin_fetch(spec, watch, allows_follower)
             .and_then(|(reading, fetched, request)| self.finish_locate(reading, fetched, request, spec.isolation));
         located.inspect_err(|_| self.traffic.add(TrafficKind::FailedFetchRequests, 1))
     }
@@ -136,17 +153,22 @@ impl Partition {
         &self,
         spec: &FetchSpec,
         watch: Option<&Arc<Watch>>,
+        allows_follower: bool,
     ) -> Result<(LogRead, FetchResult, ReadRequest), PartitionError> {
         let mut state = self.lock();
         let state = &mut *state;
         if let Some(watch) = watch {
             state.watch_list(spec.isolation).arm(watch);
         }
-        let leader = state.role.as_leader(state.leader_hint)?;
-        check_epoch(spec.leader_epoch, leader.leader_epoch())?;
+        let follower_epoch = allows_follower.then(|| state.follower_epoch_for(spec)).flatten();
+        let is_from_follower = follower_epoch.is_some();
+        state.has_follower_readers |= is_from_follower;
+        let leader_epoch = || Ok::<_, PartitionError>(state.role.as_leader(state.leader_hint)?.leader_epoch());
+        check_epoch(spec.leader_epoch, follower_epoch.map_or_else(leader_epoch, Ok)?)?;
         let diverging = spec.last_fetched_epoch.map(|epoch| find_divergence(epoch, spec.offset, &state.log));
         let diverging = diverging.transpose()?.flatten();
-        let limit = match Mutant::ReadUncommitted.is_enabled() {
+        let bug = if is_from_follower { Mutant::FollowerServesUncommitted } else { Mutant::ReadUncommitted };
+        let limit = match bug.is_enabled() {
             true => state.log.log_end(),
             false => state.read_limit(spec.isolation),
         };
@@ -154,10 +176,12 @@ impl Partition {
             records: ReadLocation::Memory(LogSlice::empty(spec.offset)),
             aborted: Vec::new(),
             search: AbortedSearch::default(),
-            high_watermark: leader.high_watermark(),
+            high_watermark: state.role.high_watermark(),
             last_stable_offset: state.last_stable_offset(),
             log_start: state.log.log_start(),
             diverging,
+            preferred_replica: None,
+            is_from_follower,
             traffic: Arc::clone(&self.traffic),
         };
         let request =
@@ -211,6 +235,11 @@ impl Partition {
                 read => return Ok(read),
             }
         }
+    }
+
+    /// Returns a follower that matches `filter` and can serve `offset`, if this replica is the leader.
+    pub(crate) fn find_follower(&self, offset: Offset, filter: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        self.lock().role.as_leader(None).ok()?.followers_with(offset).find(|node| filter(*node))
     }
 
     /// Returns the leader epoch, or an error if this replica is not the leader.
@@ -282,6 +311,24 @@ impl Partition {
 }
 
 impl PartitionInner {
+    /// Returns the leader epoch if this replica is a follower that may serve the fetch. See replication rule R13.
+    ///
+    /// A follower never reports that an offset is out of range or has diverged. A consumer would then reset its
+    /// position, although the follower may only be behind. The consumer is sent back to the leader instead.
+    fn follower_epoch_for(&self, spec: &FetchSpec) -> Option<LeaderEpoch> {
+        let Role::Following(follower) = &self.role else { return None };
+        let is_in_log = (self.log.log_start()..=self.log.log_end()).contains(&spec.offset);
+        let matches = |epoch| find_divergence(epoch, spec.offset, &self.log) == Ok(None);
+        follower.core.readable_epoch().filter(|_| is_in_log && spec.last_fetched_epoch.is_none_or(matches))
+    }
+
+    /// Wakes the consumers that wait on this follower, because it may no longer be allowed to serve them.
+    pub(crate) fn wake_follower_readers(&mut self, after: &mut PostUnlock) {
+        if std::mem::take(&mut self.has_follower_readers) {
+            self.wake_readers(after);
+        }
+    }
+
     /// Returns the offset up to which a consumer with this isolation level may read.
     fn read_limit(&self, isolation: Isolation) -> Offset {
         match isolation {

@@ -299,7 +299,7 @@ impl PartitionInner {
 
     pub(crate) fn run_leader_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         let Role::Leading(leader) = &mut self.role else {
-            // Only a standby coordinator reads from a follower, and it can use the page cache.
+            // Consumers and standby coordinators read from a follower through the page cache.
             return self.tail.limit(&mut self.log, 0);
         };
         let mut effects = std::mem::take(&mut leader.effects);
@@ -362,7 +362,10 @@ impl PartitionInner {
 
     fn run_follower_effect(&mut self, partition: &Arc<Partition>, effect: FollowerEffect, after: &mut PostUnlock) {
         match effect {
-            FollowerEffect::OpenAfter { ms } => after.effect(PartitionEffect::Open(Arc::clone(partition), ms)),
+            FollowerEffect::OpenAfter { ms } => {
+                self.wake_follower_readers(after);
+                after.effect(PartitionEffect::Open(Arc::clone(partition), ms));
+            }
             FollowerEffect::Truncate { to } => {
                 let Some((_, epoch)) = self.leader_hint else { return };
                 after.effect(PartitionEffect::Truncate(Arc::clone(partition), to, epoch));
@@ -378,8 +381,7 @@ impl PartitionInner {
                 "truncating committed records after an unclean leader election"
             ),
             FollowerEffect::Ack(ack) => after.acknowledge(self.follower().acks.as_ref(), ack),
-            // Producers from this replica's time as leader may still be waiting for a commit. Consumers only read from
-            // the leader, but a standby coordinator replays committed records from this replica.
+            // Producers from this replica's time as leader may still be waiting for a commit.
             FollowerEffect::HighWatermark(committed) => {
                 self.on_high_watermark(committed, after);
             }

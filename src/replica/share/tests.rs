@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::rng::Rng;
 
-const LIMITS: DeliveryLimits = DeliveryLimits { max_deliveries: 5, max_locks: 100 };
+const LIMITS: DeliveryLimits = DeliveryLimits { max_deliveries: 5, max_locks: 100, has_dead_letters: false };
 const ALL: Demand = Demand { records: 500, is_strict: false };
 
 fn lock(session: u64) -> Lock {
@@ -28,14 +28,14 @@ fn fetch(window: &mut ShareWindow, session: u64, log: &[BatchSpan], demand: Dema
 
 #[test]
 fn only_a_strict_limit_splits_a_batch() {
-    let (mut window, log) = (ShareWindow::restore(0, &[]), [batch(0, 10), batch(10, 20), batch(20, 30)]);
+    let (mut window, log) = (ShareWindow::restore(0, &[], LIMITS), [batch(0, 10), batch(10, 20), batch(20, 30)]);
     assert_eq!(fetch(&mut window, 1, &log, Demand { records: 3, is_strict: true }), [(0, 2, 1)]);
     assert_eq!(fetch(&mut window, 2, &log, Demand { records: 8, is_strict: false }), [(3, 19, 1)]);
 }
 
 #[test]
 fn a_full_window_opens_when_its_first_record_is_finished() {
-    let (mut window, log) = (ShareWindow::restore(0, &[]), [batch(0, 1), batch(1, 100), batch(100, 101)]);
+    let (mut window, log) = (ShareWindow::restore(0, &[], LIMITS), [batch(0, 1), batch(1, 100), batch(100, 101)]);
     assert_eq!(fetch(&mut window, 1, &log, ALL), [(0, 99, 1)]);
     window.acknowledge(lock(1), &[acknowledgement(1, 99, &[ACCEPT])], LIMITS).unwrap();
     assert_eq!(window.next_offset(LIMITS), None);
@@ -45,14 +45,14 @@ fn a_full_window_opens_when_its_first_record_is_finished() {
 
 #[test]
 fn a_huge_batch_is_delivered_in_parts() {
-    let mut window = ShareWindow::restore(0, &[]);
+    let mut window = ShareWindow::restore(0, &[], LIMITS);
     assert_eq!(fetch(&mut window, 1, &[batch(0, 1 << 30)], ALL), [(0, MAX_SHARE_WINDOW_RECORDS - 1, 1)]);
 }
 
 #[test]
 fn gaps_and_aborted_records_do_not_hold_the_window_back() {
     let aborted = BatchSpan { is_deliverable: false, ..batch(1_000_002, 1_000_003) };
-    let mut window = ShareWindow::restore(0, &[]);
+    let mut window = ShareWindow::restore(0, &[], LIMITS);
     assert_eq!(fetch(&mut window, 1, &[batch(1_000_000, 1_000_002), aborted], ALL), [(1_000_000, 1_000_001, 1)]);
     window.acknowledge(lock(1), &[acknowledgement(1_000_000, 1_000_001, &[ACCEPT])], LIMITS).unwrap();
     assert_eq!(window.snapshot(), (1_000_003, Vec::new()));
@@ -60,7 +60,7 @@ fn gaps_and_aborted_records_do_not_hold_the_window_back() {
 
 #[test]
 fn a_record_that_crashes_its_consumers_is_isolated_and_archived() {
-    let (mut window, log) = (ShareWindow::restore(0, &[]), [batch(0, 40)]);
+    let (mut window, log) = (ShareWindow::restore(0, &[], LIMITS), [batch(0, 40)]);
     for expected in [(0, 39, 1), (0, 39, 2), (0, 39, 3), (0, 19, 4), (0, 0, 5), (1, 1, 5)] {
         assert_eq!(fetch(&mut window, 1, &log, ALL), [expected]);
         assert!(window.release(|_| true, LIMITS));
@@ -70,7 +70,7 @@ fn a_record_that_crashes_its_consumers_is_isolated_and_archived() {
 
 #[test]
 fn acknowledgements_apply_completely_or_not_at_all() {
-    let (mut window, log) = (ShareWindow::restore(0, &[]), [batch(0, 2), batch(2, 4)]);
+    let (mut window, log) = (ShareWindow::restore(0, &[], LIMITS), [batch(0, 2), batch(2, 4)]);
     (1..=2).for_each(|session| drop(fetch(&mut window, session, &log, Demand { records: 1, is_strict: false })));
     for foreign in [acknowledgement(2, 2, &[ACCEPT]), acknowledgement(4, i64::MAX, &[ACCEPT])] {
         let result = window.acknowledge(lock(1), &[acknowledgement(0, 1, &[ACCEPT]), foreign], LIMITS);
@@ -80,7 +80,7 @@ fn acknowledgements_apply_completely_or_not_at_all() {
 
 #[test]
 fn a_renewal_postpones_expiry_and_a_cancelled_delivery_does_not_count() {
-    let (mut window, log) = (ShareWindow::restore(0, &[]), [batch(0, 2)]);
+    let (mut window, log) = (ShareWindow::restore(0, &[], LIMITS), [batch(0, 2)]);
     let acquired = window.acquire(Lock { is_pending: true, ..lock(1) }, 0, &log, ALL, LIMITS);
     window.cancel(1, &acquired);
     assert_eq!(fetch(&mut window, 1, &log, ALL), [(0, 1, 1)]);
@@ -133,7 +133,7 @@ fn random_operations_agree_with_a_model_and_finish_every_record() {
             );
             log.push(BatchSpan { first, end: model.len() as i64, is_deliverable });
         }
-        let mut window = ShareWindow::restore(0, &[]);
+        let mut window = ShareWindow::restore(0, &[], LIMITS);
         for step in 0.. {
             assert!(step < 20_000, "seed {seed} is stuck at {window:?}");
             run_random_operation(&mut rng, &mut window, &log, &mut model);
@@ -150,7 +150,7 @@ fn run_random_operation(rng: &mut Rng, window: &mut ShareWindow, log: &[BatchSpa
     match rng.below(20) {
         0 => {
             let (start, batches) = window.snapshot();
-            *window = ShareWindow::restore(start, &batches);
+            *window = ShareWindow::restore(start, &batches, LIMITS);
             model.iter_mut().for_each(|record| record.count -= i16::from(record.holder.take().is_some()));
         }
         1 => {
@@ -184,7 +184,7 @@ fn run_random_operation(rng: &mut Rng, window: &mut ShareWindow, log: &[BatchSpa
 
 #[test]
 fn records_that_were_never_sent_use_no_attempt_and_cannot_be_sent_late() {
-    let (mut window, log) = (ShareWindow::restore(0, &[]), [batch(0, 2)]);
+    let (mut window, log) = (ShareWindow::restore(0, &[], LIMITS), [batch(0, 2)]);
     let pending = Lock { is_pending: true, ..lock(1) };
     let late = window.acquire(pending, 0, &log, ALL, LIMITS);
     assert!(window.acknowledge(lock(1), &[acknowledgement(0, 0, &[ACCEPT])], LIMITS).is_err());
@@ -197,4 +197,24 @@ fn records_that_were_never_sent_use_no_attempt_and_cannot_be_sent_late() {
     assert!(!window.deliver(lock(1), &late));
     window.acknowledge(lock(2), &[acknowledgement(0, 1, &[ACCEPT])], LIMITS).unwrap();
     assert!(!window.deliver(lock(1), &late));
+}
+
+#[test]
+fn a_record_that_is_given_up_holds_the_window_until_its_dead_letter_is_written() {
+    let limits = DeliveryLimits { max_deliveries: 2, has_dead_letters: true, ..LIMITS };
+    let (mut window, log) = (ShareWindow::restore(0, &[], limits), [batch(0, 4)]);
+    fetch(&mut window, 1, &log, ALL);
+    window.acknowledge(lock(1), &[acknowledgement(0, 3, &[0, REJECT, RELEASE, ACCEPT])], limits).unwrap();
+    assert_eq!(fetch(&mut window, 1, &log, ALL), [(2, 2, 2)]);
+    window.release(|_| true, limits);
+    let letter = |offset, delivery_count, is_rejected| DeadLetter { offset, delivery_count, is_rejected };
+    let expected = [letter(1, 1, true), letter(2, 2, false)];
+    assert_eq!((window.start(), Vec::from_iter(window.dead_letters())), (1, expected.to_vec()));
+
+    let (start, batches) = window.snapshot();
+    let mut restored = ShareWindow::restore(start, &batches, limits);
+    assert_eq!(fetch(&mut restored, 2, &log, ALL), []);
+    assert_eq!(Vec::from_iter(restored.dead_letters()), expected);
+    restored.archive(&expected, DeliveryEvent::DeadLettered);
+    assert_eq!((restored.start(), restored.dead_letters().count()), (4, 0));
 }

@@ -355,8 +355,14 @@ impl Harness {
                 let leader = NodeId(args.position(1) as i32);
                 let unclean_epoch = args.value("unclean").map(|epoch| LeaderEpoch(epoch as i32));
                 let (is_being_added, is_fully_replicated) = (false, false);
-                let leadership =
-                    Leadership { leader, leader_epoch, unclean_epoch, is_being_added, is_fully_replicated };
+                let leadership = Leadership {
+                    leader,
+                    leader_epoch,
+                    unclean_epoch,
+                    is_being_added,
+                    is_in_isr: false,
+                    is_fully_replicated,
+                };
                 follower.follow(leadership, &mut effects);
             }
             "detach" => follower.detach(),

@@ -44,6 +44,8 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Nodes/Remove", Cluster(Alter)),
     ("dohle.admin.v1.Nodes/Drain", Cluster(Alter)),
     ("dohle.admin.v1.Nodes/CanStop", Cluster(Describe)),
+    ("dohle.admin.v1.Nodes/DescribeDisks", Cluster(Describe)),
+    ("dohle.admin.v1.Nodes/MoveReplica", Cluster(Alter)),
     ("dohle.admin.v1.Quorum/Status", Cluster(Describe)),
     ("dohle.admin.v1.Quorum/Change", Cluster(Alter)),
     ("dohle.admin.v1.Topics/List", PerResource),

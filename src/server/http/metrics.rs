@@ -175,6 +175,8 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
             groups::write_sums(&snapshot.offsets, &state.end_offsets, &mut out);
             write_coordinators(snapshot, &mut out);
             write_share_groups(broker, &mut out);
+            out.gauge("dohle_log_dir_moves", "Replicas that are moving, or waiting to move, to another log directory.")
+                .value(broker.log_moves().len());
         }
         if let Some(port) = &services.kafka {
             write_requests(port, &mut out);
@@ -191,10 +193,7 @@ fn write_share_groups(broker: &Broker, out: &mut Exposition) {
     out.gauge("dohle_share_sessions", "Share consumers that have a session on this broker.").value(stats.sessions);
     out.gauge("dohle_share_partitions", "Partitions that this broker delivers, counted once for each share group.")
         .value(stats.partitions);
-    let mut records = out.counter(
-        "dohle_share_records_total",
-        "Records of share groups that were acquired, accepted, rejected or released, or ran out of attempts.",
-    );
+    let mut records = out.counter("dohle_share_records_total", "Records of share groups, by what happened to them.");
     for (event, count) in stats.records {
         records.sample(&[("event", &event)], count);
     }
@@ -289,6 +288,10 @@ pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
     }
     out.counter("dohle_schema_validation_rejected_batches_total", "Produced batches that failed schema validation.")
         .value(port.schema_rejections.load(Ordering::Relaxed));
+    out.counter("dohle_fetch_redirects_total", "Times that a consumer was sent to a follower in its rack.")
+        .value(port.follower_fetches.redirects.load(Ordering::Relaxed));
+    out.counter("dohle_follower_fetch_bytes_total", "Bytes of records that consumers have read from followers.")
+        .value(port.follower_fetches.bytes.load(Ordering::Relaxed));
     let mut open = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open client connections.");
     for (listener, connections) in port.connection_quotas.open_connections() {
         open.sample(&[("listener", &listener)], connections);

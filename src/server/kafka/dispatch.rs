@@ -80,6 +80,7 @@ apis! {
     DeleteAcls => command delete_acls;
     DescribeConfigs => immediate describe_configs;
     AlterConfigs => command alter_configs;
+    AlterReplicaLogDirs => deferred alter_replica_log_dirs;
     DescribeLogDirs => deferred describe_log_dirs;
     SaslAuthenticate => deferred sasl_authenticate;
     CreatePartitions => command create_partitions;

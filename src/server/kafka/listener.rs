@@ -100,6 +100,7 @@ impl KafkaPort {
             plaintext: PlaintextClients::default(),
             clients: ClientTable::default(),
             schema_rejections: Arc::default(),
+            follower_fetches: Arc::default(),
         };
         let shared = ListenerContext::new(broker.clone(), metrics.clone(), security);
         let config = connection_config(settings);

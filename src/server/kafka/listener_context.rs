@@ -13,11 +13,12 @@ use crate::base::executor::{Executor, Worker};
 use crate::base::ids::NodeId;
 use crate::base::limits::{DECOMPRESSION_THREADS, MAX_FETCH_SESSION_PARTITIONS, MAX_REQUEST_MEMORY_BYTES};
 use crate::broker::Broker;
-use crate::config::{ResolvedConfig, key};
+use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
 use crate::record::check::{DeferredBatch, SchemaIds};
 use crate::record::{Batch, RecordError};
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
+use crate::wire::Text;
 
 /// The broker and settings for the handlers of one listener. Clones share all mutable state.
 #[derive(Clone)]
@@ -44,6 +45,10 @@ pub struct ListenerContext {
     pub max_fetch_bytes: usize,
     /// Whether Metadata requests may create missing topics (`auto.create.topics.enable`).
     pub auto_create_topics: bool,
+    /// The value of `broker.rack`.
+    pub rack: Option<Text>,
+    /// Whether `replica.selector.class` names the rack-aware selector.
+    pub is_rack_aware: bool,
 }
 
 impl ListenerContext {
@@ -52,6 +57,7 @@ impl ListenerContext {
         let (executor, settings) = (&broker.world().executor, broker.settings());
         let size = |key| usize::try_from(settings.number(key)).unwrap_or(0);
         let slots = size(key!("max.incremental.fetch.session.cache.slots"));
+        let selector = settings.optional_text(key!("replica.selector.class"));
         Self {
             listener: String::new(),
             is_address_guessed: false,
@@ -67,6 +73,8 @@ impl ListenerContext {
             schema_id_cache: SchemaIdCache::default(),
             max_fetch_bytes: size(key!("fetch.max.bytes")),
             auto_create_topics: settings.boolean(key!("auto.create.topics.enable")),
+            rack: settings.optional_text(key!("broker.rack")).map(Text::from),
+            is_rack_aware: selector.is_some_and(|name| name.eq_ignore_ascii_case(RACK_AWARE_SELECTOR)),
             broker,
         }
     }

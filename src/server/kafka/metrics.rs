@@ -38,6 +38,14 @@ pub struct PortMetrics {
     pub(crate) clients: ClientTable,
     /// The number of produced batches that failed schema validation.
     pub(crate) schema_rejections: Arc<AtomicU64>,
+    pub(crate) follower_fetches: Arc<FollowerFetches>,
+}
+
+/// The number of times that leaders have sent a consumer to a follower, and the bytes that followers have served.
+#[derive(Default)]
+pub(crate) struct FollowerFetches {
+    pub redirects: AtomicU64,
+    pub bytes: AtomicU64,
 }
 
 impl PortMetrics {

@@ -442,6 +442,28 @@ describe('a secure cluster', () => {
     assert.deepEqual(await describeGroup(), final);
   });
 
+  test('a share group shows its members and its dead-letter problem, and can be reset', async () => {
+    await dohle('topic create tasks --partitions 1');
+    await kcat('-P -t tasks', 'task\n'.repeat(5));
+    await dohle('config set --group queue share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.gone');
+    await dohle('topic consume tasks --share-group queue --limit 3');
+    const readOffsets = () => readTable('Offsets', 'Partition', 'Committed', 'End offset', 'Lag');
+    await openAs('admin', 'groups');
+    await follow('queue');
+    await eventuallyEqual(readOffsets, [['tasks-0', '3', '5', '2']]);
+    await see(/drops its dead letters, because topic dlq.gone does not exist/);
+    await click('Reset offsets');
+    await fill(dialog(), { 'Reset to': 'Shift by', Records: -2 });
+    await click('Preview', dialog());
+    await submit('Reset');
+    await eventuallyEqual(readOffsets, [['tasks-0', '1', '5', '4']]);
+
+    const { admin, dataDir } = cluster.nodes.get(1);
+    const command = [BINARY, ...words('topic consume tasks --share-group queue --follow')];
+    [1, 2].forEach(() => startProcess('env', [`DOHLE_ADMIN=${admin}`, `DOHLE_DATA_DIR=${dataDir}`, ...command]));
+    await eventuallyEqual(() => readTable('Members', 'Assignment'), [['tasks-0'], ['tasks-0']]);
+  });
+
   /** Starts a consumer that stays in its group for five minutes even if it is frozen. */
   function startMember(group, clientId, topic) {
     const settings = ['-X', `client.id=${clientId}`, '-X', 'session.timeout.ms=300000'];

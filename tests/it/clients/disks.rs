@@ -13,8 +13,10 @@ use serde_json::Value;
 
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, leader_count, verify_load, wait_for_full_isr};
 use super::load::Load;
+use super::tools::{is_missing, run_tool};
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
+use crate::health::{dohle, json};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::mounts;
 use crate::process::{DOHLE, poll_until};
@@ -24,6 +26,8 @@ const DISK_MIB: usize = 200;
 
 /// Lets a lagging follower stay in the ISR for an hour, so that lag cannot explain a removal from the ISR.
 const LAG_TIME_OF_ONE_HOUR: &str = "replica.lag.time.max.ms=3600000";
+
+const TWO_DISKS: &str = "log.dirs={data}/first,{data}/second";
 
 /// Creates a topic on all nodes and starts a producer and a consumer for it.
 fn start_load(cluster: &Cluster) -> (BaseConsumer, Load, Reader) {
@@ -39,7 +43,8 @@ fn start_load(cluster: &Cluster) -> (BaseConsumer, Load, Reader) {
 
 #[test]
 fn failed_disk_takes_only_its_own_replicas_offline() {
-    let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2", "log.dirs={data}/first,{data}/second"]);
+    let mut cluster =
+        Cluster::start(NODES, &["min.insync.replicas=2", TWO_DISKS, "dohle.log.dir.rebuild.enable=false"]);
     let (observer, load, reader) = start_load(&cluster);
 
     let (disk, moved) = (cluster.data_directory(1).join("second"), cluster.data_directory(1).join("away"));
@@ -67,6 +72,95 @@ fn failed_disk_takes_only_its_own_replicas_offline() {
     cluster.restart(1);
     wait_for_full_isr(&observer);
     verify_load(load, reader, &cluster.client());
+}
+
+#[test]
+fn replicas_of_a_failed_disk_are_rebuilt_without_a_restart() {
+    let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2", TWO_DISKS]);
+    let (observer, load, reader) = start_load(&cluster);
+    let [healthy, disk, moved] = ["first", "second", "away"].map(|name| cluster.data_directory(1).join(name));
+    std::fs::rename(&disk, &moved).unwrap();
+    let lost = partitions_in(&moved);
+    cluster.wait_for_event(1, "partition.rebuilding");
+    cluster.wait_until("the healthy disk has all replicas", || partitions_in(&healthy).len() == PARTITIONS as usize);
+    wait_for_offline(&mut cluster, &[]);
+    assert_eq!(json(&cluster, 2, "node disks 1")["disks"][1]["is_failed"], true);
+
+    // The rebuilt replicas must be complete, because the partitions now depend on them.
+    cluster.kill(2);
+    load.acks.wait_for_every_partition_past(load.sent());
+    cluster.restart(2);
+    wait_for_full_isr(&observer);
+
+    // The repaired disk still has the old logs, which must not be mistaken for the current ones.
+    cluster.kill(1);
+    std::fs::rename(&moved, &disk).unwrap();
+    cluster.restart(1);
+    wait_for_offline(&mut cluster, &[]);
+    assert_eq!((partitions_in(&disk), partitions_in(&disk.join("truncated/stray-1"))), (Vec::new(), lost));
+    verify_load(load, reader, &cluster.client());
+}
+
+#[test]
+fn replicas_move_between_disks_under_load() {
+    let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2", TWO_DISKS]);
+    let (observer, load, reader) = start_load(&cluster);
+    let [first, second] = ["first", "second"].map(|name| cluster.data_directory(1).join(name));
+    let move_to = |cluster: &Cluster, partition: i32, dir: &Path, flags: &str| {
+        dohle(cluster, 2, format!("node move-replica 1 {TOPIC} {partition} --to {} {flags}", dir.display()).trim())
+    };
+    let (code, output) = move_to(&cluster, 0, Path::new("/nowhere"), "");
+    assert!(code != Some(0) && output.contains("no usable log directory /nowhere"), "{output}");
+    for partition in partitions_in(&first) {
+        assert!(move_to(&cluster, partition, &second, "--dry-run").1.contains("would move"));
+        assert!(partitions_in(&first).contains(&partition));
+        let (code, output) = move_to(&cluster, partition, &second, "");
+        assert!(code == Some(0) && output.contains("moved"), "{output}");
+    }
+    assert_eq!((partitions_in(&first).len(), partitions_in(&second).len()), (0, PARTITIONS as usize));
+    load.acks.wait_for_every_partition_past(load.sent());
+
+    // A throttled move does not finish. It is canceled once by a request, and once by killing the node.
+    json(&cluster, 1, "config set --node 1 replica.alter.log.dirs.io.max.bytes.per.second=10");
+    let copy = first.join(format!("future/{TOPIC}-0"));
+    for is_killed in [false, true] {
+        assert_eq!(move_to(&cluster, 0, &first, "--no-wait").0, Some(0));
+        cluster.wait_until("the copy is created", || copy.exists());
+        assert!(dohle(&cluster, 2, "node disks 1 --replicas").1.contains("incoming"));
+        if is_killed {
+            cluster.kill(1);
+            cluster.restart(1);
+        } else {
+            assert_eq!(move_to(&cluster, 0, &second, "").0, Some(0));
+        }
+        cluster.wait_until("the copy is deleted", || !copy.exists());
+    }
+    wait_for_full_isr(&observer);
+    cluster.kill(2);
+    load.acks.wait_for_every_partition_past(load.sent());
+    cluster.restart(2);
+    verify_load(load, reader, &cluster.client());
+}
+
+#[test]
+fn kafka_reassign_partitions_moves_a_replica_between_disks() {
+    if is_missing(&["java", "mvn"]) {
+        return;
+    }
+    let mut cluster = Cluster::start(1, &[TWO_DISKS]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let [target, plan] = ["second", "plan.json"].map(|name| cluster.data_directory(1).join(name));
+    let partition = serde_json::json!({ "topic": TOPIC, "partition": 0, "replicas": [1], "log_dirs": [target] });
+    std::fs::write(&plan, serde_json::json!({ "version": 1, "partitions": [partition] }).to_string()).unwrap();
+    let bootstrap = cluster.bootstrap();
+    let tool = |action| {
+        let arguments = [action, "--reassignment-json-file", plan.to_str().unwrap()];
+        run_tool("kafka-reassign-partitions", &bootstrap, &arguments, "").output
+    };
+    tool("--execute");
+    cluster.wait_for_event(1, "log_move.completed");
+    let verified = tool("--verify");
+    assert!(verified.contains("completed successfully") && partitions_in(&target) == [0], "{verified}");
 }
 
 #[test]
@@ -141,7 +235,8 @@ fn full_disk(cluster: &Cluster) -> String {
 /// Returns the partitions that have a directory in the log directory `dir`.
 fn partitions_in(dir: &Path) -> Vec<i32> {
     let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut found: Vec<_> = names.filter_map(|name| name.strip_prefix(TOPIC)?[1..].parse().ok()).collect();
+    let mut found: Vec<_> =
+        names.filter_map(|name| name.strip_prefix(TOPIC)?.strip_prefix('-')?.parse().ok()).collect();
     found.sort_unstable();
     found
 }

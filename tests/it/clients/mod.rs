@@ -19,6 +19,7 @@ mod disks;
 mod exactly_once;
 mod failover;
 mod file_systems;
+mod follower_fetch;
 mod group_commands;
 mod groups;
 mod languages;

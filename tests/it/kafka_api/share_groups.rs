@@ -28,7 +28,7 @@ use super::admin::{SET, alter, change, create, topic};
 use super::coordinators::group_coordinator;
 use super::wire::WireClient;
 use crate::cluster::Cluster;
-use crate::health::json;
+use crate::health::{dohle, json};
 use crate::process::{eventually, http_text, poll_until, wait_for_count};
 
 const GROUP: &str = "workers";
@@ -65,10 +65,9 @@ impl Worker {
         self.next_epoch - 1
     }
 
-    /// Sends one fetch, and returns the offset and delivery count of each acquired record, or `None` after an error.
-    fn try_fetch(&mut self, max_records: i32) -> Option<Vec<(i64, i16)>> {
+    fn fetch_request(&mut self, max_records: i32) -> ShareFetchRequest {
         let partitions = vec![FetchPartition::default()];
-        let request = ShareFetchRequest {
+        ShareFetchRequest {
             group_id: Some(GROUP.into()),
             member_id: Some(self.member.as_str().into()),
             share_session_epoch: self.take_epoch(),
@@ -76,7 +75,12 @@ impl Worker {
             max_records,
             topics: vec![FetchTopic { topic_id: self.topic_id, partitions, ..Default::default() }],
             ..Default::default()
-        };
+        }
+    }
+
+    /// Sends one fetch, and returns the offset and delivery count of each acquired record, or `None` after an error.
+    fn try_fetch(&mut self, max_records: i32) -> Option<Vec<(i64, i16)>> {
+        let request = self.fetch_request(max_records);
         let response = self.wire.try_call(2, &request).filter(|response| !response.error_code.is_error())?;
         let mut records = Vec::new();
         for partition in response.responses.iter().flat_map(|topic| &topic.partitions) {
@@ -337,6 +341,36 @@ fn offsets_change_only_while_the_group_is_empty() {
     assert_eq!(admin.call_latest(&delete).results[0].error_code, ErrorCode::None);
     assert_eq!(admin.call_latest(&consumer).error_code, ErrorCode::None);
     assert_eq!(heartbeat(&cluster, 1, "worker", 0).error_code, ErrorCode::GroupIdNotFound);
+}
+
+#[test]
+fn a_compacted_dead_letter_topic_accepts_records_without_keys() {
+    let cluster = start(1, &[]);
+    let run = |arguments| dohle(&cluster, 1, arguments).1;
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    let warning = run("config set --group workers errors.deadletterqueue.topic.name=dlq.jobs");
+    assert!(warning.contains("will drop its dead letters, because topic dlq.jobs does not exist"), "{warning}");
+    assert!(run("explain group workers").contains("It drops its dead letters"));
+    run("topic create dlq.jobs -c errors.deadletterqueue.group.enable=true -c cleanup.policy=compact");
+    assert!(run("explain group workers").contains("Its dead letters go to topic dlq.jobs."));
+
+    assert_eq!(worker.fetch(2).len(), 2);
+    assert_eq!(worker.acknowledge(0, &[REJECT, REJECT]), ErrorCode::None);
+    let finished = || start_offset_and_lag(cluster.kafka(1), GROUP, TOPIC).0;
+    poll_until("the records are finished", finished, |start| *start == 2);
+    assert_eq!(run("topic consume dlq.jobs --print key"), "jobs-0-0\njobs-0-1\n");
+}
+
+#[test]
+fn the_fetch_quota_throttles_share_consumers() {
+    let cluster = start(1, &[]);
+    json(&cluster, 1, "quota set --user ANONYMOUS consumer_byte_rate=1");
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    let fetch = || {
+        let request = worker.fetch_request(10);
+        worker.wire.call_latest(&request).throttle_time_ms
+    };
+    poll_until("a fetch is throttled", fetch, |throttle_ms| *throttle_ms > 0);
 }
 
 #[test]

@@ -241,6 +241,7 @@ impl Cluster {
                 leader_epoch,
                 unclean_epoch: None,
                 is_being_added: false,
+                is_in_isr: true,
                 is_fully_replicated: true,
             })
         };

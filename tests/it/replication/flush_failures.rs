@@ -18,12 +18,13 @@ fn fail_one_flush(after_failure: impl FnOnce(&Arc<Partition>)) {
     cluster.elect(0, 1, 0);
     let partition = cluster.broker(1).partition(0);
     cluster.broker(1).produce(0, 1, 100, Acks::Leader);
-    let moved = partition.dir.with_extension("moved");
-    std::fs::rename(&partition.dir, &moved).unwrap();
+    let dir = partition.dir();
+    let moved = dir.with_extension("moved");
+    std::fs::rename(&dir, &moved).unwrap();
     let mut has_failed = false;
     let result = partition.flush(|_| {
         has_failed = true;
-        std::fs::rename(&moved, &partition.dir).unwrap();
+        std::fs::rename(&moved, &dir).unwrap();
         after_failure(&partition);
     });
     assert!(has_failed && matches!(result, Err(PartitionError::Storage(_))), "{result:?}");

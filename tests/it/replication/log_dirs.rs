@@ -33,7 +33,7 @@ use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 const NAME: &str = "orders";
-const TOPIC: TopicId = TopicId(Uuid([7; 16]));
+pub(super) const TOPIC: TopicId = TopicId(Uuid([7; 16]));
 
 struct TestDirs {
     root: TempDir,
@@ -251,7 +251,7 @@ fn a_stale_log_in_a_failed_dir_does_not_replace_a_newer_one() {
     assert_eq!(dirs.locations(0), ["a", "b"]);
     assert!(fails_because_of(&dirs.path("a"), dirs.open(&dirs.start().unwrap(), 0)));
     std::fs::remove_dir_all(dirs.path("a").join(format!("{NAME}-0"))).unwrap();
-    assert_eq!(dirs.open(&dirs.start().unwrap(), 0).unwrap().log_dir(), dirs.path("b"));
+    assert_eq!(*dirs.open(&dirs.start().unwrap(), 0).unwrap().log_dir(), *dirs.path("b"));
 }
 
 #[test]
@@ -368,6 +368,7 @@ fn an_idle_follower_with_producer_state_schedules_maintenance() {
         leader_epoch: LeaderEpoch(1),
         unclean_epoch: None,
         is_being_added: false,
+        is_in_isr: false,
         is_fully_replicated: false,
     };
     let partition = dirs.open(&dirs.start().unwrap(), 0).unwrap();
@@ -450,7 +451,7 @@ fn each_new_segment_has_a_producer_snapshot_at_its_base_offset() {
     let partition = dirs.start().unwrap().open_partition(&dirs.context, key, settings).unwrap();
     partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
     (0..3).for_each(|_| drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap()));
-    let has_snapshot = |offset: i64| partition.dir.join(format!("{offset:020}.snapshot")).exists();
+    let has_snapshot = |offset: i64| partition.dir().join(format!("{offset:020}.snapshot")).exists();
     assert_eq!([1, 2, 3].map(has_snapshot), [true, true, false]);
 }
 
@@ -465,6 +466,7 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
             leader_epoch,
             unclean_epoch: None,
             is_being_added,
+            is_in_isr: false,
             is_fully_replicated: false,
         };
         partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
@@ -488,6 +490,7 @@ fn diverge_at(partition: &Arc<Partition>, end: Offset) {
         leader_epoch,
         unclean_epoch,
         is_being_added: false,
+        is_in_isr: false,
         is_fully_replicated: false,
     };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
@@ -502,6 +505,7 @@ fn fall_behind(partition: &Arc<Partition>, log_start: Offset, leader_epoch: Lead
         leader_epoch,
         unclean_epoch: None,
         is_being_added: false,
+        is_in_isr: false,
         is_fully_replicated: false,
     };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
@@ -674,7 +678,7 @@ pub fn sole_replica() -> LeaderAssignment {
 }
 
 /// Returns cluster metadata with one partition, whose only replica is on node 1.
-fn led_by_node_1() -> Image {
+pub(super) fn led_by_node_1() -> Image {
     let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NodeId(1)), ..Default::default() };
     let partitions = vec![Assigned { replicas: [NodeId(1)].into(), state }];
     let mut image = Image::default();

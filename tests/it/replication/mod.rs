@@ -8,6 +8,7 @@ mod costs;
 mod flush_failures;
 mod grouped_appends;
 mod log_dirs;
+mod log_moves;
 mod removal;
 mod slow_follower;
 mod transactions;
@@ -484,7 +485,7 @@ fn an_idle_partition_keeps_no_file_open() {
             flush_idle();
             rest().is_none()
         });
-        assert_eq!(open_files(&partition.dir), 0, "partition {index}");
+        assert_eq!(open_files(&partition.dir()), 0, "partition {index}");
     }
 }
 

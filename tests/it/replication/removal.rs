@@ -327,7 +327,7 @@ fn the_checkpoint_of_a_deleted_topic_does_not_make_a_recreated_topic_look_lost()
         assert!(node.log_dirs.checkpoint([&partition].into_iter()).is_empty());
         // Simulate a partition whose files were deleted, but which a full disk kept from being removed from the
         // checkpoint.
-        node.machine.disk.new_process_handle().remove_dir(&partition.dir).unwrap();
+        node.machine.disk.new_process_handle().remove_dir(&partition.dir()).unwrap();
 
         let state = PartitionState { isr: ReplicaSet::first(2), leader: Some(NodeId(2)), ..Default::default() };
         let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];

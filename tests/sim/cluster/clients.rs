@@ -18,7 +18,8 @@ use super::history::RecordId;
 use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
 use super::{
-    Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, recreated_topic, restored_topic, schemas, security,
+    Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, queues, recreated_topic, restored_topic, schemas,
+    security,
 };
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
@@ -89,11 +90,16 @@ async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientE
     client.wait_for_brokers(NAMES.len(), TIMEOUT).await?;
     let other = match cluster.workload {
         Workload::Records => Some((UNCLEAN, 1, Plan::unclean_configs())),
-        Workload::Transactions => Some((OUTPUT, OUTPUT_PARTITIONS, cluster.plan.topic_configs())),
+        Workload::Transactions | Workload::Queues => Some((OUTPUT, OUTPUT_PARTITIONS, cluster.plan.topic_configs())),
         Workload::Locked | Workload::Conversion => None,
     };
     let schemas = cluster.plan.has_schema_registry.then(|| (SCHEMAS.name, 1, Plan::schemas_configs()));
-    let topics = [Some((TOPIC, PARTITIONS, cluster.plan.topic_configs())), other, schemas];
+    let has_queues = cluster.workload == Workload::Queues;
+    let dead_letters = has_queues.then(|| (queues::DEAD_LETTERS, 1, cluster.plan.dead_letter_configs()));
+    if has_queues {
+        queues::configure(cluster).await;
+    }
+    let topics = [Some((TOPIC, PARTITIONS, cluster.plan.topic_configs())), other, schemas, dead_letters];
     for (name, partitions, configs) in topics.into_iter().flatten() {
         let (name, replication_factor) = (Text::from_static(name), NAMES.len() as i16);
         client.create_topic(&TopicSpec { name, partitions, replication_factor, configs }, TIMEOUT).await?;
@@ -179,7 +185,9 @@ pub async fn read(cluster: Arc<Cluster>, machine: Machine) -> turmoil::Result {
     };
     match cluster.workload {
         Workload::Records | Workload::Locked | Workload::Conversion => read_topic.await,
-        Workload::Transactions => drop(tokio::join!(read_topic, transactions::read(&cluster, &client))),
+        Workload::Transactions | Workload::Queues => {
+            tokio::join!(read_topic, transactions::read(&cluster, &client));
+        }
     }
     cluster.enter(Phase::Done);
     Ok(())

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::clients::client;
 use super::groups::{Positions, SESSION_TIMEOUT};
 use super::transactions::{GROUP_KEY_TYPE, GroupIdentity, InputRange, TxnWriter, find_coordinator};
-use super::{Cluster, GroupProtocol, Phase, TOPIC, Workload};
+use super::{Cluster, GroupProtocol, Phase, TOPIC};
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
 
@@ -137,7 +137,7 @@ impl<'a> Member<'a> {
 
     /// Joins the group and consumes until the member must rejoin or exit.
     async fn join_and_consume(&mut self) -> Result<(), ClientError> {
-        if self.cluster.workload == Workload::Transactions {
+        if self.cluster.workload.has_transactions() {
             self.writer = Some(self.init_writer().await?);
         }
         let coordinator = self.find_coordinator().await?;

@@ -11,7 +11,8 @@
 //! coordinator's responses. Another topic is repeatedly created and deleted (`recreated_topic.rs`), and a
 //! third is deleted and restored (`restored_topic.rs`). Every fourth seed also uses the schema registry (`schemas.rs`).
 //!
-//! Other workloads replace the group with transactions (`transactions/`) or with restricted users (`security/`).
+//! Other workloads replace the group with transactions (`transactions/`) or with restricted users (`security/`). The
+//! queue workload adds a share group to the transactions (`queues/`).
 
 mod classic_member;
 mod clients;
@@ -26,6 +27,7 @@ mod monitor;
 mod node;
 mod plan;
 mod propagation;
+mod queues;
 mod recreated_topic;
 mod replicas;
 mod restored_topic;
@@ -55,6 +57,8 @@ use monitor::Monitor;
 use node::{NAMES, NodeHost};
 pub use plan::{GroupProtocol, Plan, Workload};
 use propagation::PropagationChecker;
+pub use queues::COVERAGE as QUEUE_COVERAGE;
+use queues::DeliveryChecker;
 use recreated_topic::RecreatedTopic;
 use replicas::LogChecker;
 use restored_topic::RestoreProgress;
@@ -124,6 +128,7 @@ pub struct Cluster {
     schemas: Mutex<SchemaHistory>,
     group: Mutex<GroupChecker>,
     outcomes: Mutex<TxnChecker>,
+    deliveries: Mutex<DeliveryChecker>,
     /// The end offset of each partition of `TOPIC`, taken after producers have stopped and replicas have caught up.
     ends: Mutex<Positions>,
     /// The end offset of each partition of the topic that transactions write to, taken after they have all ended.
@@ -148,6 +153,7 @@ impl Cluster {
             restores: Mutex::default(),
             schemas: Mutex::default(),
             outcomes: Mutex::default(),
+            deliveries: Mutex::default(),
             ends: Mutex::default(),
             output_ends: Mutex::default(),
             violations: Mutex::default(),
@@ -194,6 +200,10 @@ impl Cluster {
 
     pub fn outcomes(&self) -> MutexGuard<'_, TxnChecker> {
         self.outcomes.lock().expect("lock poisoned")
+    }
+
+    pub fn deliveries(&self) -> MutexGuard<'_, DeliveryChecker> {
+        self.deliveries.lock().expect("lock poisoned")
     }
 
     pub fn report_violation(&self, message: String) {
@@ -305,7 +315,7 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
     let (machine, group_rng) = (client(CLIENTS[2]), rng.fork());
     match workload {
         Workload::Records => sim.client(CLIENTS[2], members::consume(Arc::clone(&cluster), machine, group_rng)),
-        Workload::Transactions => {
+        Workload::Transactions | Workload::Queues => {
             sim.client(CLIENTS[2], transactions::process(Arc::clone(&cluster), machine, group_rng))
         }
         Workload::Locked | Workload::Conversion => {
@@ -406,6 +416,7 @@ impl Driver {
         let coverage = match self.cluster.workload {
             Workload::Records => COVERAGE,
             Workload::Transactions => TXN_COVERAGE,
+            Workload::Queues => QUEUE_COVERAGE,
             Workload::Locked | Workload::Conversion => SECURITY_COVERAGE,
         };
         let minimums = coverage.min_per_run.iter().filter(|(name, _)| !OTHER_COUNTERS.contains(name));
@@ -483,7 +494,12 @@ impl Driver {
             let newest = self.monitor.newest().applied();
             violations.extend(self.propagation.check(&self.cluster.hosts, newest, faults, sim.elapsed()));
         }
-        if self.cluster.workload == Workload::Transactions {
+        for (index, next) in std::mem::take(&mut self.cluster.deliveries().unchecked_reads) {
+            if next > self.monitor.committed(index) {
+                violations.push(format!("a consumer read partition {index} up to {next}, beyond its high watermark"));
+            }
+        }
+        if self.cluster.workload.has_transactions() {
             violations.extend(self.commit_order.check(&self.cluster.hosts, self.monitor.newest()));
         }
         if sim.elapsed() >= self.next_log_check {
@@ -543,22 +559,35 @@ impl Driver {
         }
         let has_group = match self.cluster.workload {
             Workload::Records => true,
-            Workload::Transactions => self.cluster.plan.uses_group,
+            Workload::Transactions | Workload::Queues => self.cluster.plan.uses_group,
             Workload::Locked | Workload::Conversion => false,
         };
         let group = || self.cluster.group().convergence_blocker(&self.ends()).filter(|_| has_group);
         let output = || match self.cluster.workload {
             Workload::Records => self.unclean_topic_blocker(),
             Workload::Locked | Workload::Conversion => None,
-            Workload::Transactions => {
+            Workload::Transactions | Workload::Queues => {
                 let open = || transactions::convergence_blocker(&self.cluster.hosts, self.monitor.newest());
                 let unprocessed = || self.cluster.outcomes().convergence_blocker(&self.ends());
-                self.commit_order.incomplete().or_else(unprocessed).or_else(open)
+                self.commit_order.incomplete().or_else(unprocessed).or_else(open).or_else(|| self.queue_blocker())
             }
         };
         // Brokers remove directories in the background.
         let strays = || recreated_topic::find_strays(&self.cluster.hosts, &self.monitor).pop();
         output().or_else(group).or_else(strays)
+    }
+
+    /// Returns why the share group has not finished every record yet. Call this only after all transactions have ended.
+    fn queue_blocker(&self) -> Option<String> {
+        if self.cluster.workload != Workload::Queues {
+            return None;
+        }
+        let (outcomes, ends) =
+            (self.cluster.outcomes(), transactions::ends(&self.cluster.hosts[0], self.monitor.newest()));
+        if ends.iter().any(|(index, end)| outcomes.next(clients::LIVE_READER, *index) < *end) {
+            return Some("the output of the transactions has not been read".to_owned());
+        }
+        self.cluster.deliveries().convergence_blocker([&self.ends(), &ends], &outcomes.results)
     }
 
     /// Returns the end offset of each partition. Call this only after all replicas have caught up.
@@ -591,7 +620,7 @@ impl Driver {
             .into_iter()
             .for_each(|reason| self.report_violation(sim, reason));
         *self.cluster.ends.lock().expect("lock poisoned") = self.ends();
-        if self.cluster.workload == Workload::Transactions {
+        if self.cluster.workload.has_transactions() {
             let ends = transactions::ends(&self.cluster.hosts[0], self.monitor.newest());
             *self.cluster.output_ends.lock().expect("lock poisoned") = ends;
         }
@@ -619,7 +648,7 @@ impl Driver {
         if violations.is_empty() {
             violations.extend(history.missing(clients::FINAL_READER));
         }
-        if violations.is_empty() && self.cluster.workload == Workload::Transactions {
+        if violations.is_empty() && self.cluster.workload.has_transactions() {
             violations
                 .extend(outcomes.missing(clients::FINAL_READER, &self.cluster.ends.lock().expect("lock poisoned")));
         }
@@ -644,6 +673,8 @@ impl Driver {
             ("deleted schemas", schemas.deleted),
             ("compacted schema logs", replicas::count_compacted(&self.cluster.hosts, SCHEMAS.name) as u64),
             ("unclean elections", self.monitor.unclean_elections as u64),
+            ("log moves", self.monitor.log_moves),
+            ("rebuilt replicas", self.monitor.rebuilds),
             ("offset commits", group.commits),
             ("group generations", group.generations() as u64),
             ("committed transactions", outcomes.commits()),
@@ -651,6 +682,7 @@ impl Driver {
         ];
         let counts = self.faults.iter().flat_map(|faults| faults.counts.iter().map(|(name, count)| (*name, *count)));
         let security = self.cluster.security.model().counts.clone();
+        let counts = counts.chain(self.cluster.deliveries().counts.clone());
         counters.into_iter().chain(counts).chain(security).map(|(name, count)| (name.to_owned(), count)).collect()
     }
 }

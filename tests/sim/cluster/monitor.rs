@@ -15,18 +15,20 @@
 //! - Every acknowledged record is on at least `min.insync.replicas` replicas (I1).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex};
 use dohle::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-use dohle::config::internal_topics::SCHEMAS;
+use dohle::config::internal_topics::{SCHEMAS, SHARE_GROUP_STATE};
 use dohle::metadata::partitions::{LeaderRecovery, Partition as PartitionInfo};
 use dohle::metadata::topics::Topic;
 use dohle::metadata::{Image, StateHash};
 use dohle::quorum::{RaftId, VoterSets};
 
 use super::node::{NAMES, NodeHandle, NodeHost};
+use super::queues::DEAD_LETTERS;
 use super::transactions::OUTPUT;
 use super::{MIN_INSYNC, PARTITIONS, STEP, TOPIC, UNCLEAN, restored_topic};
 use crate::world::trace::Trace;
@@ -70,6 +72,10 @@ pub struct Monitor {
     committed: BTreeMap<PartitionIndex, Offset>,
     /// The times at which each node was recently fenced.
     fenced: BTreeMap<NodeId, Vec<Duration>>,
+    /// The log directory in which each replica was last seen.
+    log_dirs: BTreeMap<(usize, PartitionIndex), Arc<Path>>,
+    pub log_moves: u64,
+    pub rebuilds: u64,
     pub truncations: usize,
     pub unclean_elections: usize,
     violations: Vec<String>,
@@ -109,11 +115,14 @@ impl Monitor {
         self.newest.topics().named(TOPIC).into_iter().flat_map(Topic::partitions)
     }
 
-    /// Returns the partitions that must not lose committed records. These belong to the test topics `TOPIC` and
-    /// `OUTPUT`, to the topic that is deleted and restored, and to the internal topics.
+    /// Returns the partitions that must not lose committed records. These belong to the clients' topics,
+    /// to the topic that is deleted and restored, and to the internal topics.
     pub fn durable_partitions(&self) -> impl Iterator<Item = &PartitionInfo> {
-        let names = [TOPIC, OUTPUT, CONSUMER_OFFSETS.name, TRANSACTION_STATE.name, SCHEMAS.name];
-        let topics = names.into_iter().filter_map(|name| self.newest.topics().named(name));
+        let internal = [CONSUMER_OFFSETS.name, TRANSACTION_STATE.name, SHARE_GROUP_STATE.name, SCHEMAS.name];
+        let topics = [TOPIC, OUTPUT, DEAD_LETTERS]
+            .into_iter()
+            .chain(internal)
+            .filter_map(|name| self.newest.topics().named(name));
         topics.flat_map(Topic::partitions).map(|(_, partition)| partition).chain(self.restored())
     }
 
@@ -130,6 +139,15 @@ impl Monitor {
 
     pub fn replica(&self, host: usize, index: PartitionIndex) -> Option<ReplicaState> {
         self.replicas.get(&(host, index)).copied()
+    }
+
+    pub fn log_dir(&self, host: usize, index: PartitionIndex) -> Option<&Path> {
+        self.log_dirs.get(&(host, index)).map(|dir| &**dir)
+    }
+
+    /// Returns the highest high watermark that any replica of a partition has had.
+    pub fn committed(&self, index: PartitionIndex) -> Offset {
+        self.committed.get(&index).copied().unwrap_or_default()
     }
 
     /// Returns the number of leader epochs observed, not counting the first epoch of each partition.
@@ -301,6 +319,7 @@ impl Monitor {
             }
             return;
         };
+        self.on_log_dir(host, node, index, partition.log_dir());
         let may_commit = |image: &Image| {
             let topic = image.topics().named(TOPIC).and_then(|topic| topic.partition(index));
             topic.is_some_and(|partition| partition.state.isr.len() >= MIN_INSYNC)
@@ -337,6 +356,20 @@ impl Monitor {
         }
         if let Some(before) = before {
             self.check_progress(host, index, before, now);
+        }
+    }
+
+    /// Notices a replica that has moved to another log directory, or that was offline and is being rebuilt there.
+    fn on_log_dir(&mut self, host: usize, node: &NodeHandle, index: PartitionIndex, dir: Arc<Path>) {
+        let has_changed = self.log_dirs.insert((host, index), Arc::clone(&dir)).is_some_and(|before| before != dir);
+        match self.replica(host, index).filter(|last| has_changed && last.incarnation == node.incarnation) {
+            Some(last) if last.seen_at + STEP >= self.now => self.log_moves += 1,
+            Some(_) => {
+                self.rebuilds += 1;
+                self.replicas.remove(&(host, index));
+                self.undetected_at.insert(host, self.now);
+            }
+            None => {}
         }
     }
 

@@ -19,7 +19,7 @@ use dohle::node::RunningNode;
 use dohle::quorum::{Controller, SetOnce};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{Cluster, Plan, TOPIC, security};
+use super::{Cluster, Plan, TOPIC, Workload, queues, security};
 use crate::world::Machine;
 
 pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -169,8 +169,12 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
 
 async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify) -> Result<(), String> {
     let host = &cluster.hosts[index];
-    let security_flags = security::prepare_node(world, cluster.workload).map_err(|error| error.to_string())?;
-    let config = config(host.name, &cluster.plan, security_flags);
+    let mut flags = security::prepare_node(world, cluster.workload).map_err(|error| error.to_string())?;
+    if cluster.workload == Workload::Queues {
+        flags
+            .extend(queues::node_settings(host.name).map(|it| RawSetting::from_set_arg(&it).expect("invalid setting")));
+    }
+    let config = config(host.name, &cluster.plan, flags);
     let starting = RunningNode::start(world, &config);
     let node = tokio::select! {
         biased;
@@ -214,14 +218,14 @@ const MAX_QUEUED_OPS: usize = 16;
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds a node's configuration from the flags that the command line would pass.
-fn config(name: &str, plan: &Plan, security_flags: Vec<RawSetting>) -> NodeConfig {
+fn config(name: &str, plan: &Plan, workload_flags: Vec<RawSetting>) -> NodeConfig {
     let seeds = NAMES.map(|name| format!("{name}:{PEER_PORT}")).join(",");
     let mut flags = vec![
         RawSetting::flag("--data-dir", "/data"),
         RawSetting::flag("--seeds", &seeds),
         RawSetting::flag("--advertise", &format!("{name}:{KAFKA_PORT}")),
     ];
-    flags.extend(security_flags);
+    flags.extend(workload_flags);
     if plan.has_schema_registry {
         flags.push(RawSetting::flag("--schema-registry-listen", &format!(":{REGISTRY_PORT}")));
     }

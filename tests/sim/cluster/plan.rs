@@ -12,6 +12,8 @@ pub enum Workload {
     Records,
     /// Clients produce records, process them in transactions, and read the results.
     Transactions,
+    /// Like `Transactions`, with a share group, consumers on followers, and moves between log directories.
+    Queues,
     /// The cluster is locked. Clients log in, and attempt operations while ACLs and passwords change.
     Locked,
     /// Like `Locked`, but the cluster starts open and is locked during the run.
@@ -19,6 +21,10 @@ pub enum Workload {
 }
 
 impl Workload {
+    pub fn has_transactions(self) -> bool {
+        matches!(self, Self::Transactions | Self::Queues)
+    }
+
     pub fn is_secured(self) -> bool {
         matches!(self, Self::Locked | Self::Conversion)
     }
@@ -88,6 +94,11 @@ impl Plan {
             ("min.cleanable.dirty.ratio", "0".to_owned()),
             ("delete.retention.ms", "1000".to_owned()),
         ])
+    }
+
+    pub fn dead_letter_configs(&self) -> BTreeMap<&'static str, String> {
+        let own = [("cleanup.policy", "delete"), ("errors.deadletterqueue.group.enable", "true")];
+        self.topic_configs().into_iter().chain(own.map(|(key, value)| (key, value.to_owned()))).collect()
     }
 
     pub fn topic_configs(&self) -> BTreeMap<&'static str, String> {

@@ -131,7 +131,7 @@ impl RecreatedTopic {
             let partition = host.node().and_then(|node| node.broker.partition(topic.id, PartitionIndex(0)).ok());
             let Some(partition) = partition.filter(|_| !monitor.has_undetected_loss(i)) else { continue };
             let [.., cleaned_to] = partition.checkpoint();
-            let records = read_records(host, &partition.dir);
+            let records = read_records(host, &partition.dir());
             let may_lead = assigned.isr().chain(assigned.elr()).any(|node| host_of(node) == i);
             let result = self.check_topic_id(topic.id, &records).and_then(|()| check_compacted(&records, cleaned_to));
             let result = result.and_then(|()| if may_lead { self.check_latest_values(&records) } else { Ok(()) });
@@ -216,6 +216,7 @@ pub fn find_strays(hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
                 true => path.iter().any(|part| part == it.topic.id.to_string().as_str()),
                 false => *it.topic.name == *topic,
             });
+            let is_kept = is_kept || path.iter().any(|part| part == "truncated"); // only an operator deletes archives
             if !topic.is_empty() && monitor.newest().topics().named(topic).is_none() && !is_kept {
                 violations.insert(format!("{} still has directory {dir} of a deleted topic", host.name));
             }

@@ -6,7 +6,7 @@
 //!   would survive a power failure on all machines. This also applies while the node is down.
 //! - At the end of the run, all replicas hold the same bytes (I10).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use dohle::base::ids::PartitionIndex;
@@ -48,14 +48,19 @@ impl LogChecker {
         }
         for (i, host) in cluster.hosts.iter().enumerate() {
             if host.node().is_some() && !monitor.has_undetected_loss(i) {
-                violations.extend(self.find_missing(monitor, i, "has lost", &logs_on(&host.machine.disk)));
+                violations.extend(self.find_missing(
+                    monitor,
+                    i,
+                    "has lost",
+                    &current(logs_on(&host.machine.disk), i, monitor),
+                ));
             }
             if cluster.plan.is_fsync && !monitor.has_undetected_wipe(i) {
                 violations.extend(self.find_missing(
                     monitor,
                     i,
                     "has not synced",
-                    &durable_logs_on(&host.machine.disk),
+                    &current(durable_logs_on(&host.machine.disk), i, monitor),
                 ));
             }
         }
@@ -65,7 +70,7 @@ impl LogChecker {
     /// Records the batches below one host's high watermarks as committed, and returns any conflicts or corrupt logs.
     fn record_committed(&mut self, i: usize, host: &NodeHost, monitor: &Monitor) -> Vec<String> {
         let mut violations = Vec::new();
-        let logs = logs_on(&host.machine.disk);
+        let logs = current(logs_on(&host.machine.disk), i, monitor);
         for (index, _) in monitor.partitions() {
             let Some(replica) = monitor.replica(i, index) else { continue };
             let (batches, error) = batches_of(&logs, index);
@@ -161,6 +166,17 @@ pub fn count_compacted(hosts: &[NodeHost], topic: &str) -> usize {
 /// repeats the batches of the segments that it will replace, and sorts directly after the first of them.
 type Logs = BTreeMap<PartitionIndex, BTreeMap<PathBuf, Vec<u8>>>;
 
+/// Drops the obsolete log that a rebuilt replica has left in a failed log directory.
+fn current(mut logs: Logs, host: usize, monitor: &Monitor) -> Logs {
+    for (index, segments) in &mut logs {
+        let dirs: BTreeSet<_> = segments.keys().map(|path| path.parent().map(Path::to_owned)).collect();
+        if let Some(dir) = monitor.log_dir(host, *index).filter(|_| dirs.len() > 1) {
+            segments.retain(|path, _| path.starts_with(dir));
+        }
+    }
+    logs
+}
+
 fn logs_on(disk: &SimDisk) -> Logs {
     logs_of(TOPIC, disk)
 }
@@ -181,7 +197,8 @@ fn collect_segment(logs: &mut Logs, topic: &str, path: &Path, bytes: &[u8]) {
     let dir = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
     let index = dir.strip_prefix(topic).and_then(|rest| rest.strip_prefix('-')?.parse().ok());
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if let Some(index) = index.filter(|_| name.ends_with(".log") || name.ends_with(SWAP_SUFFIX)) {
+    let is_in_use = !path.iter().any(|part| part == "future" || part == "truncated");
+    if let Some(index) = index.filter(|_| is_in_use && (name.ends_with(".log") || name.ends_with(SWAP_SUFFIX))) {
         logs.entry(PartitionIndex(index)).or_default().insert(path.to_owned(), bytes.to_vec());
     }
 }

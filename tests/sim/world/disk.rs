@@ -138,7 +138,6 @@ impl SimDisk {
     }
 
     /// Allows `calls` more disk operations. All later operations fail, as if the current process had been killed.
-    #[allow(dead_code, reason = "the integration tests do not use this")]
     pub fn die_after(&self, calls: u64) {
         self.lock().calls_left = Some(calls);
     }

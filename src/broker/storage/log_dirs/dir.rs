@@ -18,6 +18,7 @@ use crate::base::world::World;
 use crate::log::{
     CheckpointKind, DirMeta, Log, LogDir, LogError, PartitionDirEntry, PartitionOffsets, StrayOffsets, StrayOrigin,
 };
+use crate::partition::Partition;
 
 pub(crate) struct Dir {
     pub files: LogDir,
@@ -59,6 +60,13 @@ pub(crate) struct CheckpointEntry {
 }
 
 impl CheckpointEntry {
+    /// Returns the current offsets of an open replica.
+    pub(crate) fn of(partition: &Partition) -> Self {
+        let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
+        let topic_fingerprint = Some(fingerprint(partition.topic));
+        Self { high_watermark, recovery_point, log_start, cleaned_to, topic_fingerprint, is_restored: false }
+    }
+
     /// Returns whether the checkpoint shows that the log has flushed records. Even a crash cannot lose those.
     pub(crate) fn has_durable_records(&self) -> bool {
         self.recovery_point > self.log_start
@@ -209,6 +217,17 @@ impl Dir {
         self.failure.get()
     }
 
+    /// Fails if the path no longer leads to this directory, for example because its volume was unmounted.
+    pub fn check_present(&self) -> Result<(), LogError> {
+        match self.files.read_meta() {
+            Ok(meta) if meta.as_ref().map(|meta| meta.directory) != self.id => {
+                let source = io::Error::other("the directory was unmounted, removed or replaced");
+                Err(LogError::Io { path: self.files.path().into(), source })
+            }
+            _ => Ok(()), // the next write finds out whether an error is permanent
+        }
+    }
+
     /// Returns whether the disk has enough free space to resume writing. Also allocates a test file, because disk
     /// statistics do not reveal an exceeded quota or a lack of inodes.
     pub fn has_free_space(&self, disk: &dyn Disk) -> io::Result<bool> {
@@ -259,14 +278,23 @@ impl Dir {
         let Some(entry) = change(known.unwrap_or_default()) else { return };
         if known != Some(entry) {
             all.insert((name.to_owned(), index), entry);
+            let is_new_topic = known.and_then(|it| it.topic_fingerprint) != entry.topic_fingerprint;
+            self.are_topics_dirty.fetch_or(is_new_topic, Ordering::Relaxed);
             self.is_dirty.store(true, Ordering::Relaxed);
         }
     }
 
     /// Removes a partition's entry from future checkpoints.
     pub fn forget(&self, name: &str, index: PartitionIndex) {
-        if self.entries().remove(&(name.to_owned(), index)).is_some() {
-            self.forgotten().insert((name.to_owned(), index));
+        self.forget_if(name, index, || true);
+    }
+
+    /// Removes a partition's entry if `condition` holds. No entry can change while the condition is evaluated.
+    pub fn forget_if(&self, name: &str, index: PartitionIndex, condition: impl FnOnce() -> bool) {
+        let key = (name.to_owned(), index);
+        let is_removed = Some(self.entries()).filter(|_| condition()).and_then(|mut all| all.remove(&key)).is_some();
+        if is_removed {
+            self.forgotten().insert(key);
             self.is_dirty.store(true, Ordering::Relaxed);
         }
     }

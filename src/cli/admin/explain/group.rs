@@ -7,6 +7,10 @@ use crate::rpc::admin::{ExplainedMember, ExplainedMemberStatus, GroupEvent, Grou
 pub(super) fn format_explanation(group: &GroupExplanation) -> String {
     let mut lines = format_state(group);
     lines.extend(format_waits(group));
+    lines.extend(match (&group.dead_letter_topic, &group.dead_letter_problem) {
+        (_, Some(problem)) => Some(format!("It drops its dead letters, because {problem}.")),
+        (topic, None) => topic.as_ref().map(|topic| format!("Its dead letters go to topic {}.", printable(topic))),
+    });
     let GroupExplanation { coordinator_id, protocol, state, generation, member_count, .. } = group;
     let counter = if protocol == "classic" { "generation" } else { "epoch" };
     lines.push(format!(

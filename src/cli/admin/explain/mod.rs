@@ -38,7 +38,7 @@ pub(in crate::cli) enum ExplainCommand {
         #[arg(value_name = "TOPIC-N", value_parser = parse_partition)]
         name: ExplainPartitionRequest,
     },
-    /// Show why a consumer group is rebalancing or stuck, and its recent events
+    /// Show why a consumer group or share group is rebalancing or stuck, and its recent events
     #[command(after_help = "\
 The group's coordinator keeps recent events in memory. They are lost when it restarts, and do not move to a new
 coordinator. Timestamps are in UTC, from the coordinator's clock.

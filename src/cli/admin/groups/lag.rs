@@ -38,10 +38,14 @@ pub(super) fn format_group(group: &GroupDetails) -> String {
         "HOST",
         "MEMBER-ID",
     ]);
-    for PartitionLag { topic, partition, committed, end_offset: end, lag, lag_seconds, member } in partitions {
-        let [client, host, member] = member_cells(member.as_ref());
-        let [committed, end, lag, seconds] = [*committed, *end, *lag, *lag_seconds].map(number);
-        table.push([topic.clone(), partition.to_string(), committed, end, lag, seconds, client, host, member]);
+    for PartitionLag { topic, partition, committed, end_offset: end, lag, lag_seconds, member, other_members } in
+        partitions
+    {
+        for member in std::iter::once(member.as_ref()).chain(other_members.iter().map(Some)) {
+            let [client, host, member] = member_cells(member);
+            let [committed, end, lag, seconds] = [*committed, *end, *lag, *lag_seconds].map(number);
+            table.push([topic.clone(), partition.to_string(), committed, end, lag, seconds, client, host, member]);
+        }
     }
     for member in idle_members {
         let [client, host, member] = member_cells(Some(member));

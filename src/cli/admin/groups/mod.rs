@@ -20,7 +20,7 @@ use crate::rpc::admin::{DeleteGroupsRequest, DeletedGroup, DescribeGroupRequest,
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum GroupCommand {
-    /// List consumer groups with their member count and lag
+    /// List consumer groups and share groups with their member count and lag
     #[command(
         visible_alias = "ls",
         after_help = "LAG is the number of records after the group's committed offsets, summed over all partitions.
@@ -43,7 +43,7 @@ Examples:
   dohle group describe billing
   dohle group describe billing -o json | jq '.partitions[] | select(.member == null)'")]
     Describe {
-        /// Id of the consumer group
+        /// Id of the group
         group: String,
     },
     /// Reset the offsets of an inactive group
@@ -56,7 +56,7 @@ Examples:
   dohle group delete billing
   dohle group delete billing audit --yes")]
     Delete {
-        /// Ids of the consumer groups to delete
+        /// Ids of the groups to delete
         #[arg(required = true, value_name = "GROUP")]
         groups: Vec<String>,
         /// Run the checks without changing anything

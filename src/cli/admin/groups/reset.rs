@@ -22,7 +22,7 @@ Examples:
   dohle group reset billing --all-topics --to-datetime 2024-03-01T12:30:00  # Preview a reset to a UTC time
   dohle group reset billing --all-topics --by-duration 1d12h                # Preview a reset to 36 hours ago")]
 pub(in crate::cli) struct ResetArgs {
-    /// Id of the consumer group
+    /// Id of the group; a missing group is created as a consumer group
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(super) group: String,
     #[command(flatten)]

@@ -40,7 +40,16 @@ orders  1          -               -               -    -            -          
     let unknown = PartitionLag { topic: "orders".into(), partition: 1, ..PartitionLag::default() };
     let (committed, end_offset, lag, lag_seconds) = (Some(90), Some(100), Some(10), Some(75));
     let (topic, owner) = ("orders".into(), Some(member(1)));
-    let assigned = PartitionLag { topic, partition: 0, committed, end_offset, lag, lag_seconds, member: owner };
+    let assigned = PartitionLag {
+        topic,
+        partition: 0,
+        committed,
+        end_offset,
+        lag,
+        lag_seconds,
+        member: owner,
+        other_members: vec![],
+    };
     let group = GroupDetails {
         summary: Some(summary.clone()),
         assignor: "range".into(),

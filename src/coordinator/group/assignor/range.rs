@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::pool::{TopicPool, partition_range};
 use super::spec::{GroupSpec, TopicIdPartition};
-use super::{TopicPool, partition_range};
 
 pub(super) fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<TopicIdPartition>> {
     let mut assigned = vec![BTreeSet::new(); spec.members.len()];

@@ -17,6 +17,8 @@ pub struct GroupSpec<'a> {
     pub subscriptions: Vec<BTreeSet<TopicId>>,
     /// The partition count of each subscribed topic.
     pub partition_counts: BTreeMap<TopicId, usize>,
+    /// Returns the racks in which a partition has replicas.
+    pub racks_of: Box<dyn Fn(TopicIdPartition) -> Vec<&'a str> + 'a>,
 }
 
 /// A group member, as passed to an assignor.
@@ -24,6 +26,7 @@ pub struct MemberSpec<'a> {
     /// The index of the member's subscription in `GroupSpec::subscriptions`.
     pub subscription: usize,
     pub instance_id: Option<&'a str>,
+    pub rack: Option<&'a str>,
     /// The member's previous target assignment.
     pub partitions: &'a BTreeSet<TopicIdPartition>,
 }

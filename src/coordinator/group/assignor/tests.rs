@@ -21,12 +21,14 @@ fn assign(assignor: Assignor, counts: &[usize], subscribed: &[&[u16]], previous:
     let member = |(index, topics): (usize, &&[u16])| MemberSpec {
         subscription: index_of(topics),
         instance_id: None,
+        rack: None,
         partitions: previous.get(index).unwrap_or(&none),
     };
     assignor.assign(&GroupSpec {
         members: subscribed.iter().enumerate().map(member).collect(),
         subscriptions: distinct.iter().map(|topics| topics.iter().map(|it| topic(*it)).collect()).collect(),
         partition_counts: counts.iter().enumerate().map(|(number, count)| (topic(number as u16), *count)).collect(),
+        racks_of: Box::new(|_| Vec::new()),
     })
 }
 
@@ -75,10 +77,11 @@ fn range_assigns_the_same_contiguous_range_of_equal_sized_topics() {
 #[test]
 fn range_assigns_static_members_first() {
     let (none, subscriptions) = (BTreeSet::new(), vec![BTreeSet::from([topic(0)])]);
-    let member = |instance_id| MemberSpec { subscription: 0, instance_id, partitions: &none };
+    let member = |instance_id| MemberSpec { subscription: 0, instance_id, rack: None, partitions: &none };
     let members = vec![member(None), member(Some("b")), member(Some("a"))];
     let partition_counts = BTreeMap::from([(topic(0), 2)]);
-    let assigned = Assignor::Range.assign(&GroupSpec { members, subscriptions, partition_counts });
+    let racks_of = Box::new(|_| Vec::new());
+    let assigned = Assignor::Range.assign(&GroupSpec { members, subscriptions, partition_counts, racks_of });
     assert_eq!(loads(&assigned), [0, 1, 1]);
     assert_eq!(assigned[2].first().unwrap().partition.0, 0);
 }
@@ -90,5 +93,37 @@ fn large_group_is_assigned_every_partition() {
     for assignor in [Assignor::Uniform, Assignor::Range] {
         let assigned = assign(assignor, &[50; 100], &subscribed, &Vec::new());
         assert_eq!(loads(&assigned).iter().sum::<usize>(), 5_000, "{assignor:?}");
+    }
+}
+
+#[test]
+fn members_get_the_partitions_in_their_racks_and_stay_balanced() {
+    const RACKS: [&str; 3] = ["a", "b", "c"];
+    let rack_of = |it: TopicIdPartition| RACKS[(it.partition.0 as usize + 1) % 3];
+    let assign = |assignor: Assignor, racks: &[Option<&str>], previous: &Assignments| {
+        let members = racks.iter().zip(previous);
+        assignor.assign(&GroupSpec {
+            members: members
+                .map(|(rack, partitions)| MemberSpec { subscription: 0, instance_id: None, rack: *rack, partitions })
+                .collect(),
+            subscriptions: vec![[topic(0), topic(1)].into()],
+            partition_counts: [(topic(0), 12), (topic(1), 12)].into(),
+            racks_of: Box::new(|partition| vec![rack_of(partition), "elsewhere"]),
+        })
+    };
+    for assignor in [Assignor::Uniform, Assignor::Range] {
+        let racks = ["a", "b", "c", "a", "b", "c"].map(Some);
+        let assigned = assign(assignor, &racks, &vec![BTreeSet::new(); 6]);
+        assert_eq!(loads(&assigned), [4; 6]);
+        for (partitions, rack) in assigned.iter().zip(racks) {
+            assert!(partitions.iter().all(|it| Some(rack_of(*it)) == rack), "{assignor:?}: {assigned:?}");
+            let indexes: BTreeSet<_> = partitions.iter().map(|it| it.partition).collect();
+            assert!(assignor == Assignor::Uniform || indexes.len() == 2, "co-partitioned topics were separated");
+        }
+        assert_eq!(assign(assignor, &racks, &assigned), assigned, "{assignor:?} should be stable");
+
+        let skewed = assign(assignor, &[Some("a"), None], &vec![BTreeSet::new(); 2]);
+        assert_eq!(loads(&skewed), [12, 12], "balance is more important than locality");
+        assert_eq!(skewed[0].iter().filter(|it| rack_of(**it) == "a").count(), 8, "{assignor:?}");
     }
 }

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TopicPool;
+use super::pool::TopicPool;
 use super::spec::{GroupSpec, TopicIdPartition};
 
 /// The maximum number of balancing passes over all pools (sets of topics with the same subscribers). One pass is enough
 /// unless pools share members, in which case each pass roughly halves the imbalance.
 const MAX_ROUNDS: usize = 16;
 
-pub(super) fn assign(spec: &GroupSpec<'_>, mut pools: Vec<TopicPool>) -> Vec<BTreeSet<TopicIdPartition>> {
+pub(super) fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<TopicIdPartition>> {
+    let mut pools: Vec<&TopicPool> = pools.iter().collect();
     // Assign the pools with the most partitions per member first, because they are the most constrained.
     pools.sort_by_key(|pool| std::cmp::Reverse(pool.partition_count() / pool.members.len()));
     let mut owners = previous_owners(spec);

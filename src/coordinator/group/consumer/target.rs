@@ -7,7 +7,7 @@ use super::change::{AssignmentEpoch, Change};
 use super::member::Subscription;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
-use crate::coordinator::group::assignor::{Assignor, GroupSpec, MemberSpec};
+use crate::coordinator::group::assignor::{Assignor, GroupSpec, MemberSpec, TopicIdPartition};
 use crate::coordinator::group::records::RETRY_BACKOFF_MS;
 use crate::coordinator::log::write_in_chunks;
 use crate::metadata::Image;
@@ -64,18 +64,24 @@ impl ConsumerGroup {
         elected.and_then(Assignor::from_name).or_else(|| Assignor::from_name(default?)).unwrap_or(Assignor::Uniform)
     }
 
-    fn group_spec(&self, image: &Image) -> GroupSpec<'_> {
+    fn group_spec<'a>(&'a self, image: &'a Image) -> GroupSpec<'a> {
         let subscriptions = self.state.index.subscriptions().keys();
         let indexes: BTreeMap<&Subscription, usize> = subscriptions.clone().map(|it| &**it).zip(0..).collect();
         let members = self.state.members.values().map(|member| MemberSpec {
             subscription: indexes[&*member.info.subscription],
             instance_id: member.info.instance_id.as_deref(),
+            rack: member.info.rack_id.as_deref(),
             partitions: &member.target,
         });
         let members = members.collect();
         let subscriptions: Vec<_> = subscriptions.map(|subscription| self.topic_ids(subscription, image)).collect();
         let topics = subscriptions.iter().flatten().filter_map(|id| image.topics().get(*id));
         let partition_counts = topics.map(|topic| (topic.id, topic.partition_count())).collect();
-        GroupSpec { members, subscriptions, partition_counts }
+        let racks_of = Box::new(|TopicIdPartition { topic, partition }| {
+            let assigned = image.topics().get(topic).and_then(|topic| topic.partition(partition));
+            let replicas = assigned.into_iter().flat_map(|assigned| assigned.replicas.iter());
+            replicas.filter_map(|node| image.nodes().get(*node)?.registration.rack.as_deref()).collect()
+        });
+        GroupSpec { members, subscriptions, partition_counts, racks_of }
     }
 }

@@ -80,8 +80,14 @@ impl World {
                 Some(leader) => {
                     let (leader_epoch, unclean_epoch) = (metadata.leader_epoch, None);
                     let (is_being_added, is_fully_replicated) = (false, false);
-                    let leadership =
-                        Leadership { leader, leader_epoch, unclean_epoch, is_being_added, is_fully_replicated };
+                    let leadership = Leadership {
+                        leader,
+                        leader_epoch,
+                        unclean_epoch,
+                        is_being_added,
+                        is_in_isr: false,
+                        is_fully_replicated,
+                    };
                     follower.follow(leadership, &mut effects);
                 }
                 None => follower.detach(),

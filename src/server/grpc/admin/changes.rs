@@ -160,7 +160,7 @@ fn property(name: &str, values: [impl ToString; 2], is_routine: bool) -> Option<
 
 fn cluster_properties(old: &Image, new: &Image) -> impl Iterator<Item = Kind> + use<> {
     let both = [old.cluster(), new.cluster()];
-    let features = FEATURES.map(|feature| property(feature.name, both.map(|it| it.features.level(&feature)), false));
+    let features = FEATURES.map(|feature| property(feature.name, both.map(|it| it.level_of(&feature)), false));
     let others = [
         property("feature_level", both.map(|it| it.feature_level), false),
         property("next_producer_id", both.map(|it| it.next_producer_id.0), true),

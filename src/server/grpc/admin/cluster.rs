@@ -4,7 +4,7 @@ use futures_util::future::try_join;
 use tonic::{Request, Response, Status};
 
 use super::topics::origin;
-use super::{AdminServices, convert};
+use super::{AdminServices, convert, disks};
 use crate::base::ids::NodeId;
 use crate::broker::Broker;
 use crate::controller::{Command, FeatureUpdate, UpdateFeatures};
@@ -17,8 +17,9 @@ use crate::rpc::admin::nodes_server::Nodes;
 use crate::rpc::admin::{
     CanStopReply, CanStopRequest, Capabilities, ClusterStatus, ClusterStatusRequest, ClusterTraffic,
     DescribeCapabilitiesRequest, DescribeNodeRequest, DescribeSecurityRequest, DescribeTrafficRequest,
-    DescribeUpgradeRequest, DrainNodeRequest, FinalizeUpgradeRequest, ListNodesReply, ListNodesRequest, Node,
-    NodeState, RemoveNodeRequest, RemovedNode, SecureRequest, SecurityStatus, UpgradeStatus,
+    DescribeUpgradeRequest, DrainNodeRequest, FinalizeUpgradeRequest, ListNodesReply, ListNodesRequest,
+    MoveReplicaRequest, Node, NodeDisks, NodeState, RemoveNodeRequest, RemovedNode, ReplicaMove, SecureRequest,
+    SecurityStatus, UpgradeStatus,
 };
 use crate::server::admin_auth::Caller;
 
@@ -41,6 +42,7 @@ impl Cluster for AdminServices {
     ) -> Result<Response<Capabilities>, Status> {
         Ok(Response::new(Capabilities {
             has_dry_runs: true,
+            has_share_groups: true,
             principal: Caller::of(&request)?.principal.as_str().to_owned(),
             is_locked: self.security()?.is_admin_locked(),
             node_id: self.state()?.services.node.0,
@@ -116,6 +118,14 @@ impl Nodes for AdminServices {
 
     async fn describe(&self, request: Request<DescribeNodeRequest>) -> Result<Response<Node>, Status> {
         self.describe_node(request.into_inner().node_id).await.map(Response::new)
+    }
+
+    async fn describe_disks(&self, request: Request<DescribeNodeRequest>) -> Result<Response<NodeDisks>, Status> {
+        self.run_session(request, disks::describe).await.map(Response::new)
+    }
+
+    async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Result<Response<ReplicaMove>, Status> {
+        self.run_session(request, disks::move_replica).await.map(Response::new)
     }
 
     async fn remove(&self, request: Request<RemoveNodeRequest>) -> Result<Response<RemovedNode>, Status> {

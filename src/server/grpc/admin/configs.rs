@@ -133,8 +133,11 @@ impl Configs for AdminServices {
         }
         resource.check_keys(&set.keys().chain(unset).collect::<Vec<_>>())?;
         let (own, capped_min_isr) = (self.state()?.services.node, self.find_capped_topics(&request).await?);
+        let group = group.clone();
         let altered = self.run_session(request, move |session, request| alter(session, request, own)).await?;
-        Ok(Response::new(AlteredConfig { capped_min_isr, ..altered }))
+        let checked = self.state()?.services.broker.as_ref().zip(group).filter(|_| !altered.validate_only);
+        let dead_letter_problem = checked.and_then(|(broker, group)| broker.check_dead_letter_topic(&group)?.1);
+        Ok(Response::new(AlteredConfig { capped_min_isr, dead_letter_problem, ..altered }))
     }
 }
 
@@ -206,7 +209,7 @@ async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) 
     let result = response.responses.pop().ok_or(ClientError::NoResponse)?;
     resource.check_result(result.error_code, result.error_message, &set.keys().chain(unset).collect::<Vec<_>>())?;
     let (set, unset) = (set.keys().cloned().collect(), unset.clone());
-    Ok(AlteredConfig { set, unset, validate_only, capped_min_isr: None })
+    Ok(AlteredConfig { set, unset, validate_only, capped_min_isr: None, dead_letter_problem: None })
 }
 
 /// Connects to broker `only` or, without it, to any broker. This node, `own`, comes first, so that a caller who

@@ -105,8 +105,15 @@ impl Explain for AdminServices {
                  {name}`"
             )));
         };
+        let sees_settings = caller.may(&image, Operation::DescribeConfigs, ResourceType::Group, &group);
+        let respond = |explanation| match sees_settings {
+            true => Response::new(explanation),
+            false => {
+                Response::new(GroupExplanation { dead_letter_topic: None, dead_letter_problem: None, ..explanation })
+            }
+        };
         if coordinator.id == services.node {
-            return self.explain_local_group(group).await.map(Response::new);
+            return self.explain_local_group(group).await.map(respond);
         }
         let request = DiagnoseGroupRequest { cluster_id: services.cluster.encode(), group };
         let (id, address) = (coordinator.id, coordinator.registration.peer_address.clone());
@@ -117,7 +124,7 @@ impl Explain for AdminServices {
             let peer = Peer::new(network, address, Lane::Control);
             peer.call(PEER_REQUEST_TIMEOUT, call).await.map_err(|error| coordinator_error(id, &error))
         };
-        self.run_relayed(&caller.principal, query).await.map(Response::new)
+        self.run_relayed(&caller.principal, query).await.map(respond)
     }
 }
 
@@ -142,6 +149,7 @@ impl AdminServices {
             Status::unavailable(format!("node {node} cannot answer for the group: {reason}\nhint: try again shortly"))
         };
         let broker = services.broker.clone().ok_or_else(|| unavailable("it is not a broker"))?;
+        let dead_letters = broker.check_dead_letter_topic(&group);
         let reactor = broker.reactor().ok_or_else(|| unavailable("its broker is not running"))?;
         let (id, (sender, receiver)) = (Text::from(group.as_str()), oneshot::channel());
         // The send fails only if the caller has disconnected.
@@ -150,7 +158,9 @@ impl AdminServices {
         reactor.run(Box::new(query)).await;
         let report = receiver.await.map_err(|_| unavailable("its broker is not running"))?;
         let report = report.map_err(|code| unavailable(code.message()))?.ok_or_else(|| group_not_found(&group))?;
-        Ok(to_explanation(group, node, report))
+        let (dead_letter_topic, problem) = dead_letters.unzip();
+        let explanation = to_explanation(group, node, report);
+        Ok(GroupExplanation { dead_letter_topic, dead_letter_problem: problem.flatten(), ..explanation })
     }
 }
 
@@ -191,6 +201,7 @@ fn to_explanation(group: String, coordinator: NodeId, report: GroupReport) -> Gr
         longest_silent: diagnosis.longest_silent.as_ref().map(|member| to_status(member, now)),
         is_committed,
         events: events.iter().map(|(time, event)| to_event(*time, event)).collect(),
+        ..Default::default()
     }
 }
 

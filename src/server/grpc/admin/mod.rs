@@ -18,6 +18,7 @@ mod change_counts;
 mod changes;
 mod convert;
 mod diagnosis;
+mod disks;
 mod kafka;
 mod min_isr;
 mod offload;

@@ -36,8 +36,8 @@ use crate::base::limits::{
     MAX_READER_CHUNK_BYTES, SEARCH_PROGRESS_INTERVAL,
 };
 use crate::client::{
-    ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions, RecordWriter,
-    StartPosition, TopicReader, WriteSettings,
+    ClientError, ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions, RecordChunk,
+    RecordWriter, ShareMember, ShareReader, StartPosition, TopicReader, WriteSettings,
 };
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::rpc::admin::consume_records_request::Start;
@@ -48,7 +48,9 @@ use crate::rpc::admin::{
 };
 use crate::security::Principal;
 use crate::server::admin_auth::{Caller, Permit};
-use crate::wire::Text;
+use crate::wire::{ErrorCode, Text};
+
+const TYPE_HINT: &str = "hint: `dohle group list` shows the type; use --share-group only for a share group";
 
 /// Runs a `Produce` call on the service's reactor, including the decoding of its message, which may have a million
 /// elements. The call takes its permit first, so that few messages wait for the reactor. Other requests pass through.
@@ -116,12 +118,13 @@ impl Records for AdminServices {
         }
         let (options, search, cluster) =
             (read_options(message)?, Search::from_request(message)?, self.kafka(&request)?);
-        let (chunks, mut receiver) = mpsc::channel(1);
+        let (is_share_group, (chunks, mut receiver)) = (message.is_share_group, mpsc::channel(1));
         let permit = Arc::new(self.state()?.records.readers.try_acquire(&caller.principal)?);
         let registry = message.decode.then(|| self.registry_client(caller.clone())).transpose()?;
         let task = ReaderTask {
             chunks,
             registry,
+            is_share_group,
             principal: caller.principal,
             commits: Arc::clone(&self.state()?.records.commits),
             entropy: Arc::clone(&self.state()?.world.entropy),
@@ -233,6 +236,9 @@ fn read_options(request: &ConsumeRecordsRequest) -> Result<ReadOptions, Status> 
     if !request.group.is_empty() && !request.partitions.is_empty() {
         return Err(Status::invalid_argument("a member of a group cannot choose its partitions"));
     }
+    if request.is_share_group && (request.group.is_empty() || request.start.is_some() || request.read_committed) {
+        return Err(Status::invalid_argument("a share group needs `group`, and excludes `start` and `read_committed`"));
+    }
     let partitions: std::collections::BTreeSet<i32> = request.partitions.iter().copied().collect();
     Ok(ReadOptions {
         topic: Text::from(request.topic.as_str()),
@@ -253,11 +259,46 @@ fn read_options(request: &ConsumeRecordsRequest) -> Result<ReadOptions, Status> 
     })
 }
 
+enum Reader {
+    Topic(Box<TopicReader>),
+    Share(Box<ShareReader>),
+}
+
+impl Reader {
+    async fn next(&mut self) -> Result<Option<RecordChunk>, Status> {
+        let (result, wrong_type) = match self {
+            Self::Topic(reader) => (reader.next().await, ErrorCode::InconsistentGroupProtocol),
+            Self::Share(reader) => (reader.next().await, ErrorCode::GroupIdNotFound),
+        };
+        result.map_err(|error| match error.code() == Some(wrong_type) {
+            true => {
+                Status::failed_precondition(format!("the group has another type or protocol ({error})\n{TYPE_HINT}"))
+            }
+            false => error.into(),
+        })
+    }
+
+    async fn commit(&mut self) -> Result<bool, ClientError> {
+        match self {
+            Self::Topic(reader) => reader.commit().await,
+            Self::Share(reader) => reader.commit().await,
+        }
+    }
+
+    async fn close(self) {
+        match self {
+            Self::Topic(reader) => reader.close().await,
+            Self::Share(reader) => reader.close().await,
+        }
+    }
+}
+
 /// The task that serves one `Consume` call.
 struct ReaderTask {
     chunks: mpsc::Sender<Result<ConsumedRecords, Status>>,
     /// Set if the caller wants decoded records.
     registry: Option<RegistryClient>,
+    is_share_group: bool,
     principal: Principal,
     commits: Arc<Mutex<PendingCommits>>,
     entropy: Arc<dyn Entropy>,
@@ -269,7 +310,7 @@ impl ReaderTask {
     async fn run(self, cluster: KafkaCluster, options: ReadOptions, search: Option<Search>) {
         let (has_group, mut reader) = (options.group.is_some(), None);
         let read = async {
-            let reader = reader.insert(TopicReader::open(&cluster, options).await?);
+            let reader = reader.insert(self.open(&cluster, options).await?);
             match search {
                 Some(search) => self.search(reader, search).await,
                 None => self.read(reader, has_group).await,
@@ -289,7 +330,17 @@ impl ReaderTask {
         }
     }
 
-    async fn read(&self, reader: &mut TopicReader, has_group: bool) -> Result<(), Status> {
+    async fn open(&self, cluster: &KafkaCluster, options: ReadOptions) -> Result<Reader, ClientError> {
+        Ok(match options.group.clone().filter(|_| self.is_share_group) {
+            None => Reader::Topic(Box::new(TopicReader::open(cluster, options).await?)),
+            Some(group) => {
+                let member = ShareMember::new(cluster, group, options.topic, self.entropy.uuid().to_string().into());
+                Reader::Share(Box::new(ShareReader::new(member, options.follow, options.max_records)))
+            }
+        })
+    }
+
+    async fn read(&self, reader: &mut Reader, has_group: bool) -> Result<(), Status> {
         let mut decoders = self.new_decoders();
         while let Some(chunk) = Box::pin(reader.next()).await? {
             let records = chunk.records.into_iter().map(|record| to_message(chunk.partition, record));
@@ -311,7 +362,7 @@ impl ReaderTask {
         Ok(())
     }
 
-    async fn search(&self, reader: &mut TopicReader, mut search: Search) -> Result<(), Status> {
+    async fn search(&self, reader: &mut Reader, mut search: Search) -> Result<(), Status> {
         let report = |records, progress| ConsumedRecords { records, progress: Some(progress), ..Default::default() };
         let mut report_at = Instant::now() + SEARCH_PROGRESS_INTERVAL;
         let mut decoders = self.new_decoders();

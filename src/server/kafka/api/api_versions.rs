@@ -60,7 +60,7 @@ fn list_features(cluster: &Cluster, max_level: FeatureLevel) -> Vec<(Feature, i1
     let to_i16 = |level: FeatureLevel| i16::try_from(level.0).unwrap_or(i16::MAX);
     let dohle = Feature { name: DOHLE_VERSION, lowest: to_i16(FeatureLevel::FIRST), highest: to_i16(max_level) };
     let is_off = |feature: &Feature| *feature == SHARE_VERSION && !cluster.has_share_groups();
-    let kafka = FEATURES.iter().map(|it| (*it, if is_off(it) { 0 } else { cluster.features.level(it) }));
+    let kafka = FEATURES.iter().map(|it| (*it, if is_off(it) { 0 } else { cluster.level_of(it) }));
     kafka.chain([(dohle, to_i16(cluster.feature_level))]).collect()
 }
 

@@ -91,5 +91,5 @@ fn is_enabled(context: &RequestContext) -> bool {
     let protocols = context.listener_context().settings().list(key!("group.coordinator.rebalance.protocols"));
     let view = context.view();
     protocols.iter().any(|protocol| protocol == "consumer")
-        && Feature::named("group.version").is_some_and(|it| view.cluster().features.level(it) > 0)
+        && Feature::named("group.version").is_some_and(|it| view.cluster().level_of(it) > 0)
 }

@@ -31,9 +31,14 @@ use crate::wire::{ErrorCode, Text};
 /// The name of Kafka's metadata log, which some Kafka tools treat as a topic.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// The topic configuration keys that exist in Dohle but not in Kafka.
-const DOHLE_ONLY_KEYS: [&str; 4] =
-    ["compression.validation.enable", "dohle.key.schema.validation", "dohle.value.schema.validation", "durability"];
+/// The topic configuration keys that exist in Dohle but not in Kafka 4.3.
+const DOHLE_ONLY_KEYS: [&str; 5] = [
+    "compression.validation.enable",
+    "dohle.key.schema.validation",
+    "dohle.value.schema.validation",
+    "durability",
+    "errors.deadletterqueue.group.enable",
+];
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Create);
 

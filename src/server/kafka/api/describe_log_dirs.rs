@@ -1,7 +1,7 @@
 //! DescribeLogDirs (35), versions 1-5. Lists this broker's log directories and the sizes of their partitions.
 //!
-//! Both leader and follower replicas are listed, and a null topic list means all partitions. Future replicas (replicas
-//! never move between directories) and cordoned directories are not reported.
+//! Both leader and follower replicas are listed, and a null topic list means all partitions. A replica that is moving
+//! is also listed under its target, as a future replica. No directory is reported as cordoned.
 //!
 //! Errors (per directory): KAFKA_STORAGE_ERROR if the directory has failed or its disk is unresponsive.
 
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::broker::LogDirReport;
+use crate::broker::{LogDirReport, LogMove};
 use crate::partition::Partition;
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
@@ -40,6 +40,9 @@ fn describe(dir: &LogDirReport, filter: Option<&BTreeSet<(&str, i32)>>) -> Descr
     for partition in dir.partitions.iter().filter(|partition| is_requested(partition)) {
         topics.entry(&*partition.name).or_default().push(describe_partition(partition));
     }
+    for it in dir.incoming.iter().filter(|it| is_requested(&it.partition)) {
+        topics.entry(&*it.partition.name).or_default().push(describe_future(it));
+    }
     let topics = topics.into_iter().map(|(name, partitions)| DescribeLogDirsTopic {
         name: Text::from(name),
         partitions,
@@ -58,6 +61,16 @@ fn describe(dir: &LogDirReport, filter: Option<&BTreeSet<(&str, i32)>>) -> Descr
 
 fn partition_set(topics: &[DescribableLogDirTopic]) -> BTreeSet<(&str, i32)> {
     topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index))).collect()
+}
+
+fn describe_future(it: &LogMove) -> DescribeLogDirsPartition {
+    DescribeLogDirsPartition {
+        partition_index: it.partition.index.0,
+        partition_size: i64::try_from(it.copied_bytes).unwrap_or(i64::MAX),
+        offset_lag: (it.partition.log_ends().end.0 - it.copied_offset.0).max(0),
+        is_future_key: true,
+        ..Default::default()
+    }
 }
 
 fn describe_partition(partition: &Arc<Partition>) -> DescribeLogDirsPartition {

@@ -8,6 +8,9 @@
 //! session and epoch 0 creates one. Either epoch first closes any session that the request names. Later requests carry
 //! the next epoch, and they and their responses list only the partitions that changed.
 //!
+//! A consumer that names its rack (v11+, KIP-392) may also read from this broker's followers, if the broker is in that
+//! rack. With the rack-aware selector, a leader in another rack sends it there.
+//!
 //! Errors:
 //! - FETCH_SESSION_ID_NOT_FOUND, also for the session of another principal.
 //! - INVALID_FETCH_SESSION_EPOCH, also for two concurrent requests in one session.
@@ -20,6 +23,7 @@
 //!   Kafka, a client that lacks CLUSTER_ACTION gets TOPIC_AUTHORIZATION_FAILED instead.
 
 use std::future::poll_fn;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -31,7 +35,7 @@ use crate::base::limits::MAX_PARKED;
 use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
-use crate::server::kafka::fetch::{FetchParams, FetchPass, FetchSession, PartitionKey, SessionLease};
+use crate::server::kafka::fetch::{FetchParams, FetchPass, FetchSession, PartitionKey, ReplicaChoice, SessionLease};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::partitions::LeaderHints;
 use crate::server::kafka::request::{fields, partitions};
@@ -125,6 +129,7 @@ impl PendingFetch {
             session,
             mode,
             params: FetchParams {
+                replicas: ReplicaChoice::for_rack(context, &request.rack_id),
                 isolation: fields::parse_isolation(request.isolation_level),
                 max_bytes: bytes(request.max_bytes)
                     .min(listener_context.max_fetch_bytes)
@@ -218,7 +223,7 @@ impl PendingFetch {
                     let error_code = partitions::report_error(context, name, key.index, &error);
                     error_entry(index, error_code, hints.leader(topic, index, &error))
                 },
-                |fetched| success_entry(index, fetched, params.isolation),
+                |fetched| success_entry(context, index, fetched, params.isolation),
             );
             let has_records = data.records.as_ref().is_some_and(|records| !records.is_empty());
             topic_entry(&mut responses, key).partitions.push(data);
@@ -313,13 +318,24 @@ fn topic_id(view: &MetadataView, key: &PartitionKey) -> TopicId {
     if key.topic_id.is_zero() { by_name().unwrap_or_default() } else { TopicId(key.topic_id) }
 }
 
-fn success_entry(index: PartitionIndex, fetched: FetchResult, isolation: Isolation) -> PartitionData {
+fn success_entry(
+    context: &RequestContext,
+    index: PartitionIndex,
+    fetched: FetchResult,
+    isolation: Isolation,
+) -> PartitionData {
     let records = match fetched.records {
         ReadLocation::Memory(slice) => join_parts(slice),
         ReadLocation::File(range, _) => Records::Stored(range),
         ReadLocation::Cold(_) => unreachable!("disk reads should be completed before the response is built"),
     };
     fetched.traffic.add(TrafficKind::BytesOut, records.len() as u64);
+    let counts = &context.listener_context().metrics.follower_fetches;
+    if fetched.is_from_follower {
+        counts.bytes.fetch_add(records.len() as u64, Ordering::Relaxed);
+    } else if fetched.preferred_replica.is_some() {
+        counts.redirects.fetch_add(1, Ordering::Relaxed);
+    }
     let aborted = fetched.aborted.iter().map(|transaction| AbortedTransaction {
         producer_id: transaction.producer.0,
         first_offset: transaction.first.0,
@@ -336,6 +352,7 @@ fn success_entry(index: PartitionIndex, fetched: FetchResult, isolation: Isolati
         last_stable_offset: fetched.last_stable_offset.0,
         log_start_offset: fetched.log_start.0,
         diverging_epoch,
+        preferred_read_replica: fetched.preferred_replica.map_or(-1, |node| node.0),
         aborted_transactions: (isolation == Isolation::ReadCommitted).then(|| aborted.collect()),
         records: Some(records),
         ..Default::default()

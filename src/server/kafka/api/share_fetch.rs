@@ -8,6 +8,7 @@
 //! - SHARE_SESSION_LIMIT_REACHED, after `max_wait_ms`, because clients retry without a backoff.
 //! - INVALID_REQUEST, GROUP_AUTHORIZATION_FAILED, and UNSUPPORTED_VERSION if share groups are disabled.
 //! - For a partition: NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_ID, TOPIC_AUTHORIZATION_FAILED and storage errors.
+//!   KAFKA_STORAGE_ERROR also means that the group's state is unavailable. Clients retry it, unlike coordinator errors.
 //!   `share_acknowledge.rs` lists the errors of acknowledgements.
 
 use std::collections::BTreeMap;
@@ -62,7 +63,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ShareFetchReque
         outcomes = wait_for_records(&context, &session, &keys, &request, deadline).await;
     }
 
-    let listed = keys.into_iter().filter(|_| request.share_session_epoch == OPEN_EPOCH);
+    let listed = keys.iter().copied().filter(|_| request.share_session_epoch == OPEN_EPOCH);
     let mut entries: BTreeMap<PartitionKey, PartitionData> =
         listed.map(|key| (key, PartitionData::default())).collect();
     let (mut errors, deadline) = (Vec::new(), Instant::now() + SHARE_WRITE_TIMEOUT);
@@ -89,6 +90,14 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ShareFetchReque
             context.client.throttle.charge_fetch(records.len());
             let entry = entries.entry(key).or_default();
             (entry.records, entry.acquired_records) = (records.into(), ranges);
+        }
+    }
+    if session.is_state_unavailable() {
+        for key in keys {
+            let entry = entries.entry(key).or_default();
+            if !entry.error_code.is_error() && entry.acquired_records.is_empty() {
+                entry.error_code = ErrorCode::KafkaStorageError;
+            }
         }
     }
     ShareFetchResponse {

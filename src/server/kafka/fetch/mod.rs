@@ -19,5 +19,5 @@ mod session;
 
 pub use cache::SessionCache;
 pub(crate) use cache::SessionLease;
-pub(crate) use pass::{FetchParams, FetchPass};
+pub(crate) use pass::{FetchParams, FetchPass, ReplicaChoice};
 pub use session::{FetchSession, PartitionKey};

@@ -6,17 +6,46 @@ use tokio::time::Instant;
 
 use super::session::{FetchSession, PartitionRequest, SessionPartition};
 use crate::log::ReadLocation;
+use crate::metadata::nodes::Node;
+use crate::metadata::record::FeatureLevel;
 use crate::partition::{FetchResult, FetchSpec, Isolation, Partition, PartitionError, Watch};
+use crate::server::kafka::auth::MetadataView;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::partitions;
+use crate::wire::Text;
 
 /// The parameters of a fetch request that apply to all its partitions.
-#[derive(Clone, Copy)]
 pub(crate) struct FetchParams {
+    pub replicas: ReplicaChoice,
     pub isolation: Isolation,
     pub max_bytes: usize,
     /// Until this time, NOT_LEADER_OR_FOLLOWER is not reported for a partition that is waiting for a new leader.
     pub hold_errors_until: Instant,
+}
+
+/// The replicas from which a consumer reads, according to its rack (KIP-392).
+#[derive(PartialEq, Eq)]
+pub(crate) enum ReplicaChoice {
+    Leader,
+    /// The consumer is in this broker's rack, so followers serve it too.
+    Local,
+    /// The consumer is in this other rack, so leaders send it to a follower there if possible.
+    Remote(Text),
+}
+
+impl ReplicaChoice {
+    pub fn for_rack(context: &RequestContext, rack: &Text) -> Self {
+        let listener = context.listener_context();
+        if rack.is_empty() {
+            Self::Leader
+        } else if listener.rack.as_ref() == Some(rack) {
+            Self::Local
+        } else if listener.is_rack_aware && context.view().cluster().feature_level >= FeatureLevel::FOLLOWER_FETCH {
+            Self::Remote(rack.detached())
+        } else {
+            Self::Leader
+        }
+    }
 }
 
 /// The results of reading a fetch session's partitions once.
@@ -25,7 +54,7 @@ pub(crate) struct FetchPass {
     /// Each partition's index in the session and its read result, in response order. Omits unchanged partitions.
     pub outcomes: Vec<(u32, Result<FetchResult, PartitionError>)>,
     pub bytes: usize,
-    /// Whether there is an error or a diverging epoch, which must be returned without waiting for more data.
+    /// Whether there is an error, a diverging epoch or a redirect, which is returned without waiting for more data.
     pub is_urgent: bool,
     /// Whether reading any partition failed with OFFSET_OUT_OF_RANGE.
     pub has_out_of_range: bool,
@@ -65,7 +94,7 @@ impl FetchSession {
             let found = view.topic(topic_ref);
             let partition = found.and_then(|topic| partitions::partition(context, topic, entry.key.index));
             let outcome = match &partition {
-                Ok(partition) => partition.fetch(&from, entry.watch.as_ref()),
+                Ok(partition) => read(context, &view, partition, &from, entry.watch.as_ref(), &params.replicas),
                 Err(error) => Err(error.clone()),
             };
             if should_hold_error(&partition, &outcome, params) {
@@ -86,6 +115,27 @@ impl FetchSession {
     }
 }
 
+/// Reads one partition, or redirects the consumer to a follower in its rack.
+fn read(
+    context: &RequestContext,
+    view: &MetadataView,
+    partition: &Partition,
+    spec: &FetchSpec,
+    watch: Option<&Arc<Watch>>,
+    replicas: &ReplicaChoice,
+) -> Result<FetchResult, PartitionError> {
+    let mut fetched = partition.fetch_from_replica(spec, watch, *replicas == ReplicaChoice::Local)?;
+    if let (ReplicaChoice::Remote(rack), None) = (replicas, fetched.diverging) {
+        let listener = &context.listener_context().listener;
+        let is_near =
+            |node: &Node| node.registration.rack.as_deref() == Some(rack) && node.listener(listener).is_some();
+        if let Some(follower) = partition.find_follower(spec.offset, |id| view.nodes().get(id).is_some_and(is_near)) {
+            fetched.redirect(spec.offset, follower);
+        }
+    }
+    Ok(fetched)
+}
+
 impl SessionPartition {
     /// Builds this partition's read parameters, given that `bytes_read` bytes were already read from other partitions.
     fn read_params(&self, params: &FetchParams, bytes_read: usize) -> FetchSpec {
@@ -101,7 +151,7 @@ impl SessionPartition {
         outcome: &'a Result<FetchResult, PartitionError>,
         isolation: Isolation,
     ) -> Option<&'a FetchResult> {
-        let fetched = outcome.as_ref().ok().filter(|fetched| fetched.diverging.is_none())?;
+        let fetched = outcome.as_ref().ok().filter(|it| it.diverging.is_none() && it.preferred_replica.is_none())?;
         let is_empty = fetched.records.size() == 0 && !matches!(fetched.records, ReadLocation::Cold(_));
         (is_empty && self.last_sent == Some((fetched.readable_end(isolation), fetched.log_start))).then_some(fetched)
     }
@@ -115,7 +165,7 @@ impl FetchPass {
                 self.has_out_of_range |= *error == PartitionError::OffsetOutOfRange;
             }
             Ok(fetched) => {
-                self.is_urgent |= fetched.diverging.is_some();
+                self.is_urgent |= fetched.diverging.is_some() || fetched.preferred_replica.is_some();
                 self.is_incomplete |= fetched.is_incomplete();
                 self.bytes += fetched.records.size();
                 if matches!(fetched.records, ReadLocation::Cold(_)) {

@@ -82,6 +82,7 @@ function GroupPage({ group }) {
     useQuery((signal) => call(name, { group }, { signal }), [group], { intervalMs: POLL_INTERVAL_MS });
   const [details, explanation] = [useMethod('Groups/Describe'), useMethod('Explain/Group')];
   const summary = details.data?.summary;
+  const problem = explanation.data?.deadLetterProblem;
   const actions =
     summary &&
     html`
@@ -95,6 +96,7 @@ function GroupPage({ group }) {
       <${GroupStateBadge} state=${summary.state} />`
     }>
       ${explanation.data && html`<${Rebalance} ...${explanation.data} />`}
+      ${problem && html`<${Notice} tone="warning" title="The group drops its dead letters, because ${problem}" />`}
       <${Result} query=${details}>${(data) => html`<${GroupDetails} ...${data} />`}<//>
       ${
         summary &&
@@ -112,9 +114,12 @@ function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers 
   const ages = partitions.filter((it) => it.committed !== undefined).map(lagMs);
   const oldest = ages.length && !ages.includes(undefined) ? ages.reduce((a, b) => Math.max(a, b)) : undefined;
   const members = new Map(idleMembers.map((member) => [member.memberId, { ...member, assigned: [] }]));
-  for (const { member, topic, partition } of partitions.filter((it) => it.member)) {
-    if (!members.has(member.memberId)) members.set(member.memberId, { ...member, assigned: [] });
-    members.get(member.memberId).assigned.push(`${topic}-${partition}`);
+  const owners = (it) => (it.member ? [it.member, ...it.otherMembers] : []);
+  for (const it of partitions) {
+    for (const member of owners(it)) {
+      if (!members.has(member.memberId)) members.set(member.memberId, { ...member, assigned: [] });
+      members.get(member.memberId).assigned.push(`${it.topic}-${it.partition}`);
+    }
   }
   const memberColumns = [
     textColumn('Client', (it) => it.clientId),
@@ -124,7 +129,7 @@ function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers 
   ];
   const lagColumns = [
     partitionColumn,
-    textColumn('Client', (it) => it.member?.clientId ?? UNKNOWN, { isMinor: true }),
+    textColumn('Client', (it) => owners(it).map((member) => member.clientId).join(', ') || UNKNOWN, { isMinor: true }),
     numberColumn('Committed', (it) => it.committed, formatCount, { width: 11, isMinor: true }),
     numberColumn('End offset', (it) => it.endOffset, formatCount, { width: 11, isMinor: true }),
     numberColumn('Lag', (it) => it.lag, formatCount),

@@ -33,12 +33,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::{FINAL_READER, LIVE_READER, client};
-use super::{Cluster, PARTITIONS, Phase, members};
+use super::{Cluster, PARTITIONS, Phase, Workload, members, queues};
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
 pub use commit_order::CommitOrder;
 pub use convergence::{convergence_blocker, ends};
-pub use outcomes::{InputRange, TxnChecker};
+pub use outcomes::{InputRange, STATE_PREFIX, TxnChecker};
 use processor::Processor;
 pub use producer::GroupIdentity;
 use producer::{TxnProducer, VERSION_1, VERSION_2};
@@ -66,7 +66,12 @@ pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) ->
         let inputs = (0..PARTITIONS).map(PartitionIndex);
         join_all(inputs.map(|input| run_processors(&cluster, &client, input, rng.fork()))).await;
     };
-    tokio::join!(processed, abandon_transactions(&cluster, &client, rng.fork()));
+    let queued = async {
+        if cluster.workload == Workload::Queues {
+            Box::pin(queues::run(&cluster, &client, rng.fork())).await;
+        }
+    };
+    tokio::join!(processed, abandon_transactions(&cluster, &client, rng.fork()), queued);
     Ok(())
 }
 

@@ -63,6 +63,8 @@ pub struct TxnChecker {
     busy: BTreeSet<u32>,
     processors: u32,
     pub aborted: u64,
+    /// The partition and offset of each committed output record that is not a state record.
+    pub results: BTreeSet<(PartitionIndex, Offset)>,
 }
 
 /// How far a `read_committed` consumer has read in one partition of the topic that transactions write to.
@@ -210,6 +212,7 @@ impl TxnChecker {
                 Err(format!("{context}: state of input {input} went from {before} to {offset}"))
             };
         }
+        self.results.insert((output, record.offset));
         let expected = progress.inputs.entry(input).or_insert_with(|| next_input_for(output, input, Offset(0)));
         if *expected != offset {
             return Err(format!("{context}: read input {input}:{offset} from {txn:?}, expected offset {expected}"));

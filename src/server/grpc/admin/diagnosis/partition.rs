@@ -95,7 +95,7 @@ pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
         let finding = inputs.finding(CRITICAL, "election_blocked", format!("No leader can be elected yet: {wait}."));
         findings.push(match nodes.first() {
             Some(node) if inputs.sees_cluster => {
-                finding.with_nodes(&nodes).with_hint(format!("run `dohle explain node {node}`"))
+                finding.with_nodes(&nodes).with_hint(hint_for_replica(partition, *node))
             }
             None if partition.awaits_recovery() => finding.with_hint("see docs/recovery.md".to_owned()),
             None => finding.with_hint(hint),
@@ -145,8 +145,13 @@ fn explain_replica(inputs: &Inputs, (topic, index, partition): Located<'_>, id: 
     let since = inputs.since_because(&watch);
     let sentence = format!("Node {id} {} {place}{since}. It {state}{behind}.", verb_before(&since));
     let finding = inputs.finding(severity, "out_of_sync", sentence).with_event(inputs.events(&watch).first());
-    let hint = (inputs.sees_cluster && severity == WARNING).then(|| format!("run `dohle explain node {id}`"));
+    let hint = (inputs.sees_cluster && severity == WARNING).then(|| hint_for_replica(partition, id));
     Finding { count: lag, hint, ..finding.with_nodes(&[id]) }
+}
+
+fn hint_for_replica(partition: &Partition, node: NodeId) -> String {
+    let is_offline = !partition.only(node).and(partition.state.offline).is_empty();
+    format!("run `dohle {} {node}`", if is_offline { "node disks" } else { "explain node" })
 }
 
 /// A cause that unhealthy partitions can share.

@@ -43,9 +43,9 @@ pub(super) async fn describe(session: RelaySession, request: DescribeGroupReques
 /// Returns the age of the first unconsumed record in each partition that the caller may read.
 async fn fetch_lag_seconds(session: &RelaySession, group: &GroupView, ends: &EndOffsets) -> LagSeconds {
     let (mut seconds, mut behind) = (LagSeconds::new(), Vec::new());
-    for (partition, committed) in &group.committed {
+    for partition in group.committed.keys() {
         if session.caller.may(&session.image, Operation::Read, ResourceType::Topic, &partition.topic) {
-            match lag(*committed, ends.get(partition).copied().flatten()) {
+            match lag(group, partition, ends) {
                 Some(0) => drop(seconds.insert(partition.clone(), 0)),
                 Some(_) => behind.push(partition.clone()),
                 None => {}
@@ -91,11 +91,11 @@ fn to_summary(group: &GroupView, ends: &EndOffsets) -> GroupSummary {
     // A sum with an unknown part is unknown, because a partial sum would make a stuck group look healthy.
     let add = |a: Option<i64>, b: Option<i64>| Some(a?.saturating_add(b?));
     let mut topic_lags = BTreeMap::<String, Option<i64>>::new();
-    for (partition, offset) in &group.committed {
+    for partition in group.committed.keys() {
         // A partition that no longer exists has no entry.
-        if let Some(end) = ends.get(partition) {
+        if ends.contains_key(partition) {
             let sum = topic_lags.entry(partition.topic.to_string()).or_insert(Some(0));
-            *sum = add(*sum, lag(*offset, *end));
+            *sum = add(*sum, lag(group, partition, ends));
         }
     }
     GroupSummary {
@@ -108,27 +108,33 @@ fn to_summary(group: &GroupView, ends: &EndOffsets) -> GroupSummary {
     }
 }
 
-/// Returns `end - committed`, clamped to zero because `end` is fetched separately and may be out of date.
-fn lag(committed: Offset, end: Option<Offset>) -> Option<i64> {
-    Some((end?.0 - committed.0).max(0))
+/// Returns the number of records that the group has yet to consume in a partition, if that is known.
+fn lag(group: &GroupView, partition: &TopicPartition, ends: &EndOffsets) -> Option<i64> {
+    if group.is_share_group() {
+        return group.unfinished.get(partition).copied();
+    }
+    // The end offset is fetched separately and may be out of date.
+    Some(((*ends.get(partition)?)?.0 - group.committed.get(partition)?.0).max(0))
 }
 
 pub(super) fn to_details(group: &GroupView, ends: &EndOffsets, seconds: &LagSeconds) -> GroupDetails {
-    let mut owners = BTreeMap::new();
+    let mut owners = BTreeMap::<_, Vec<_>>::new();
     for member in &group.members {
-        owners.extend(member.assigned.iter().map(|partition| (partition, member)));
+        member.assigned.iter().for_each(|partition| owners.entry(partition).or_default().push(member));
     }
     let partitions: BTreeSet<&TopicPartition> = ends.keys().chain(group.committed.keys()).collect();
     let partition = |key: &TopicPartition| {
         let (committed, end) = (group.committed.get(key).copied(), ends.get(key).copied().flatten());
+        let mut members = owners.get(key).into_iter().flatten().copied().map(to_member);
         PartitionLag {
             topic: key.topic.to_string(),
             partition: key.index.0,
             committed: committed.map(|offset| offset.0),
             end_offset: end.map(|offset| offset.0),
-            lag: committed.and_then(|committed| lag(committed, end)),
+            lag: lag(group, key, ends),
             lag_seconds: seconds.get(key).copied(),
-            member: owners.get(key).copied().map(to_member),
+            member: members.next(),
+            other_members: members.filter(|_| group.is_share_group()).collect(),
         }
     };
     GroupDetails {

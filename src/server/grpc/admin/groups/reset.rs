@@ -9,7 +9,7 @@ use super::lookup::{ensure_inactive, find, require_group};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::limits::RELAY_RETRY_TIMEOUT;
-use crate::client::{Coordinator, KafkaCluster, LogRange, ResetTarget, TopicPartition};
+use crate::client::{Coordinator, GroupView, KafkaCluster, LogRange, ResetTarget, TopicPartition};
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::rpc::admin::reset_group_request::Target;
 use crate::rpc::admin::{GroupOffset, GroupReset, OffsetChange, PartitionSelector, ResetGroupRequest};
@@ -30,7 +30,7 @@ pub(super) async fn run(session: RelaySession, mut request: ResetGroupRequest) -
         false => find(&session, &request.group).await?,
     };
     group.as_ref().map_or(Ok(()), ensure_inactive)?;
-    let is_new_group = group.is_none();
+    let (is_new_group, is_share_group) = (group.is_none(), group.as_ref().is_some_and(GroupView::is_share_group));
     let committed = group.map(|group| group.committed).unwrap_or_default();
     let selected = find_partitions(&session, &request, &committed).await?;
     let ranges = session.cluster.fetch_ranges(&selected, to_reset_target(target), RELAY_RETRY_TIMEOUT).await?;
@@ -54,7 +54,7 @@ pub(super) async fn run(session: RelaySession, mut request: ResetGroupRequest) -
                 "reset the offsets of a consumer group"
             );
         };
-        log_outcome(execute(&session.cluster, &request.group, &partitions), log).await?;
+        log_outcome(execute(&session.cluster, &request.group, is_share_group, &partitions), log).await?;
     }
     Ok(GroupReset { group: request.group, executed: !request.validate_only, is_new_group, partitions })
 }
@@ -87,13 +87,21 @@ fn describe_change(OffsetChange { topic, partition, before, after, .. }: &Offset
     format!("{topic}-{partition}: {} to {after}", before.map_or_else(|| "none".to_owned(), |it| it.to_string()))
 }
 
-async fn execute(cluster: &KafkaCluster, group: &str, changes: &[OffsetChange]) -> Result<(), Status> {
+async fn execute(
+    cluster: &KafkaCluster,
+    group: &str,
+    is_share_group: bool,
+    changes: &[OffsetChange],
+) -> Result<(), Status> {
     let offset = |change: &OffsetChange| {
         let partition = TopicPartition::new(&Text::from(change.topic.as_str()), PartitionIndex(change.partition));
         (partition, Offset(change.after))
     };
     let (group, offsets): (_, BTreeMap<_, _>) = (Text::from(group), changes.iter().map(offset).collect());
-    let commit = async |coordinator: &Coordinator| coordinator.commit(&group, offsets.clone()).await;
+    let commit = async |coordinator: &Coordinator| match is_share_group {
+        true => coordinator.restart_at(&group, offsets.clone()).await,
+        false => coordinator.commit(&group, offsets.clone()).await,
+    };
     Ok(cluster.with_coordinator(&group, RELAY_RETRY_TIMEOUT, commit).await?)
 }
 

@@ -36,6 +36,7 @@ fn billing() -> GroupView {
         coordinator: "node-2:9092".into(),
         members: vec![member(1, &[0, 1]), member(2, &[])],
         committed: committed.into(),
+        unfinished: [].into(),
     }
 }
 

@@ -1,0 +1,323 @@
+//! Copies the records that a share group gives up to its dead-letter topic (KIP-1191).
+//!
+//! ```text
+//!   commit the state Archiving ─► append to the dead-letter topic with acks=all ─► store the state Archived
+//! ```
+//!
+//! A new leader repeats the steps for every record that is still in the state Archiving, so a dead letter can be
+//! duplicated but not lost. Temporary failures are retried for ever. As in Kafka, a record is archived without a dead
+//! letter if the topic's settings do not allow one.
+
+use std::iter::Peekable;
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{error, info, warn};
+
+use super::config::DeadLetterConfig;
+use super::groups::{ShareGroup, SharePartition};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::limits::{
+    COORDINATOR_COMMIT_TIMEOUT, INTERNAL_TOPIC_TIMEOUT, MAX_DEAD_LETTER_BATCH_BYTES, MAX_DEAD_LETTER_BATCH_RECORDS,
+    MAX_SHARE_READ_BYTES, SHARE_LOAD_BACKOFF, SHARE_WARNING_INTERVAL, SHARE_WRITE_TIMEOUT,
+};
+use crate::broker::controller_client::link::broker_origin;
+use crate::broker::transactions::peer_requests::PeerRequest;
+use crate::broker::{Broker, Confirmation};
+use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
+use crate::coordinator::share::PartitionKey;
+use crate::metadata::configs::{ConfigScope, DEAD_LETTERS_ENABLED};
+use crate::partition::{Partition, PartitionError, TopicSettings};
+use crate::record::check::{self, BatchRules, MAX_STORED_EXPANDED_BYTES, Validation};
+use crate::record::{Batch, BatchBuilder, Record};
+use crate::replica::leader::Acks;
+use crate::replica::share::{DeadLetter, DeliveryEvent};
+use crate::wire::messages::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
+    TopicProduceResponse,
+};
+use crate::wire::{ErrorCode, Text};
+
+/// The values of the header `__dlq.errors.message`, which are the same as in Kafka.
+const REJECTED: &str = "Offset rejected by client.";
+const EXHAUSTED: &str = "Offset delivery count exceeded the threshold.";
+
+/// An upper bound for the size of a dead letter without its key, its value and the names of its topic and group.
+const OVERHEAD_BYTES: usize = 340;
+
+enum Failure {
+    Temporary(String),
+    /// The topic will not accept the dead letters until an operator changes its settings.
+    Permanent(String),
+}
+
+/// The partition that receives the dead letters of one source partition.
+struct Destination {
+    topic: TopicId,
+    index: PartitionIndex,
+    leader: NodeId,
+    max_bytes: usize,
+    is_compacted: bool,
+}
+
+impl Broker {
+    /// Returns a group's dead-letter topic, if it has one, and the reason why that topic cannot be used, if any.
+    pub(crate) fn check_dead_letter_topic(&self, group: &str) -> Option<(String, Option<String>)> {
+        let image = self.image();
+        let config = DeadLetterConfig::resolve(group, &image, self.node(), self.settings())?;
+        let problem = match find_destination(self, &config, PartitionIndex(0)) {
+            Err(Failure::Permanent(reason)) if !config.would_create_topic(&image) => Some(reason),
+            _ => None,
+        };
+        Some((config.topic, problem))
+    }
+}
+
+/// Runs for as long as the group's task.
+pub(super) async fn forward_all(broker: &Broker, group: &ShareGroup) {
+    let mut next_log_at = Instant::now();
+    loop {
+        let key_if_due = |(key, it): (&PartitionKey, &SharePartition)| it.has_dead_letters().then_some(*key);
+        let keys: Vec<PartitionKey> = group.lock().partitions.iter().filter_map(key_if_due).collect();
+        if keys.is_empty() {
+            group.has_dead_letters.notified().await;
+        }
+        let mut must_retry = false;
+        for key in keys {
+            let Err(failure) = Box::pin(forward(broker, group, key)).await else { continue };
+            must_retry |= matches!(failure, Failure::Temporary(_));
+            if next_log_at <= Instant::now() {
+                next_log_at = Instant::now() + SHARE_WARNING_INTERVAL;
+                log_failure(group, &failure);
+            }
+        }
+        if must_retry {
+            sleep(SHARE_LOAD_BACKOFF).await;
+        }
+    }
+}
+
+fn log_failure(group: &ShareGroup, failure: &Failure) {
+    let group = group.id.escape_debug();
+    match failure {
+        Failure::Temporary(reason) => {
+            warn!(event = "share.dead_letters_delayed", %group, reason, "failed to write dead letters, retrying");
+        }
+        Failure::Permanent(reason) => error!(event = "share.dead_letters_dropped", %group, reason,
+            "archived records without dead letters; correct the settings of the group or its dead-letter topic"),
+    }
+}
+
+/// Writes one batch of a partition's dead letters, and archives their records.
+async fn forward(broker: &Broker, group: &ShareGroup, key: PartitionKey) -> Result<(), Failure> {
+    let (source, epochs, mut letters, confirmation) = {
+        let mut state = group.lock();
+        let Some(SharePartition { replica, leader_epoch, state_epoch, window: Some(window), .. }) =
+            state.partitions.get(&key)
+        else {
+            return Ok(());
+        };
+        let letters: Vec<_> = window.dead_letters().take(MAX_DEAD_LETTER_BATCH_RECORDS).collect();
+        (Arc::clone(replica), (*leader_epoch, *state_epoch), letters, Confirmation::request(group, &mut state, key))
+    };
+    let temporary = |error: PartitionError| Failure::Temporary(format!("the state was not stored: {}", error.code()));
+    confirmation.wait(Instant::now() + SHARE_WRITE_TIMEOUT).await.map_err(temporary)?;
+    let result = match DeadLetterConfig::resolve(&group.id, &broker.image(), broker.node(), broker.settings()) {
+        Some(config) if !letters.is_empty() => send(broker, &group.id, &config, source, &mut letters).await,
+        _ => Err(Failure::Permanent("the group no longer has a dead-letter topic".to_owned())),
+    };
+    let event = match &result {
+        Ok(()) => DeliveryEvent::DeadLettered,
+        Err(Failure::Permanent(_)) => DeliveryEvent::DeadLetterDropped,
+        Err(Failure::Temporary(_)) => return result,
+    };
+    let mut state = group.lock();
+    if state.partitions.get(&key).is_some_and(|it| (it.leader_epoch, it.state_epoch) == epochs) {
+        group.change_window(&mut state, key, |window, _| window.archive(&letters, event));
+        group.schedule_write(&mut state, key, None);
+    }
+    result
+}
+
+/// Appends as many of `letters` as fit in one batch, and removes the others from the list.
+async fn send(
+    broker: &Broker,
+    group: &Text,
+    config: &DeadLetterConfig,
+    source: Arc<Partition>,
+    letters: &mut Vec<DeadLetter>,
+) -> Result<(), Failure> {
+    let destination = match find_destination(broker, config, source.index) {
+        Err(Failure::Permanent(_)) => repair_destination(broker, config, source.index).await?,
+        found => found?,
+    };
+    let Destination { topic, index, leader, max_bytes, is_compacted } = destination;
+    let writer = BatchWriter { source, group: group.clone(), now: broker.world().clock.now(), max_bytes, is_compacted };
+    let (copies, all) = (config.copies_records, letters.clone());
+    let batch = broker.share_worker().call(move || writer.build(&all, copies)).await;
+    let batch = batch.map_err(|error| Failure::Temporary(format!("failed to read the records: {error}")))?;
+    letters.truncate(batch.header().count.unsigned_abs() as usize);
+    let records = Some(bytes::Bytes::from(batch.parts().map(|part| &part[..]).concat()).into());
+    let partition_data = vec![PartitionProduceData { index: index.0, records, ..Default::default() }];
+    let topic_data = vec![TopicProduceData { topic_id: topic.0, partition_data, ..Default::default() }];
+    let response = broker.send_to_broker(leader, ProduceRequest { topic_data, ..Default::default() }).await;
+    let code = response.and_then(|it| Some(it.responses.first()?.partition_responses.first()?.error_code));
+    let describe = |code: ErrorCode| format!("partition {index} of topic {} returned {code}", config.topic);
+    match code.unwrap_or(ErrorCode::RequestTimedOut) {
+        ErrorCode::None => Ok(()),
+        code if code.is_retriable() => Err(Failure::Temporary(describe(code))),
+        code => Err(Failure::Permanent(describe(code))),
+    }
+}
+
+fn find_destination(
+    broker: &Broker,
+    DeadLetterConfig { topic: name, prefix, .. }: &DeadLetterConfig,
+    source: PartitionIndex,
+) -> Result<Destination, Failure> {
+    let permanent = |problem: &str| Failure::Permanent(format!("topic {} {problem}", name.escape_debug()));
+    if !name.starts_with(prefix) {
+        return Err(permanent(&format!("does not start with errors.deadletterqueue.topic.name.prefix, {prefix:?}")));
+    }
+    let image = broker.image();
+    let topic = image.topics().named(name).ok_or_else(|| permanent("does not exist"))?;
+    let is_enabled = image.configs().value(&ConfigScope::Topic(topic.id), DEAD_LETTERS_ENABLED);
+    if !is_enabled.is_some_and(|it| it.trim().eq_ignore_ascii_case("true")) || image.is_internal_topic(name) {
+        return Err(permanent(&format!("does not have {DEAD_LETTERS_ENABLED}=true")));
+    }
+    let index = PartitionIndex(source.0 % topic.partition_count().max(1) as i32);
+    let leader = topic.partition(index).and_then(|partition| partition.state.leader);
+    let leader =
+        leader.ok_or_else(|| Failure::Temporary(format!("partition {index} of topic {name} has no leader")))?;
+    let settings = TopicSettings::resolve(topic.id, &image, leader, broker.settings());
+    let max_bytes = settings.max_message_bytes.min(MAX_DEAD_LETTER_BATCH_BYTES);
+    Ok(Destination { topic: topic.id, index, leader, max_bytes, is_compacted: settings.cleanup.compact.is_some() })
+}
+
+/// Looks for the destination again with current metadata, and creates its topic if that is allowed.
+async fn repair_destination(
+    broker: &Broker,
+    config: &DeadLetterConfig,
+    source: PartitionIndex,
+) -> Result<Destination, Failure> {
+    if !broker.sync_metadata().await {
+        return Err(Failure::Temporary("no controller confirmed that the metadata is current".to_owned()));
+    }
+    let name = &config.topic;
+    if config.would_create_topic(&broker.image()) {
+        let configs = [(DEAD_LETTERS_ENABLED, "true"), ("message.timestamp.type", "CreateTime")];
+        let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let new = NewTopic { name: name.clone(), partitions: -1, replication_factor: -1, configs, assignments: vec![] };
+        let command = Command::CreateTopics(CreateTopics { topics: vec![new], validate_only: false });
+        let describe =
+            |error: &dyn std::fmt::Display| format!("failed to create topic {}: {error}", name.escape_debug());
+        let reply = broker.submit(&command, &broker_origin("CreateDeadLetterTopic"), INTERNAL_TOPIC_TIMEOUT).await;
+        let Reply::CreatedTopics(created) = reply.map_err(|error| Failure::Temporary(describe(&error)))? else {
+            unreachable!("CreateTopics should return the created topics")
+        };
+        match &created[0].outcome {
+            Ok(_) => info!(event = "share.dead_letter_topic_created", topic = name, "created a dead-letter topic"),
+            Err(it) if it.code == RejectionCode::InvalidTopic => return Err(Failure::Permanent(describe(it))),
+            Err(rejection) => return Err(Failure::Temporary(describe(rejection))),
+        }
+        // The new topic may not be in this broker's metadata yet, so it must not count as missing.
+        let to_temporary = |(Failure::Permanent(reason) | Failure::Temporary(reason))| Failure::Temporary(reason);
+        return find_destination(broker, config, source).map_err(to_temporary);
+    }
+    find_destination(broker, config, source)
+}
+
+/// Builds the dead letters of one source partition.
+struct BatchWriter {
+    source: Arc<Partition>,
+    group: Text,
+    now: WallMillis,
+    max_bytes: usize,
+    is_compacted: bool,
+}
+
+impl BatchWriter {
+    /// Builds a batch for a non-empty prefix of `letters`. Blocks on disk I/O.
+    fn build(&self, letters: &[DeadLetter], copies_records: bool) -> Result<Batch, PartitionError> {
+        let (log, first) = (self.source.log_ends(), Offset(letters[0].offset));
+        let from = first.max(log.log_start);
+        if !copies_records || from >= log.end {
+            return Ok(self.fill(letters, std::iter::empty().peekable()));
+        }
+        let chunk = self.source.read_for_replay(from, log.end, MAX_SHARE_READ_BYTES)?;
+        let letters = &letters[..letters.partition_point(|letter| letter.offset < chunk.next.0)];
+        let is_needed = |batch: &&Batch| {
+            let header = batch.header();
+            let next = letters.get(letters.partition_point(|letter| letter.offset < header.base_offset.0));
+            !header.attributes.is_control() && next.is_some_and(|letter| letter.offset < header.next_offset().0)
+        };
+        // A record may have been rejected because it cannot be decoded. Its dead letter then has only headers.
+        let batches = chunk.batches.iter().filter(is_needed);
+        let records = batches.flat_map(|batch| batch.decode_records(MAX_STORED_EXPANDED_BYTES)).flatten().flatten();
+        Ok(self.fill(letters, records.peekable()))
+    }
+
+    fn fill(&self, letters: &[DeadLetter], mut records: Peekable<impl Iterator<Item = Record>>) -> Batch {
+        let (mut builder, partition) = (BatchBuilder::new(), self.source.index.to_string());
+        let overhead = OVERHEAD_BYTES + 2 * self.source.name.len() + self.group.len();
+        for letter in letters {
+            while records.next_if(|record| record.offset.0 < letter.offset).is_some() {}
+            let record = records.next_if(|record| record.offset.0 == letter.offset);
+            let (mut key, mut value) = record.map_or((None, None), |record| (record.key, record.value));
+            let bytes: usize = key.iter().chain(&value).map(|bytes| bytes.len()).sum();
+            if builder.size() + overhead + bytes > self.max_bytes {
+                if builder.count() > 0 {
+                    break;
+                }
+                (key, value) = (None, None); // the record is too large for the dead-letter topic
+            }
+            let (offset, count) = (letter.offset.to_string(), letter.delivery_count.to_string());
+            // A compacted topic would reject the whole batch if one record had no key.
+            let key =
+                key.or_else(|| self.is_compacted.then(|| format!("{}-{partition}-{offset}", self.source.name).into()));
+            let headers = [
+                ("__dlq.errors.topic", &*self.source.name),
+                ("__dlq.errors.partition", &partition),
+                ("__dlq.errors.offset", &offset),
+                ("__dlq.errors.group", &self.group),
+                ("__dlq.errors.delivery.count", &count),
+                ("__dlq.errors.message", if letter.is_rejected { REJECTED } else { EXHAUSTED }),
+            ];
+            let headers = headers.map(|(name, text)| (name, Some(text.as_bytes())));
+            builder.push(self.now, key.as_deref(), value.as_deref(), &headers);
+        }
+        builder.build()
+    }
+}
+
+/// Brokers send Produce to each other only for dead letters, with one batch in each request.
+impl PeerRequest for ProduceRequest {
+    const VERSION: i16 = 13;
+
+    async fn handle(mut self, _version: i16, broker: &Broker) -> ProduceResponse {
+        let Some(mut topic) = self.topic_data.pop() else { return ProduceResponse::default() };
+        let Some(data) = topic.partition_data.pop() else { return ProduceResponse::default() };
+        let error_code =
+            append(broker, TopicId(topic.topic_id), data).await.map_or_else(|it| it.code(), |()| ErrorCode::None);
+        let partition_responses = vec![PartitionProduceResponse { error_code, ..Default::default() }];
+        let responses = vec![TopicProduceResponse { partition_responses, ..Default::default() }];
+        ProduceResponse { responses, ..Default::default() }
+    }
+}
+
+async fn append(broker: &Broker, topic: TopicId, data: PartitionProduceData) -> Result<(), PartitionError> {
+    let partition = broker.partition(topic, PartitionIndex(data.index))?;
+    let bytes = data.records.map(|records| records.bytes().clone()).unwrap_or_default();
+    // The timestamps come from the sender's clock, which must not make the batch invalid.
+    let now = Batch::split_from(&mut bytes.clone())?.header().max_timestamp;
+    let rules = BatchRules { schema_fields: &[], ..partition.settings().rules(now) };
+    let validate = move || match check::from_client(bytes, &rules)? {
+        Validation::Done(batch, _) => Ok(batch),
+        Validation::Deferred(batch) => batch.validate().map(|(batch, _)| batch),
+    };
+    let batch = broker.share_worker().call(validate).await?;
+    let Some(committed) = partition.produce(vec![batch], Acks::All)?.committed else { return Ok(()) };
+    let result = timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await.ok().and_then(Result::ok);
+    result.unwrap_or(Err(PartitionError::RequestTimedOut))
+}

@@ -1,0 +1,64 @@
+//! Tests of consumers that read from a follower in their own rack (KIP-392).
+
+use super::failover::{NODES, PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
+use super::load::Load;
+use super::tools::{is_missing, run_tool};
+use super::{consumer, create_topic, observer};
+use crate::cluster::Cluster;
+use crate::kafka_api::{WireClient, create, topic_on};
+use crate::process::{http_text, wait_for_count};
+
+/// Starts a cluster in which node N is alone in `rack-N`.
+fn start(settings: &[&str]) -> Cluster {
+    let selector = "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector";
+    let mut cluster = Cluster::new(NODES, &[settings, &[selector]].concat());
+    for node in 1..=NODES {
+        cluster.configure(node, &[&format!("broker.rack=rack-{node}")]);
+        cluster.launch(node);
+    }
+    (1..=NODES).for_each(|node| cluster.wait_ready(node));
+    crate::health::json(&cluster, 1, "status --wait --brokers 3");
+    cluster
+}
+
+fn follower_bytes(cluster: &Cluster, node: usize) -> usize {
+    let (_, metrics) = http_text(cluster.admin(node), "/metrics").unwrap();
+    metrics.lines().find_map(|line| line.strip_prefix("dohle_follower_fetch_bytes_total ")?.parse().ok()).unwrap()
+}
+
+#[test]
+fn librdkafka_reads_from_its_rack_and_survives_the_loss_of_that_follower() {
+    let mut cluster = start(&[]);
+    let mut client = cluster.client();
+    create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
+    let observer = observer(&client);
+    wait_for_full_isr(&observer);
+    let load = Load::librdkafka(&client);
+    let reader = Reader::start(consumer(client.set("client.rack", "rack-2"), TOPIC));
+    wait_for_count("node 2 serves as a follower", 10_000, || follower_bytes(&cluster, 2));
+    assert_eq!([1, 3].map(|node| follower_bytes(&cluster, node)), [0, 0]);
+
+    cluster.kill(2);
+    load.acks.wait_for_every_partition_past(load.sent());
+    cluster.restart(2);
+    wait_for_full_isr(&observer);
+    verify_load(load, reader, &cluster.client());
+}
+
+#[test]
+fn java_consumer_reads_from_its_rack_once_the_upgrade_is_finalized() {
+    if is_missing(&["java", "mvn"]) {
+        return;
+    }
+    for (settings, is_from_follower) in [(&[][..], true), (&["dohle.feature.level.max=7"], false)] {
+        let cluster = start(settings);
+        let mut wire = WireClient::connect(cluster.kafka(1));
+        create(&mut wire, vec![topic_on(TOPIC, &[1, 2, 3])], false);
+        let id = wire.topic_id(TOPIC);
+        wire.produce(id, 0, b"nearby");
+        let arguments = format!("--topic {TOPIC} --partition 0 --offset 0 --max-messages 1 --command-property");
+        let arguments = Vec::from_iter(arguments.split(' ').chain(["client.rack=rack-3"]));
+        assert_eq!(run_tool("kafka-console-consumer", &cluster.bootstrap(), &arguments, "").output, "nearby\n");
+        assert_eq!(follower_bytes(&cluster, 3) > 0, is_from_follower);
+    }
+}
