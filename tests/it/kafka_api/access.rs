@@ -17,6 +17,9 @@ use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use dohle::wire::messages::add_raft_voter::AddRaftVoterRequest;
 use dohle::wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntryData};
 use dohle::wire::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResource};
+use dohle::wire::messages::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialDeletion};
 use dohle::wire::messages::api_versions::ApiVersionsRequest;
 use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
@@ -90,6 +93,10 @@ fn unauthorized_client_is_rejected_by_every_api_and_sees_nothing() {
     let deletions = vec![ScramCredentialDeletion::default()];
     let users = AlterUserScramCredentialsRequest { deletions, ..Default::default() };
     check(ApiKey::AlterUserScramCredentials, &format!("{:?}", wire.call_latest(&users)));
+    let topics = vec![AlterReplicaLogDirTopic { partitions: vec![0], ..Default::default() }];
+    let dirs = vec![AlterReplicaLogDir { topics, ..Default::default() }];
+    let moves = AlterReplicaLogDirsRequest { dirs, ..Default::default() };
+    check(ApiKey::AlterReplicaLogDirs, &format!("{:?}", wire.call_latest(&moves)));
 
     let not_rejected: Vec<_> = supported_apis(&mut wire).into_iter().filter(|api| !rejected.contains(api)).collect();
     assert_eq!(not_rejected, NEVER_REJECTED, "these APIs do not check authorization, or this test does not call them");

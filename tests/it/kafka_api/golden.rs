@@ -35,9 +35,14 @@ const RECORDINGS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Topic configs that Kafka does not have.
-const DOHLE_CONFIGS: [&str; 4] =
-    ["compression.validation.enable", "dohle.key.schema.validation", "dohle.value.schema.validation", "durability"];
+/// Topic configs that the recorded release of Kafka does not have.
+const DOHLE_CONFIGS: [&str; 5] = [
+    "compression.validation.enable",
+    "dohle.key.schema.validation",
+    "dohle.value.schema.validation",
+    "durability",
+    "errors.deadletterqueue.group.enable",
+];
 
 /// Fields whose values differ between clusters.
 const INCOMPARABLE: &[&str] =
