@@ -12,12 +12,12 @@
 //! which restarts the copy, or compacted, which is paused. No data is written to the source, whose disk may be full.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::log_dir::{LogDir, PartitionDirEntry};
-use super::segment::dir::{EPOCHS_FILE, FileKind, METADATA_FILE, SegmentDir};
+use super::segment::dir::{EPOCHS_FILE, FileKind, METADATA_FILE, SegmentDir, remove_topic_id};
 use super::strays::move_directory;
 use super::{Log, LogError, checkpoint};
 use crate::base::disk::{Disk, OpenMode};
@@ -267,12 +267,10 @@ impl LogDir {
     /// Deletes a copy, if it exists. The topic id is deleted first, so that a crash cannot leave a partial copy that
     /// looks complete.
     pub fn delete_future(&self, future: &Path) -> Result<(), LogError> {
-        let ignore_missing = |error: io::Error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) };
-        let delete = || {
-            self.disk.remove_file(&future.join(METADATA_FILE)).or_else(ignore_missing)?;
-            self.disk.sync_dir(future)?;
-            self.disk.remove_dir(future)
-        };
-        delete().or_else(ignore_missing).map_err(LogError::io(future))
+        let remove_files = |()| self.disk.remove_dir(future).map_err(LogError::io(future));
+        match remove_topic_id(&*self.disk, future).and_then(remove_files) {
+            Err(LogError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tracing::info;
 
-use crate::base::disk::{Disk, OpenMode};
+use crate::base::disk::{Disk, DiskSpace, OpenMode};
 use crate::base::ids::{BootstrapId, DirectoryId, Offset, PartitionIndex, TopicId};
 use crate::base::limits::{MIN_FREE_BYTES, MIN_FREE_PERCENT};
 use crate::base::world::World;
@@ -76,6 +76,11 @@ impl CheckpointEntry {
     pub(crate) fn may_belong_to(&self, topic: TopicId) -> bool {
         self.topic_fingerprint.is_none_or(|known| known == fingerprint(topic))
     }
+}
+
+/// Returns the free space that a disk needs to not count as full.
+pub(super) fn min_free_bytes(space: DiskSpace) -> u64 {
+    MIN_FREE_BYTES.min(space.total / 100 * MIN_FREE_PERCENT)
 }
 
 /// Shortens a topic id to a non-negative number, so that it can be stored in the format of an offset checkpoint.
@@ -232,7 +237,7 @@ impl Dir {
     /// statistics do not reveal an exceeded quota or a lack of inodes.
     pub fn has_free_space(&self, disk: &dyn Disk) -> io::Result<bool> {
         let space = disk.space(self.files.path())?;
-        let wanted = MIN_FREE_BYTES.min(space.total / 100 * MIN_FREE_PERCENT);
+        let wanted = min_free_bytes(space);
         if space.free < wanted {
             return Ok(false);
         }

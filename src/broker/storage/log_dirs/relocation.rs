@@ -13,9 +13,9 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use tracing::{error, info, warn};
 
 use super::LogDirs;
-use super::dir::{CheckpointEntry, Dir};
+use super::dir::{CheckpointEntry, Dir, min_free_bytes};
 use crate::base::ids::{PartitionIndex, TopicId};
-use crate::base::limits::{MAX_LOG_MOVE_STEP_BYTES, MIN_FREE_BYTES, MIN_FREE_PERCENT};
+use crate::base::limits::MAX_LOG_MOVE_STEP_BYTES;
 use crate::broker::storage::relocation_state::{MoveError, Rebuild, Rebuilds};
 use crate::log::{Log, LogCopy, LogDir, LogError, PartitionDirEntry};
 use crate::partition::{Partition, PartitionError};
@@ -33,7 +33,7 @@ impl LogDirs {
     fn spare_bytes(&self, dir: &Dir) -> Result<u64, MoveError> {
         let path = dir.files.path();
         let space = self.world.disk.space(path).map_err(|source| LogError::Io { path: path.into(), source })?;
-        Ok(space.free.saturating_sub(MIN_FREE_BYTES.min(space.total / 100 * MIN_FREE_PERCENT)))
+        Ok(space.free.saturating_sub(min_free_bytes(space)))
     }
 
     /// Fails unless `path` is a usable log directory that has room for `needed` bytes. Blocks on disk I/O.
