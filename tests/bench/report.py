@@ -67,9 +67,10 @@ METHOD = """\
   with Kafka.
 - **Cold reads** fetch up to 200 MB/s of data that was evicted from the page cache. The p99 is that of a producer that
   sends 1,000 records per second to another topic.
-- **The longest gap** is the longest time for which a partition acknowledged nothing after a node was killed. Both
-  systems keep their default `broker.session.timeout.ms`, which is 9 s in Kafka and 3 s in Dohle. **Restart** is the
-  time from starting that node, with 200 MB of records, until it is in sync again."""
+- **The longest gap** is the longest time for which a partition acknowledged nothing after a node was killed. The
+  client is an idempotent Java producer with `linger.ms=0`, which sends 1,000 records per second. Both systems keep
+  their default `broker.session.timeout.ms`, which is 9 s in Kafka and 3 s in Dohle. **Restart** is the time from
+  starting that node, with 200 MB of records, until it is in sync again."""
 
 
 def number(value):

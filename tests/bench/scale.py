@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures how Dohle's costs grow with partitions and connections, and its memory after a load.
 
-See docs/performance-at-scale.md. The script starts its own servers on loopback. It needs Linux, 3 GB of disk space and
-an open-file limit of 16,384.
+See docs/performance.md. The script starts its own servers on loopback. It needs Linux, 3 GB of disk space and an
+open-file limit of 16,384.
 """
 
 import argparse, http.client, io, resource, statistics, struct, subprocess, time

@@ -1,7 +1,7 @@
 //! Counts the network traffic of an idle cluster and of a failover, for several cluster sizes.
 //!
 //! Every broker leads the same number of partitions, so that only the number of brokers differs between the runs. The
-//! results are in `docs/performance-at-scale.md`.
+//! results are summarised in `docs/performance.md`.
 
 use std::time::Duration;
 
