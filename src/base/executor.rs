@@ -1,8 +1,8 @@
 //! The interface through which all tasks and threads are started.
 //!
 //! Async tasks run on the runtime that spawns them. Blocking work (an fsync, a RocksDB write) runs on a [`Worker`],
-//! which is a dedicated thread in production and runs inline in the simulator. The data plane, which must never wait
-//! for the rest of the process, runs on [`Reactor`]s.
+//! which borrows a thread from a pool in production and runs inline in the simulator. The data plane, which must never
+//! wait for the rest of the process, runs on [`Reactor`]s.
 //!
 //! A panic in any task, or the exit of an essential task, is reported to [`FailureSignal`], which stops the node.
 //! Otherwise a missing component would go unnoticed until it was needed.
@@ -32,7 +32,8 @@ pub trait Executor: Send + Sync + 'static {
     /// Spawns a task on the current runtime. The node keeps running when this task finishes.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task;
 
-    /// Starts a worker that runs jobs one at a time, in submission order.
+    /// Creates a worker that runs jobs one at a time, in submission order. An idle worker has no thread. Workers with
+    /// the same name share threads, but a job never waits for the job of another worker.
     fn worker(&self, name: &'static str) -> Arc<dyn Worker>;
 
     /// Returns how many reactors (threads with their own async runtime) can run in parallel.

@@ -1,18 +1,21 @@
-//! Implements [`Executor`] on tokio. Workers (for blocking jobs) and reactors (for async tasks) each get a thread.
+//! Implements [`Executor`] on tokio. Each reactor gets a thread, and workers share the threads of `workers.rs`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::{io, thread};
 
 use tokio::runtime::{Builder, LocalOptions, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
-use crate::base::executor::{BoxFuture, Executor, FailureSignal, Job, LocalTaskFactory, Reactor, Task, Worker};
-use crate::base::limits::{BACKGROUND_NICE_INCREMENT, MAX_QUEUED_JOBS, MAX_QUEUED_REACTOR_TASKS};
+use super::workers::WorkerPools;
+use crate::base::executor::{BoxFuture, Executor, FailureSignal, LocalTaskFactory, Reactor, Task, Worker};
+use crate::base::limits::{BACKGROUND_NICE_INCREMENT, MAX_QUEUED_REACTOR_TASKS};
 
 #[derive(Default)]
 pub(super) struct ThreadExecutor {
     failure: FailureSignal,
+    /// Starts with the first worker, because most commands need none.
+    pools: OnceLock<WorkerPools>,
 }
 
 impl ThreadExecutor {
@@ -48,18 +51,9 @@ impl Executor for ThreadExecutor {
     }
 
     fn worker(&self, name: &'static str) -> Arc<dyn Worker> {
-        let (jobs, mut queue) = mpsc::channel::<Job>(MAX_QUEUED_JOBS);
-        let failure = self.failure.clone();
-        let run = move || {
-            while let Some(job) = queue.blocking_recv() {
-                if !failure.run_job(name, job) {
-                    return;
-                }
-            }
-        };
-        // A node that cannot spawn its threads at startup cannot run at all.
-        thread::Builder::new().name(name.to_owned()).spawn(run).expect("failed to spawn a thread");
-        Arc::new(WorkerHandle { jobs })
+        // A node creates its first worker at startup. If it cannot spawn threads then, it cannot run at all.
+        let start_pools = || WorkerPools::start(self.failure.clone()).expect("failed to spawn a thread");
+        self.pools.get_or_init(start_pools).add_worker(name)
     }
 
     fn cores(&self) -> usize {
@@ -90,24 +84,6 @@ impl Reactor for ReactorHandle {
             let sent = self.tasks.send(make).await;
             assert!(sent.is_ok(), "the reactor thread exited while still in use");
         })
-    }
-}
-
-/// A handle to a worker thread. When the last handle is dropped, the thread finishes its jobs and exits.
-struct WorkerHandle {
-    jobs: mpsc::Sender<Job>,
-}
-
-impl Worker for WorkerHandle {
-    fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let sent = self.jobs.send(job).await;
-            assert!(sent.is_ok(), "the worker thread exited because a job panicked");
-        })
-    }
-
-    fn try_submit(&self, job: Job) -> bool {
-        self.jobs.try_send(job).is_ok()
     }
 }
 

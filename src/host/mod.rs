@@ -15,6 +15,7 @@ mod screen;
 mod stdin;
 mod store;
 mod terminal;
+mod workers;
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};

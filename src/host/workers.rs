@@ -1,0 +1,333 @@
+//! Implements [`Worker`] with pools of threads that exist only while they are needed.
+//!
+//! A node has dozens of workers, and most of them are idle most of the time. A worker is therefore only a queue of
+//! jobs. The workers with the same name form a pool, whose threads run the jobs of any of them.
+//!
+//! 1. A worker runs one job at a time, in submission order. It is in its pool's list of ready workers at most once, and
+//!    never while one of its jobs runs.
+//! 2. A pool gets a new thread when it has more ready workers than free threads. A blocked job therefore delays only
+//!    its own worker, and a pool never needs more threads than it has workers.
+//! 3. A thread exits when it has been idle for [`IDLE_TIMEOUT`].
+//! 4. Only the starter thread starts threads. A reactor must not wait for that, and a thread that a background reactor
+//!    started would inherit its low priority.
+//! 5. If the operating system refuses a thread, the jobs stay queued. The starter tries again, and the spare thread
+//!    runs them in the meantime. The starter never runs a job, because that job could block for a long time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+use std::{io, mem};
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tracing::warn;
+
+use crate::base::executor::{BoxFuture, FailureSignal, Job, Worker};
+use crate::base::limits::MAX_QUEUED_JOBS;
+
+/// How long a thread waits for a job before it exits. Starting a thread takes far less than a millisecond, so one start
+/// in this time costs nothing noticeable.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the starter waits before it asks again for a thread that the operating system refused.
+const START_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// All pools of one executor.
+pub(super) struct WorkerPools {
+    pools: PoolList,
+    wake_starter: SyncSender<()>,
+    failure: FailureSignal,
+    idle_timeout: Duration,
+}
+
+impl WorkerPools {
+    /// Starts the starter and the spare thread. They exit once this value and all pools have been dropped.
+    pub fn start(failure: FailureSignal) -> io::Result<Self> {
+        Self::start_with(failure, IDLE_TIMEOUT, spawn_thread)
+    }
+
+    /// Like `start`, but lets tests shorten the idle timeout and refuse threads.
+    fn start_with(
+        failure: FailureSignal,
+        idle_timeout: Duration,
+        spawn: impl Fn(&str, Job) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<Self> {
+        // One pending wake-up is enough for each thread, because it then looks at all pools.
+        let (wake_starter, starter_wakeups) = sync_channel(1);
+        let (wake_spare, spare_wakeups) = sync_channel(1);
+        let pools = PoolList::default();
+
+        let spare_pools = pools.clone();
+        spawn_thread("worker-spare", Box::new(move || run_spare(&spare_pools, &spare_wakeups)))?;
+
+        let starter_pools = pools.clone();
+        let starter = move || run_starter(&starter_pools, &starter_wakeups, &wake_spare, &spawn);
+        spawn_thread("worker-starter", Box::new(starter))?;
+
+        Ok(Self { pools, wake_starter, failure, idle_timeout })
+    }
+
+    /// Adds a worker to the pool with this name.
+    pub fn add_worker(&self, name: &'static str) -> Arc<dyn Worker> {
+        let mut pools = lock(&self.pools.0);
+        let existing = pools.get(name).and_then(Weak::upgrade);
+        let pool = existing.unwrap_or_else(|| {
+            Arc::new(Pool {
+                name,
+                state: Mutex::default(),
+                wake_starter: self.wake_starter.clone(),
+                failure: self.failure.clone(),
+                idle_timeout: self.idle_timeout,
+            })
+        });
+        pools.insert(name, Arc::downgrade(&pool));
+
+        let queue = Queue { pool, room: Semaphore::new(MAX_QUEUED_JOBS), state: Mutex::default() };
+        Arc::new(WorkerHandle(Arc::new(queue)))
+    }
+}
+
+/// The pools by name. The references are weak, because a pool keeps the starter running.
+#[derive(Clone, Default)]
+struct PoolList(Arc<Mutex<BTreeMap<&'static str, Weak<Pool>>>>);
+
+impl PoolList {
+    fn all(&self) -> Vec<Arc<Pool>> {
+        lock(&self.0).values().filter_map(Weak::upgrade).collect()
+    }
+}
+
+/// Starts the threads that the pools lack, each time that one of them asks.
+fn run_starter(
+    pools: &PoolList,
+    wakeups: &Receiver<()>,
+    wake_spare: &SyncSender<()>,
+    spawn: &dyn Fn(&str, Job) -> io::Result<()>,
+) {
+    // A shortage is logged once. It ends when a thread starts.
+    let mut is_shortage_logged = false;
+    while wakeups.recv().is_ok() {
+        while let Some(pool) = pools.all().into_iter().find(|pool| lock(&pool.state).lacks_thread()) {
+            match pool.start_thread(spawn) {
+                Ok(()) => is_shortage_logged = false,
+                Err(error) => {
+                    if !mem::replace(&mut is_shortage_logged, true) {
+                        warn!(
+                            event = "process.thread_refused",
+                            pool = pool.name,
+                            %error,
+                            "failed to start a thread, so background work is slower; raise the limit on processes"
+                        );
+                    }
+                    let _ = wake_spare.try_send(());
+                    // Another pool's request ends the wait early, so that its job reaches the spare thread at once.
+                    let _ = wakeups.recv_timeout(START_RETRY_INTERVAL);
+                }
+            }
+        }
+    }
+}
+
+/// Runs the jobs for which the starter could not get a thread. The pools take turns, so that none of them starves.
+fn run_spare(pools: &PoolList, wakeups: &Receiver<()>) {
+    while wakeups.recv().is_ok() {
+        let mut may_have_jobs = true;
+        while may_have_jobs {
+            may_have_jobs = false;
+            for pool in pools.all() {
+                may_have_jobs |= pool.run_job_on_spare();
+            }
+        }
+    }
+}
+
+/// The threads that the workers with one name share.
+struct Pool {
+    name: &'static str,
+    /// A thread that needs both locks takes this one before that of a [`Queue`].
+    state: Mutex<PoolState>,
+    wake_starter: SyncSender<()>,
+    failure: FailureSignal,
+    idle_timeout: Duration,
+}
+
+#[derive(Default)]
+struct PoolState {
+    /// The workers whose next job waits for a thread.
+    ready: VecDeque<Arc<Queue>>,
+    /// The number of threads that are not running a job. This includes those that are parked or still starting.
+    free_threads: usize,
+    /// The threads that wait for a job. The last one is woken first, so that surplus threads reach their idle timeout.
+    parked: Vec<Thread>,
+}
+
+impl PoolState {
+    fn lacks_thread(&self) -> bool {
+        self.ready.len() > self.free_threads
+    }
+}
+
+impl Pool {
+    /// Adds a worker to the ready list, and finds a thread for it.
+    fn schedule(&self, queue: Arc<Queue>) {
+        let mut state = lock(&self.state);
+        state.ready.push_back(queue);
+        let parked = state.parked.pop();
+        let lacks_thread = state.lacks_thread();
+        // Unlock first, because a thread that wakes up needs the lock at once.
+        drop(state);
+
+        if let Some(thread) = parked {
+            thread.unpark();
+        }
+        if lacks_thread {
+            // A full channel means that the starter will look at this pool anyway.
+            let _ = self.wake_starter.try_send(());
+        }
+    }
+
+    /// Starts a thread, unless the pool no longer lacks one.
+    fn start_thread(self: &Arc<Self>, spawn: &dyn Fn(&str, Job) -> io::Result<()>) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        if !state.lacks_thread() {
+            return Ok(());
+        }
+        state.free_threads += 1;
+        drop(state);
+
+        let pool = Arc::clone(self);
+        let started = spawn(self.name, Box::new(move || pool.run_thread()));
+        if started.is_err() {
+            lock(&self.state).free_threads -= 1;
+        }
+        started
+    }
+
+    /// Runs jobs on the calling thread until it has been idle for too long.
+    fn run_thread(&self) {
+        let mut state = lock(&self.state);
+        loop {
+            state = self.wait_for_ready_worker(state);
+            state.free_threads -= 1;
+            let Some(queue) = state.ready.pop_front() else { return };
+            drop(state);
+
+            queue.run_next_job();
+
+            // The worker and the thread become free under one lock. Otherwise the worker's next job could find no free
+            // thread, and start one more than the pool has workers.
+            state = lock(&self.state);
+            state.free_threads += 1;
+            if queue.end_turn() {
+                state.ready.push_back(queue);
+            }
+        }
+    }
+
+    /// Parks the calling thread until a worker is ready or the idle timeout has passed.
+    fn wait_for_ready_worker<'a>(&'a self, mut state: MutexGuard<'a, PoolState>) -> MutexGuard<'a, PoolState> {
+        let this_thread = thread::current();
+        let idle_since = Instant::now();
+        while state.ready.is_empty() {
+            let Some(remaining) = self.idle_timeout.checked_sub(idle_since.elapsed()) else { break };
+            state.parked.push(this_thread.clone());
+            drop(state);
+            thread::park_timeout(remaining);
+            state = lock(&self.state);
+            // The thread is still in the list if it woke up by itself.
+            state.parked.retain(|thread| thread.id() != this_thread.id());
+        }
+        state
+    }
+
+    /// Runs one job on the calling thread, which is not part of the pool. Returns `false` if no job is waiting.
+    fn run_job_on_spare(&self) -> bool {
+        let Some(queue) = lock(&self.state).ready.pop_front() else { return false };
+        queue.run_next_job();
+        if queue.end_turn() {
+            self.schedule(queue);
+        }
+        true
+    }
+}
+
+/// The jobs of one worker.
+struct Queue {
+    pool: Arc<Pool>,
+    /// Has one permit for each free place in the queue. It is closed when a job panics.
+    room: Semaphore,
+    state: Mutex<QueueState>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    jobs: VecDeque<Job>,
+    /// Whether the worker is ready or is running a job.
+    is_scheduled: bool,
+}
+
+impl Queue {
+    fn push(self: &Arc<Self>, job: Job, place: SemaphorePermit<'_>) {
+        // `run_next_job` returns the permit when the job leaves the queue.
+        place.forget();
+        let mut state = lock(&self.state);
+        state.jobs.push_back(job);
+        let was_scheduled = mem::replace(&mut state.is_scheduled, true);
+        drop(state);
+
+        if !was_scheduled {
+            self.pool.schedule(Arc::clone(self));
+        }
+    }
+
+    fn run_next_job(&self) {
+        let job = lock(&self.state).jobs.pop_front().expect("a ready worker should have a job");
+        self.room.add_permits(1);
+
+        // A job may depend on the ones before it, so the jobs after a panic are dropped. The panic stops the node.
+        if self.room.is_closed() {
+            return;
+        }
+        if !self.pool.failure.run_job(self.pool.name, job) {
+            self.room.close();
+        }
+    }
+
+    /// Records that a job has finished. Returns `true` if the worker has more jobs, and so must be made ready again.
+    fn end_turn(&self) -> bool {
+        let mut state = lock(&self.state);
+        state.is_scheduled = !state.jobs.is_empty();
+        state.is_scheduled
+    }
+}
+
+/// A handle to a worker. The queued jobs still run after it is dropped, because the pool holds a ready worker's queue.
+struct WorkerHandle(Arc<Queue>);
+
+impl Worker for WorkerHandle {
+    fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let place = self.0.room.acquire().await.expect("the worker stopped because a job panicked");
+            self.0.push(job, place);
+        })
+    }
+
+    fn try_submit(&self, job: Job) -> bool {
+        let Ok(place) = self.0.room.try_acquire() else { return false };
+        self.0.push(job, place);
+        true
+    }
+}
+
+fn spawn_thread(name: &str, run: Job) -> io::Result<()> {
+    thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
+}
+
+/// No job runs under these locks, so a panic cannot leave their data half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;
