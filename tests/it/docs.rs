@@ -2,6 +2,7 @@
 //!
 //! To rewrite the generated pages, run `UPDATE=1 cargo test --test it docs::`.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,6 +37,19 @@ const SCOPES: [(&str, &str, &str); 5] = [
     ("group", "Group keys", "These keys are set for one consumer group."),
 ];
 
+const COMMANDS_INTRO: &str = "\
+This page shows the `--help` output of every command, without the options that many commands have in common.
+
+## Common options
+
+A command takes those of these options that are listed below its help. If an option has a different meaning or default
+for a command, the command's help describes it instead.
+";
+
+/// An option is common if at least this many commands describe it in the same words. Rarer options belong to one family
+/// of commands, and are easier to read in place.
+const MIN_COMMANDS_PER_COMMON_OPTION: usize = 10;
+
 const METRICS_INTRO: &str = "\
 Each node serves its metrics in the Prometheus text format at `GET /metrics` on the admin port. A node reports only the
 metrics that apply to its roles. Metrics that both Kafka and kafka_exporter lack start with `dohle_`.
@@ -68,8 +82,16 @@ fn the_configuration_reference_is_current() {
 
 #[test]
 fn the_command_reference_is_current() {
-    let mut page = "This page shows the `--help` output of every command.\n".to_owned();
-    append_help(&[], &mut page);
+    let mut commands = Vec::new();
+    collect_help(&[], &mut commands);
+    let common = find_common_options(&commands);
+    let mut page = format!("{COMMANDS_INTRO}\n{}", table_header(&["Option", "Description"]));
+    for option in &common {
+        page += &table_row(&[&code(&option.syntax), &option.description]);
+    }
+    for command in &commands {
+        page += &command_section(command, &common);
+    }
     check_page("commands.md", "Command reference", &page);
 }
 
@@ -166,17 +188,108 @@ fn ignored_keys_section(listed: &[Value]) -> String {
     section
 }
 
-/// Appends the help of a command and, recursively, of its subcommands.
-fn append_help(command: &[&str], page: &mut String) {
-    let help = run_dohle(&[command, &["--help"][..]].concat());
-    let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
-    let marker = if command.len() > 1 { "###" } else { "##" };
-    let heading = format!("{marker} dohle {}", command.join(" "));
-    *page += &format!("\n{}\n\n```text\n{}\n```\n", heading.trim_end(), lines.join("\n"));
+/// The `--help` output of one command.
+struct CommandHelp {
+    /// The words after `dohle`.
+    path: Vec<String>,
+    before_options: String,
+    options: Vec<OptionHelp>,
+    after_options: String,
+}
+
+/// One entry in the `Options:` section of a command's help.
+struct OptionHelp {
+    /// The names and the value, such as `-o, --output <OUTPUT>`.
+    syntax: String,
+    /// The description on one line. Unlike `text`, it does not depend on how the command's help is laid out.
+    description: String,
+    /// The lines as `--help` prints them.
+    text: String,
+}
+
+impl OptionHelp {
+    fn parse(text: &str) -> Self {
+        // The description follows a gap of at least two spaces, on the same line or the next.
+        let entry = text.trim();
+        let (syntax, description) = entry.split_once("  ").unwrap_or((entry, ""));
+        let words: Vec<&str> = description.split_whitespace().collect();
+        Self { syntax: syntax.trim_end().to_owned(), description: words.join(" "), text: text.to_owned() }
+    }
+
+    fn long_name(&self) -> &str {
+        self.syntax.split(' ').find(|word| word.starts_with("--")).unwrap_or(&self.syntax)
+    }
+
+    fn is_same_as(&self, other: &Self) -> bool {
+        self.syntax == other.syntax && self.description == other.description
+    }
+}
+
+/// Collects the help of a command and, recursively, of its subcommands.
+fn collect_help(path: &[&str], commands: &mut Vec<CommandHelp>) {
+    let help = run_dohle(&[path, &["--help"][..]].concat());
+    commands.push(parse_help(path, &help));
     let subcommands = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
     for name in subcommands.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help") {
-        append_help(&[command, &[name][..]].concat(), page);
+        collect_help(&[path, &[name][..]].concat(), commands);
     }
+}
+
+fn parse_help(path: &[&str], help: &str) -> CommandHelp {
+    let help: String = help.lines().map(|line| format!("{}\n", line.trim_end())).collect();
+    let (before_options, rest) = help.split_once("\nOptions:\n").expect("every command should have options");
+
+    // An option starts in the third column, or in the seventh if it has no short name. Descriptions are indented
+    // further, and the text after the options is not indented.
+    let mut entries: Vec<String> = Vec::new();
+    for line in rest.split_inclusive('\n').take_while(|line| line.starts_with([' ', '\n'])) {
+        if line.starts_with("  -") || line.starts_with("      --") {
+            entries.push(String::new());
+        }
+        entries.last_mut().expect("the section should start with an option").push_str(line);
+    }
+    let options_length: usize = entries.iter().map(String::len).sum();
+
+    CommandHelp {
+        path: path.iter().map(|word| (*word).to_owned()).collect(),
+        before_options: before_options.to_owned(),
+        options: entries.iter().map(|entry| OptionHelp::parse(entry)).collect(),
+        after_options: rest[options_length..].to_owned(),
+    }
+}
+
+/// Returns the options that many commands share, sorted by name.
+fn find_common_options(commands: &[CommandHelp]) -> Vec<&OptionHelp> {
+    let all_options = || commands.iter().flat_map(|command| &command.options);
+    let count_uses = |option: &OptionHelp| all_options().filter(|other| other.is_same_as(option)).count();
+
+    // A command refers to a common option by its name alone, so only the most frequent wording of a name can be common.
+    let mut frequent: Vec<_> =
+        all_options().filter(|option| count_uses(option) >= MIN_COMMANDS_PER_COMMON_OPTION).collect();
+    frequent.sort_by_cached_key(|option| (option.long_name().to_owned(), Reverse(count_uses(option))));
+    frequent.dedup_by(|later, first| later.long_name() == first.long_name());
+    frequent
+}
+
+/// Returns a command's section of the reference: its help without the common options, and then their names.
+fn command_section(command: &CommandHelp, common: &[&OptionHelp]) -> String {
+    let is_common = |option: &OptionHelp| common.iter().any(|other| other.is_same_as(option));
+    let own_options = command.options.iter().filter(|option| !is_common(option));
+    let own_text: String = own_options.map(|option| option.text.as_str()).collect();
+    let options = if own_text.is_empty() { String::new() } else { format!("Options:\n{own_text}") };
+
+    let parts = [&command.before_options, &options, &command.after_options].map(|part| part.trim_end());
+    let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    let marker = if command.path.len() > 1 { "###" } else { "##" };
+    let heading = format!("{marker} dohle {}", command.path.join(" "));
+    let mut section = format!("\n{}\n\n```text\n{}\n```\n", heading.trim_end(), parts.join("\n\n"));
+
+    let taken = common.iter().filter(|option| command.options.iter().any(|own| own.is_same_as(option)));
+    let names: Vec<String> = taken.map(|option| option.long_name().to_owned()).collect();
+    if !names.is_empty() {
+        section += &format!("\n[Common options](#common-options): {}\n", code_list(&names));
+    }
+    section
 }
 
 struct Metric {
