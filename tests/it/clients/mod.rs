@@ -10,6 +10,7 @@
 //! - `share_groups.rs`: Kafka's share consumer and its tools for share groups.
 //! - `console.rs`: the web console in a browser.
 //! - `tour.rs`: the commands shown in the README and the getting-started page.
+//! - `first_programs.rs`: the Java, Python and Go programs shown in the documents.
 //! - `load.rs`, `checker.rs`: the load generator, and the check of acked records against consumed records.
 
 mod checker;
@@ -19,6 +20,7 @@ mod disks;
 mod exactly_once;
 mod failover;
 mod file_systems;
+mod first_programs;
 mod follower_fetch;
 mod group_commands;
 mod groups;

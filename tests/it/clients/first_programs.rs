@@ -1,0 +1,91 @@
+//! Runs the programs of `docs/first-program.md` with the page's own commands, and compares their output with the page.
+
+use std::fs;
+use std::path::Path;
+
+use regex::Regex;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::languages::lacks_toolchain;
+use super::tools::{client_path, is_missing, run};
+use crate::cluster::Cluster;
+use crate::harness;
+use crate::process::{DOHLE, with_timeout};
+
+#[test]
+fn first_java_program_works() {
+    if is_missing(&["java", "mvn"]) {
+        return;
+    }
+    check_program("Java");
+}
+
+#[test]
+fn first_python_program_works() {
+    if is_missing(&["python3"]) {
+        return;
+    }
+    check_program("Python");
+}
+
+#[test]
+fn first_go_program_works() {
+    if lacks_toolchain(&["go"]) {
+        return;
+    }
+    check_program("Go");
+}
+
+/// Follows the page's instructions for one language. Only the address of the node differs from the page.
+fn check_program(language: &str) {
+    let section = read_section(language);
+    let files = TempDir::new().unwrap();
+    save_files(&section, files.path());
+    let run_with_client = |command: &str| {
+        let mut script = with_timeout(&client_path("first-program.sh"));
+        run(script.current_dir(&files).args([code_block(&section, "sh"), command]), "")
+    };
+    harness::setup("install a client", || run_with_client("true"));
+
+    // By default, a new group waits three seconds for more members.
+    let cluster = Cluster::start(1, &["group.initial.rebalance.delay.ms=0"]);
+    run_dohle(&cluster, code_block(&read_section("Create the topic"), "sh"));
+
+    let session = code_block(&section, "console").strip_prefix("$ ").unwrap();
+    let (command, expected_output) = session.split_once('\n').unwrap();
+    let result = run_with_client(&command.replace("localhost:9092", cluster.kafka(1)));
+    assert_eq!(result.output, expected_output, "{}", result.errors);
+
+    // The page says that a second run continues at offset 3.
+    let group: Value = serde_json::from_str(&run_dohle(&cluster, "dohle group describe billing -o json")).unwrap();
+    assert_eq!(group["partitions"][0]["committed"], 3, "{group}");
+}
+
+/// Returns the part of the page between this heading and the next.
+fn read_section(heading: &str) -> String {
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/first-program.md")).unwrap();
+    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect("the page should have this heading");
+    rest.split("\n## ").next().unwrap().to_owned()
+}
+
+/// Returns the contents of the first code block in this language.
+fn code_block<'a>(section: &'a str, language: &str) -> &'a str {
+    let (_, rest) = section.split_once(&format!("```{language}\n")).expect("the section should have this code block");
+    rest.split("```").next().unwrap()
+}
+
+/// Writes each code block that the section tells the reader to save.
+fn save_files(section: &str, directory: &Path) {
+    let instruction = Regex::new(r"(?s)this file as `([^`]+)`:\n\n```[a-z]+\n(.*?)```").unwrap();
+    for found in instruction.captures_iter(section) {
+        let (_, [name, contents]) = found.extract();
+        fs::write(directory.join(name), contents).unwrap();
+    }
+}
+
+/// Runs a `dohle` command line against the cluster, and returns its output.
+fn run_dohle(cluster: &Cluster, command_line: &str) -> String {
+    let arguments = command_line.strip_prefix("dohle ").unwrap().split_whitespace();
+    run(with_timeout(DOHLE).env("DOHLE_ADMIN", cluster.admin(1)).args(arguments), "").output
+}
