@@ -178,7 +178,7 @@ uuid! {
 uuid! {
     /// Identifies one bootstrap of a cluster. Unlike the cluster id, which operators may configure, it is never reused.
     ///
-    /// It is zero in clusters that were bootstrapped below feature level 3. Later bootstraps have greater ids.
+    /// Later bootstraps have greater ids.
     BootstrapId
 }
 
@@ -248,23 +248,16 @@ pub struct ClusterIdentity {
 }
 
 impl ClusterIdentity {
-    /// Encodes the identity for RPCs. Trailing ids that are unset are omitted, for compatibility with older releases.
+    /// Encodes the identity for RPCs, as the bytes of its three ids.
     pub fn encode(self) -> Bytes {
-        let mut bytes = self.id.0.0.to_vec();
-        if !self.bootstrap.0.is_zero() || self.recovery.has_happened() {
-            bytes.extend(self.bootstrap.0.0);
-        }
-        if self.recovery.has_happened() {
-            bytes.extend(self.recovery.0.to_be_bytes());
-        }
-        bytes.into()
+        [&self.id.0.0[..], &self.bootstrap.0.0, &self.recovery.0.to_be_bytes()].concat().into()
     }
 
     /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (id, rest) = bytes.split_first_chunk()?;
-        let (bootstrap, rest) = if rest.is_empty() { (&[0; 16], rest) } else { rest.split_first_chunk()? };
-        let recovery = if rest.is_empty() { 0 } else { u64::from_be_bytes(rest.try_into().ok()?) };
+        let (bootstrap, rest) = rest.split_first_chunk()?;
+        let recovery = u64::from_be_bytes(rest.try_into().ok()?);
         Some(Self {
             id: ClusterId(Uuid(*id)),
             bootstrap: BootstrapId(Uuid(*bootstrap)),
@@ -289,10 +282,7 @@ impl ClusterIdentity {
 
 impl fmt::Display for ClusterIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.id.fmt(f)?;
-        if !self.bootstrap.0.is_zero() {
-            write!(f, " (bootstrap {})", self.bootstrap)?;
-        }
+        write!(f, "{} (bootstrap {})", self.id, self.bootstrap)?;
         if self.recovery.has_happened() {
             write!(f, " (recovery {})", self.recovery)?;
         }
@@ -369,21 +359,17 @@ mod tests {
 
     #[test]
     fn two_bootstraps_with_the_same_cluster_id_reject_each_other() {
-        let legacy = ClusterIdentity { id: ClusterId(Uuid([1; 16])), ..ClusterIdentity::default() };
-        let first = ClusterIdentity { bootstrap: BootstrapId::new(1_000, Uuid([9; 16])), ..legacy };
-        let second = ClusterIdentity { bootstrap: BootstrapId::new(1_001, Uuid([2; 16])), ..legacy };
-        assert!(legacy.bootstrap < first.bootstrap && first.bootstrap < second.bootstrap);
-        for ours in [legacy, first, second] {
-            for theirs in [legacy, first, second] {
+        let cluster = ClusterIdentity { id: ClusterId(Uuid([1; 16])), ..ClusterIdentity::default() };
+        let first = ClusterIdentity { bootstrap: BootstrapId::new(1_000, Uuid([9; 16])), ..cluster };
+        let second = ClusterIdentity { bootstrap: BootstrapId::new(1_001, Uuid([2; 16])), ..cluster };
+        assert!(first.bootstrap < second.bootstrap);
+        for ours in [first, second] {
+            for theirs in [first, second] {
                 assert_eq!(ours.check_peer(&theirs.encode()).is_ok(), ours == theirs);
             }
             assert!(ours.check_peer(&[]).is_err());
+            assert!(ours.check_peer(&ours.id.0.0).is_err(), "the cluster id alone should not pass for an identity");
         }
-        assert_eq!(
-            legacy.encode(),
-            [1; 16].as_slice(),
-            "a legacy identity should encode as the plain cluster id that older releases expect"
-        );
     }
 
     #[test]

@@ -22,7 +22,6 @@ use crate::log::LogError;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{LogEnds, Node};
 use crate::metadata::partitions::Partition as Assigned;
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, Partition, PartitionError, TargetRole, TopicSettings, TrafficCounts};
@@ -287,7 +286,6 @@ impl Partitions {
         // Another replica leads and has all committed records, so one from a failed disk may start again empty.
         let is_rebuilt = assigned.only(self.context.me).is_subset_of(assigned.state.offline)
             && assigned.state.leader.is_some()
-            && image.cluster().feature_level >= FeatureLevel::LOG_DIR_MOVES
             && self.log_dirs.start_rebuild(&topic.name, index)?;
         // Restore a stray copy, unless a reassignment adds this replica: it would be truncated to match the leader.
         // In a restored topic, the copy is from the deletion, and a reassignment continues with it.

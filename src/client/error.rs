@@ -12,8 +12,6 @@ pub enum ClientError {
     Unreachable { address: String, cause: String },
     #[error("failed to authenticate with {address}: {cause}")]
     Authentication { address: String, cause: String },
-    #[error("{address} runs an older release: {cause}\nhint: upgrade this node")]
-    OlderRelease { address: String, cause: String },
     #[error("lost the connection to {address}: {cause}")]
     Disconnected { address: String, cause: String },
     #[error("{address} did not respond within {} ms", .after.as_millis())]
@@ -66,7 +64,6 @@ impl ClientError {
             | Self::TooFewBrokers { .. }
             | Self::NoLeader(_) => true,
             Self::Authentication { .. }
-            | Self::OlderRelease { .. }
             | Self::UnsupportedVersion { .. }
             | Self::Encode(_)
             | Self::Expired { .. }

@@ -95,13 +95,7 @@ impl ClientSecurity {
     pub(crate) async fn connect(&self, network: &dyn Network, address: &str) -> Result<SecuredStream, ClientError> {
         let unreachable =
             |error: io::Error| ClientError::Unreachable { address: address.to_owned(), cause: error.to_string() };
-        let mut stream = network.connect(address).await.map_err(|error| match error.kind() {
-            // Only the network of an admin port, which relays connections through peer ports, returns this kind.
-            io::ErrorKind::Unsupported => {
-                ClientError::OlderRelease { address: address.to_owned(), cause: error.to_string() }
-            }
-            _ => unreachable(error),
-        })?;
+        let mut stream = network.connect(address).await.map_err(unreachable)?;
         if let Some(config) = &self.tls {
             stream = start_tls(stream, Arc::clone(config), address).await.map_err(|error| match error.kind() {
                 // A TLS alert or an untrusted certificate. Any other error may come from a broker that is restarting.

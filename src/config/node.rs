@@ -82,9 +82,9 @@ pub(super) const STATIC: &[Key] = &scoped(
             "Name of the inter-broker listener. Dohle does not replicate over it, but uses its advertised host as the \
              peer host if dohle.peer.advertised does not determine one.",
         ),
-        int("dohle.feature.level.max", INT_MAX).at_least(1).doc(
-            "Highest feature level that this node reports as supported. The cluster is not created at or upgraded to a \
-             higher level, so you can still roll back to the release that has this level.",
+        boolean("dohle.test.feature.level.enable", false).doc(
+            "Whether this node supports a feature level that exists only for Dohle's own tests of upgrades. Never set \
+             this in production: a cluster that reaches that level cannot leave it.",
         ),
         list("dohle.lost.log.dir.ids", "").doc(
             "Ids of log directories whose disks are permanently lost. A broker formats an empty log directory only if \
@@ -126,7 +126,7 @@ pub(super) const STATIC: &[Key] = &scoped(
         ),
         unset("dohle.schema.registry.listen", ValueType::Text).allow(ADDRESS).flag("--schema-registry-listen").doc(
             "Address on which a broker serves the schema registry's REST API. The port defaults to 8081. The registry \
-             is off unless at least one broker sets this key, and needs feature level 6.",
+             is off unless at least one broker sets this key.",
         ),
         boolean("dohle.console.enable", true).doc("Whether the admin port serves the web console and gRPC-Web."),
         list("dohle.console.allowed.hosts", "").doc(

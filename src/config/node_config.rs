@@ -56,8 +56,6 @@ pub struct NodeConfig {
     pub seeds: SeedConfig,
     /// The directory for the node's identity and the cluster metadata.
     pub data_dir: PathBuf,
-    /// The old default data directory, `./dohle-data`. Set only if a Kafka key like `log.dirs` determines `data_dir`.
-    pub legacy_data_dir: Option<PathBuf>,
     /// The directories that store partitions. Never empty.
     pub log_dirs: Vec<PathBuf>,
     /// The machine's host name, if known. Listeners that bind all interfaces advertise this name.
@@ -115,8 +113,6 @@ impl NodeConfig {
         validator.check_seed_ports(&peer_listen, &listeners, &seeds);
         let peer_advertised = validator.peer_advertised();
         let (data_dir, log_dirs) = validator.directories();
-        let is_default = settings.optional_text(DATA_DIR).is_some() || data_dir == Path::new(DEFAULT_DATA_DIR);
-        let legacy_data_dir = (!is_default).then(|| PathBuf::from(DEFAULT_DATA_DIR));
         validator.check_inter_broker_protocol();
         validator.check_min_isr();
         let is_secure = validator.is_secure(&listeners);
@@ -138,7 +134,6 @@ impl NodeConfig {
             schema_registry_listen,
             seeds,
             data_dir,
-            legacy_data_dir,
             log_dirs,
             hostname: None,
             secret_file: settings.optional_text(SECRET_FILE).map(PathBuf::from),
@@ -148,16 +143,9 @@ impl NodeConfig {
         (node, problems)
     }
 
-    /// Returns a copy that uses `data_dir`. If `log.dirs` is unset, the copy also stores its partitions there.
-    pub(crate) fn with_data_dir(&self, data_dir: &Path) -> Self {
-        let is_log_dir_inside = self.settings.list(LOG_DIRS).is_empty();
-        let log_dirs = if is_log_dir_inside { vec![data_dir.join(LOG_SUBDIR)] } else { self.log_dirs.clone() };
-        Self { data_dir: data_dir.to_owned(), log_dirs, ..self.clone() }
-    }
-
     /// Converts the paths of the directories and the secret file to absolute paths.
     pub(crate) fn make_paths_absolute(&mut self, absolute: impl Fn(&Path) -> PathBuf) {
-        let paths = self.log_dirs.iter_mut().chain(&mut self.legacy_data_dir).chain([&mut self.data_dir]);
+        let paths = self.log_dirs.iter_mut().chain([&mut self.data_dir]);
         paths.chain(&mut self.secret_file).for_each(|path| *path = absolute(path));
     }
 

@@ -137,14 +137,14 @@ pub(super) const KEYS: &[Key] = &scoped(
         // Schema validation.
         boolean("dohle.key.schema.validation", false).doc(
             "Whether each produced key must be null or start with the id of a version of the subject TOPIC-key in the \
-             built-in schema registry. Needs feature level 6.",
+             built-in schema registry.",
         ),
         boolean("dohle.value.schema.validation", false).doc(
             "Whether each produced value must be null or start with the id of a version of the subject TOPIC-value in \
-             the built-in schema registry. Needs feature level 6.",
+             the built-in schema registry.",
         ),
         boolean("errors.deadletterqueue.group.enable", false)
-            .doc("Whether share groups may use the topic as their dead-letter topic. Needs feature level 8."),
+            .doc("Whether share groups may use the topic as their dead-letter topic."),
         // Replication throttling.
         list("leader.replication.throttled.replicas", "")
             .allow(THROTTLED)

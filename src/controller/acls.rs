@@ -22,7 +22,7 @@ pub struct DeleteAcls {
 }
 
 pub(super) fn create(draft: &mut Draft<'_>, request: &CreateAcls) -> Result<Vec<Result<(), Rejection>>, Rejection> {
-    check_request(draft, request.acls.len())?;
+    check_request(request.acls.len())?;
     let outcomes = request.acls.iter().map(|acl| create_one(draft, acl)).collect();
     // The limit rejects the whole request. Otherwise an ALLOW could be stored without the DENY that restricts it.
     check_capacity("ACLs", draft.image().acls().len(), MAX_ACLS)?;
@@ -58,7 +58,7 @@ pub(super) fn delete(
     draft: &mut Draft<'_>,
     request: &DeleteAcls,
 ) -> Result<Vec<Result<Vec<Acl>, Rejection>>, Rejection> {
-    check_request(draft, request.filters.len())?;
+    check_request(request.filters.len())?;
     let before = draft.image().acls().clone();
     let (mut comparisons, mut matches) = (0, 0);
     let mut results = Vec::new();

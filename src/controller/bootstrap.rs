@@ -5,7 +5,7 @@ use super::{Rejection, RejectionCode, SetSecurityStage, features, users};
 use crate::base::ids::{BootstrapId, BrokerEpoch, ClusterIdentity, ControllerEpoch, DirectoryId, NodeId, ProducerId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::record::{Activation, FeatureLevel};
+use crate::metadata::record::Activation;
 
 /// A request to bootstrap the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,18 +26,9 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
     }
     let ClusterIdentity { id, bootstrap, .. } = request.cluster;
     draft.record(MetadataRecord::ClusterCreated { cluster: id });
-    let mut level = features::initial_level(draft);
-    if !bootstrap.0.is_zero() {
-        // A bootstrap id is set only if every initial voter supports the `DATA_PROTECTION` feature level.
-        level = level.max(FeatureLevel::DATA_PROTECTION);
-        let next = first_producer_id(bootstrap);
-        draft.record(MetadataRecord::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next });
-    }
-    if request.security.is_some() {
-        // The initial voters all have the cluster's secret, which only releases that support this level can use.
-        level = level.max(FeatureLevel::SECURITY);
-    }
-    draft.record(MetadataRecord::FeatureLevelSet { level });
+    draft.record(MetadataRecord::FeatureLevelSet { level: features::initial_level(draft) });
+    let next = first_producer_id(bootstrap);
+    draft.record(MetadataRecord::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next });
     request.security.iter().try_for_each(|security| users::set_stage(draft, security))?;
     for (node, directory) in &request.initial_voters {
         draft.record(MetadataRecord::NodeIdAllocated { node: *node, directory: *directory });

@@ -17,7 +17,7 @@ use crate::base::limits::{MAX_RESTORABLE_PARTITIONS, MAX_RESTORABLE_TOPICS};
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
 use crate::metadata::deleted::Deletion;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
-use crate::metadata::record::{FeatureLevel, PartitionChange};
+use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
 
 /// Deletes a topic. It stays restorable if the cluster has a grace period and the topic is within the size limit.
@@ -40,8 +40,7 @@ pub(crate) fn grace_period_end(
 ) -> Option<WallMillis> {
     let configured = image.configs().value(&ConfigScope::Cluster, TOPIC_DELETE_GRACE);
     let grace_ms = configured.and_then(|it| it.trim().parse().ok()).unwrap_or(default_ms);
-    let is_supported = image.cluster().feature_level >= FeatureLevel::TOPIC_RESTORE;
-    let is_kept = is_supported && grace_ms > 0 && partitions <= MAX_RESTORABLE_PARTITIONS;
+    let is_kept = grace_ms > 0 && partitions <= MAX_RESTORABLE_PARTITIONS;
     is_kept.then(|| WallMillis(now.0.saturating_add(grace_ms)))
 }
 

@@ -5,7 +5,7 @@ use super::{Rejection, RejectionCode};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, RecoveryId, TopicId, Uuid};
 use crate::base::rng::Rng;
-use crate::metadata::configs::{ConfigScope, SCHEMA_VALIDATION_KEYS};
+use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition;
 use crate::metadata::record::{FeatureLevel, PartitionChange};
@@ -55,15 +55,8 @@ impl<'a> Draft<'a> {
         self.records
     }
 
-    /// Validates a configuration entry, and checks that the cluster's feature level allows its key.
+    /// Validates a configuration entry.
     pub(crate) fn check_config(&self, scope: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
-        let level = match key {
-            _ if SCHEMA_VALIDATION_KEYS.contains(&key) => Some(FeatureLevel::SCHEMA_REGISTRY),
-            _ => key.starts_with("errors.deadletterqueue.").then_some(FeatureLevel::DEAD_LETTERS),
-        };
-        if let Some(level) = level.filter(|level| self.image.cluster().feature_level < *level) {
-            return Err(format!("{key} needs feature level {level}: finalize the upgrade first"));
-        }
         (self.env.check_config)(scope, key, value)
     }
 

@@ -15,8 +15,7 @@
 //!   6  no leader                                                 the last leader is remembered
 //! ```
 //!
-//! The most complete replica has the highest last epoch, with ties broken by end offset. Below feature level 3, brokers
-//! do not report log ends, so rule 4 picks the last known leader and rule 5 the first active replica.
+//! The most complete replica has the highest last epoch, with ties broken by end offset.
 //!
 //! After a metadata recovery, rule 3 does not apply, and rules 4 and 5 wait for all brokers
 //! ([`resume_after_recovery`]). After a deleted topic is restored, rules 3 and 4 apply only to replicas that have
@@ -31,14 +30,14 @@
 //! broker that has just restarted would appear offline.
 
 use super::draft::{Changes, Draft};
-use super::{PartitionOutcome, Rejection, RejectionCode, features};
+use super::{PartitionOutcome, Rejection, RejectionCode};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{MAX_ELECTIONS_PER_DECISION, RESTART_COOLDOWN};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::{LogEnds, Node, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
-use crate::metadata::record::{FeatureLevel, PartitionChange};
+use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -225,30 +224,22 @@ impl<'a> Elector<'a> {
             let may_elect = new.elr.is_empty() && usable.active == partition.all() && has_last_log;
             return self.pick_most_complete(index, partition, election, usable).filter(|_| may_elect);
         }
-        let compares_logs = self.image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION
-            && !Mutant::LastLeaderElected.is_enabled();
-        if compares_logs && partition.replicas.len() > 1 {
-            // The last known leader is cleared if it returns with an empty disk, so `None` means that a log is missing.
-            let has_every_log = usable.active == partition.all() && new.last_known_leader.is_some();
-            let may_elect = is_unclean_allowed || new.elr.is_empty() && has_every_log;
-            return self.pick_most_complete(index, partition, election, usable).filter(|_| may_elect);
+        if partition.replicas.len() == 1 {
+            // There are no logs to compare, so the election does not wait for a report.
+            let may_elect = is_unclean_allowed || new.elr.is_empty();
+            return usable.active.first_position().filter(|_| may_elect);
         }
-        if new.elr.is_empty() {
-            let known = match new.last_known_leader {
-                _ if partition.replicas.len() == 1 => ReplicaSet::at(0),
-                Some(node) => partition.only(node),
-                None => ReplicaSet::EMPTY,
-            };
-            if let Some(slot) = known.and(usable.active).first_position() {
-                return Some(slot);
-            }
+        if Mutant::LastLeaderElected.is_enabled()
+            && new.elr.is_empty()
+            && let Some(last_leader) = new.last_known_leader
+            && let Some(slot) = partition.only(last_leader).and(usable.active).first_position()
+        {
+            return Some(slot);
         }
-        if !is_unclean_allowed {
-            return None;
-        }
-        // Prefer existing replicas, because one that is being added may not have copied anything yet.
-        let existing = self.pick(partition, usable.active.without(new.adding), usable);
-        existing.or_else(|| self.pick(partition, usable.active, usable))
+        // The last known leader is cleared if it returns with an empty disk, so `None` means that a log is missing.
+        let has_every_log = usable.active == partition.all() && new.last_known_leader.is_some();
+        let may_elect = is_unclean_allowed || new.elr.is_empty() && has_every_log;
+        self.pick_most_complete(index, partition, election, usable).filter(|_| may_elect)
     }
 
     /// Picks a partition's first leader after lost cluster metadata was restored from a possibly outdated copy. Waits
@@ -437,7 +428,6 @@ pub(super) fn report_log_ends(
     epoch: BrokerEpoch,
     log_ends: &Arc<LogEnds>,
 ) -> Result<(), Rejection> {
-    features::require_level(draft, FeatureLevel::DATA_PROTECTION)?;
     if draft.node(node, epoch)?.log_ends != *log_ends {
         draft.record(MetadataRecord::NodeLogEnds { node, log_ends: Arc::clone(log_ends) });
         update_hosted(draft, node, |_, _, partition| {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::draft::{ControllerLevel, Draft};
 use super::{Rejection, RejectionCode};
 use crate::base::ids::NodeId;
-use crate::metadata::features::{DOHLE_VERSION, Feature};
+use crate::metadata::features::{DOHLE_VERSION, Feature, TEST_FEATURE};
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::{Image, MetadataRecord};
 
@@ -32,6 +32,9 @@ pub struct FeatureUpdate {
 
 pub(super) fn update(draft: &mut Draft<'_>, request: &UpdateFeatures) -> Result<(), Rejection> {
     for update in &request.updates {
+        if update.feature == TEST_FEATURE.name {
+            require_level(draft, FeatureLevel::TEST)?;
+        }
         update_one(draft, update).map_err(|reason| {
             RejectionCode::InvalidUpdateVersion.because(format!(
                 "The update failed for all features since the following feature had an error: Invalid update version \
@@ -58,9 +61,6 @@ fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), Strin
     if !feature.supports(*level) {
         let Feature { lowest, highest, .. } = feature;
         return Err(format!("Local controller {controller} only supports versions {lowest}-{highest}"));
-    }
-    if *level > feature.highest_at(cluster.feature_level) {
-        return Err("Finalize the upgrade with `dohle cluster upgrade finalize` first.".to_owned());
     }
     let current = cluster.level_of(feature);
     if *level < current && !is_downgrade {
@@ -90,7 +90,8 @@ pub(crate) fn supported_levels(image: &Image, controllers: &[ControllerLevel]) -
     levels
 }
 
-/// Fails if the cluster's feature level is below `level`.
+/// Fails if the cluster's feature level is below `level`. A command calls this before it writes a record that has a
+/// `required_level`.
 pub(super) fn require_level(draft: &Draft<'_>, level: FeatureLevel) -> Result<(), Rejection> {
     if draft.image().cluster().feature_level >= level {
         return Ok(());
@@ -101,7 +102,8 @@ pub(super) fn require_level(draft: &Draft<'_>, level: FeatureLevel) -> Result<()
 
 /// Returns a new cluster's feature level: the highest that all initial members of the controller quorum support.
 pub(super) fn initial_level(draft: &Draft<'_>) -> FeatureLevel {
-    supported_levels(draft.image(), draft.env.controllers).into_values().fold(FeatureLevel::MAX, Ord::min)
+    let lowest = supported_levels(draft.image(), draft.env.controllers).into_values().min();
+    lowest.filter(|level| level.is_known()).unwrap_or(FeatureLevel::MAX)
 }
 
 /// Raises the cluster's feature level to `level`. Fails on a downgrade, or if a node does not support `level`.
@@ -110,7 +112,7 @@ fn finalize_upgrade(draft: &mut Draft<'_>, level: FeatureLevel) -> Result<(), St
     if level < current {
         return Err(format!("The cluster is at feature level {current} and cannot be downgraded."));
     }
-    if level > FeatureLevel::MAX {
+    if !level.is_known() {
         return Err(format!("The active controller only supports versions up to {}.", FeatureLevel::MAX));
     }
     let levels = supported_levels(draft.image(), draft.env.controllers);

@@ -16,12 +16,11 @@ use std::collections::BTreeSet;
 
 use super::draft::{Changes, Draft};
 use super::elections::{ChangePlan, Election, Elector, update_hosted};
-use super::{Rejection, RejectionCode, features, reassignments};
+use super::{Rejection, RejectionCode, reassignments};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::NodeState;
 use crate::metadata::partitions::{LeaderRecovery, Partition, ReplicaSet};
-use crate::metadata::record::FeatureLevel;
 
 /// The ISR changes that a leader proposes for some of its partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -197,7 +196,6 @@ pub(super) fn take_offline(draft: &mut Draft<'_>, request: &TakeOffline) -> Resu
 ///
 /// The leader epoch is bumped, which makes the leader forget how far the old log had been replicated.
 pub(super) fn bring_online(draft: &mut Draft<'_>, request: &TakeOffline) -> Result<(), Rejection> {
-    features::require_level(draft, FeatureLevel::LOG_DIR_MOVES)?;
     let node = draft.node(request.node, request.epoch)?.id;
     let reported: BTreeSet<_> = request.replicas.iter().collect();
     update_hosted(draft, node, |topic, index, partition| {

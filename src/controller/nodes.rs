@@ -9,12 +9,11 @@
 
 use super::draft::Draft;
 use super::elections::{self, ChangePlan, Election, update_hosted};
-use super::{Rejection, RejectionCode, deleted_topics, features};
+use super::{Rejection, RejectionCode, deleted_topics};
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, ProducerId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::{BootKind, Node, NodeState, Registration};
 use crate::metadata::partitions::{Partition, ReplicaSet};
-use crate::metadata::record::FeatureLevel;
 use std::collections::BTreeSet;
 
 /// A request to register a newly started node process with the controller.
@@ -277,7 +276,6 @@ pub(super) fn report_disk_size(
     epoch: BrokerEpoch,
     bytes: u64,
 ) -> Result<(), Rejection> {
-    features::require_level(draft, FeatureLevel::DISK_SIZES)?;
     if draft.node(node, epoch)?.disk_bytes != Some(bytes) {
         draft.record(MetadataRecord::NodeDiskSize { node, bytes });
     }

@@ -24,7 +24,7 @@ pub struct QuotaAlteration {
 }
 
 pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterQuotas) -> Result<Vec<Result<(), Rejection>>, Rejection> {
-    check_request(draft, request.entities.len())?;
+    check_request(request.entities.len())?;
     let outcomes = request.entities.iter().map(|alteration| alter_one(draft, alteration)).collect();
     if request.validate_only {
         draft.discard();

@@ -4,11 +4,10 @@
 //! them. While the registry is off, the topic is an ordinary one.
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, configs, features};
+use super::{Rejection, RejectionCode, configs};
 use crate::base::ids::{BrokerEpoch, NodeId};
 use crate::config::internal_topics::SCHEMAS;
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, DURABILITY, UNCLEAN_LEADER_ELECTION};
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::{Image, MetadataRecord};
 
 /// The settings that must keep their values in `SCHEMAS`. With other values, retention, a power failure or an election
@@ -22,7 +21,6 @@ pub(super) fn report(
     epoch: BrokerEpoch,
     is_enabled: bool,
 ) -> Result<(), Rejection> {
-    features::require_level(draft, FeatureLevel::SCHEMA_REGISTRY)?;
     if draft.node(node, epoch)?.has_schema_registry != is_enabled {
         draft.record(MetadataRecord::NodeSchemaRegistry { node, is_enabled });
         configure_topic(draft);

@@ -1,10 +1,8 @@
 //! The checks that the commands for ACLs, users and quotas share, and the check that a command is still authorized.
 
-use super::draft::Draft;
-use super::{Rejection, RejectionCode, features};
+use super::{Rejection, RejectionCode};
 use crate::base::limits::{MAX_SECURITY_CHANGES, MAX_SECURITY_NAME_BYTES};
 use crate::metadata::Image;
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::security::AclVersion;
 
 /// Rejects a client's command if the broker authorized it with ACLs that are no longer current.
@@ -18,9 +16,8 @@ pub(crate) fn check_acl_version(image: &Image, authorized_with: Option<AclVersio
     Err(RejectionCode::StaleAcls.because("The ACLs changed while the request was being authorized. Try again."))
 }
 
-/// Rejects a whole request if the cluster cannot store security metadata yet, or if it has too many items.
-pub(super) fn check_request(draft: &Draft<'_>, items: usize) -> Result<(), Rejection> {
-    features::require_level(draft, FeatureLevel::SECURITY)?;
+/// Rejects a whole request if it has too many items.
+pub(super) fn check_request(items: usize) -> Result<(), Rejection> {
     if items <= MAX_SECURITY_CHANGES {
         return Ok(());
     }

@@ -10,12 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, elections, features, topics};
+use super::{Rejection, RejectionCode, elections, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Image, MetadataRecord};
 
@@ -41,7 +40,6 @@ pub(super) fn report(
     epoch: BrokerEpoch,
     strays: &Arc<Strays>,
 ) -> Result<(), Rejection> {
-    features::require_level(draft, FeatureLevel::DATA_PROTECTION)?;
     if draft.node(node, epoch)?.strays != *strays {
         draft.record(MetadataRecord::NodeStrays { node, strays: Arc::clone(strays) });
     }

@@ -5,10 +5,9 @@
 
 use super::draft::Draft;
 use super::security::{check_capacity, check_length, check_request};
-use super::{Rejection, RejectionCode, features};
+use super::{Rejection, RejectionCode};
 use crate::base::limits::{MAX_USERS, SCRAM_ITERATIONS_RANGE};
 use crate::metadata::MetadataRecord;
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::security::{ADMIN_USER, LOCAL_OPERATOR, SecurityStage};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 
@@ -36,7 +35,7 @@ pub struct SetSecurityStage {
 }
 
 pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterUsers) -> Result<Vec<Result<(), Rejection>>, Rejection> {
-    check_request(draft, request.users.len())?;
+    check_request(request.users.len())?;
     Ok(request.users.iter().map(|user| alter_one(draft, user)).collect())
 }
 
@@ -95,7 +94,6 @@ fn set_credential(draft: &mut Draft<'_>, user: &str, mechanism: ScramMechanism, 
 }
 
 pub(super) fn set_stage(draft: &mut Draft<'_>, request: &SetSecurityStage) -> Result<(), Rejection> {
-    features::require_level(draft, FeatureLevel::SECURITY)?;
     let (current, stage) = (draft.image().security_stage(), request.stage);
     if stage <= current {
         return Ok(());

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::base::data_format::FormatMismatch;
 use crate::base::disk::is_out_of_files;
 use crate::base::ids::{LeaderEpoch, Offset};
 
@@ -23,6 +24,8 @@ pub enum LogError {
     Corrupt { path: PathBuf, position: u64, reason: String },
     #[error("{}, line {line}: {reason}", path.display())]
     Malformed { path: PathBuf, line: usize, reason: &'static str },
+    #[error(transparent)]
+    Format(#[from] FormatMismatch),
     #[error("offset {offset} is outside the log's range of {start} to {end}")]
     OffsetOutOfRange { offset: Offset, start: Offset, end: Offset },
     #[error("cannot append a batch at offset {base} because the log already ends at offset {end}")]

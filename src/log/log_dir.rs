@@ -7,10 +7,13 @@ use std::sync::Arc;
 use super::LogError;
 use super::checkpoint::PartitionOffsets;
 use super::segment::dir::remove_topic_id;
+use crate::base::data_format::{DATA_FORMAT, check_format};
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{BootstrapId, BrokerEpoch, DirectoryId, NodeId, PartitionIndex, Uuid};
 
 const META_FILE: &str = "meta.properties";
+/// The data format that is reported for a valid `meta.properties` that names none.
+const UNMARKED_FORMAT: u32 = 1;
 /// The name suffix of a partition directory that is waiting to be deleted.
 const DELETE_SUFFIX: &str = "-delete";
 /// The maximum length of a file name on most file systems.
@@ -154,7 +157,7 @@ impl LogDir {
         self.disk.sync_dir(&self.path).map_err(LogError::io(&self.path))
     }
 
-    /// Reads `meta.properties`. Returns `None` if the log directory is new.
+    /// Reads `meta.properties`. Returns `None` if the log directory is new, and fails if it is in another data format.
     pub fn read_meta(&self) -> Result<Option<DirMeta>, LogError> {
         let path = self.path.join(META_FILE);
         let Some(bytes) = self.read(META_FILE)? else { return Ok(None) };
@@ -164,6 +167,12 @@ impl LogDir {
             pairs.filter_map(|line| line.split_once('=')).find(|(k, _)| k.trim() == key).map(|(_, value)| value.trim())
         };
         let malformed = |what| LogError::Malformed { path: path.clone(), line: 1, reason: what };
+        // The format is checked first, because another format may have other properties.
+        let format = find("dohle.format.version").map(str::parse).transpose();
+        let format = format.map_err(|_| malformed("dohle.format.version is invalid"))?;
+        if let Some(format) = format {
+            check_format(format_args!("the log directory {}", self.path.display()), format)?;
+        }
         if find("version") != Some("1") {
             return Err(malformed("the version property in meta.properties must be 1"));
         }
@@ -173,18 +182,24 @@ impl LogDir {
             .and_then(|id| id.parse().ok())
             .ok_or_else(|| malformed("the directory.id property is missing or invalid"))?;
         let cluster = find("cluster.id").ok_or_else(|| malformed("cluster.id is missing"))?;
-        let bootstrap = find("dohle.bootstrap.id").map(str::parse).transpose();
-        let bootstrap = bootstrap.map_err(|_| malformed("dohle.bootstrap.id is invalid"))?.unwrap_or_default();
+        // A missing format counts only in a file that is otherwise valid. A damaged file must fail just this directory,
+        // while another format stops the whole node.
+        if format.is_none() {
+            let path = self.path.display();
+            check_format(format_args!("the log directory {path} was written by Apache Kafka or"), UNMARKED_FORMAT)?;
+        }
+        let bootstrap = find("dohle.bootstrap.id").and_then(|id| id.parse().ok());
+        let bootstrap = bootstrap.ok_or_else(|| malformed("dohle.bootstrap.id is missing or invalid"))?;
         Ok(Some(DirMeta { cluster: cluster.into(), node: NodeId(node), directory, bootstrap }))
     }
 
     pub fn write_meta(&self, meta: &DirMeta) -> Result<(), LogError> {
         let DirMeta { cluster, node, directory, bootstrap } = meta;
-        let text = format!("version=1\ncluster.id={cluster}\nnode.id={node}\ndirectory.id={directory}\n");
-        match bootstrap.0.is_zero() {
-            true => self.write(META_FILE, &text),
-            false => self.write(META_FILE, &format!("{text}dohle.bootstrap.id={bootstrap}\n")),
-        }
+        let text = format!(
+            "version=1\ncluster.id={cluster}\nnode.id={node}\ndirectory.id={directory}\n\
+             dohle.format.version={DATA_FORMAT}\ndohle.bootstrap.id={bootstrap}\n"
+        );
+        self.write(META_FILE, &text)
     }
 
     /// Reads a checkpoint file. Returns no offsets if the file does not exist.

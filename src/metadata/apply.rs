@@ -12,7 +12,7 @@ use super::image::{ActiveController, Cluster};
 use super::nodes::{Node, NodeState, Registration, node_id_digest};
 use super::partitions::Partition;
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
-use super::record::{FeatureLevel, MetadataBatch, MetadataRecord, PartitionChange};
+use super::record::{MetadataBatch, MetadataRecord, PartitionChange};
 use super::security::SecurityStage;
 use super::topics::{Topic, partition_digest, tombstone_digest};
 use super::users::{ScramCredential, ScramMechanism};
@@ -28,7 +28,7 @@ impl Image {
     /// Applies one log entry and returns the changes. On error, the partly updated image must be discarded.
     pub fn apply_batch(&mut self, at: MetadataIndex, batch: &MetadataBatch) -> Result<Delta, MetadataError> {
         let header = &batch.header;
-        if header.feature_level > FeatureLevel::MAX {
+        if !header.feature_level.is_known() {
             return Err(MetadataError::TooNew { at, level: header.feature_level });
         }
         if header.state_hash != self.hash {
@@ -79,7 +79,7 @@ impl Image {
                 Ok(())
             }
             MetadataRecord::FeatureLevelSet { level } => {
-                require(*level <= FeatureLevel::MAX, "this release does not support the feature level")?;
+                require(level.is_known(), "this release does not support the feature level")?;
                 self.change_cluster(|it| it.feature_level = *level);
                 Ok(())
             }
@@ -141,7 +141,7 @@ impl Image {
     fn set_feature(&mut self, name: &str, level: i16) -> Result<(), Violation> {
         let feature = Feature::named(name).ok_or("unknown feature")?;
         require(feature.supports(level), "unsupported feature level")?;
-        self.change_cluster(|it| it.features.set(feature, level, it.feature_level));
+        self.change_cluster(|it| it.features.set(feature, level));
         Ok(())
     }
 
@@ -249,7 +249,7 @@ impl Image {
 
     fn delete_topic(&mut self, id: TopicId) -> Result<(), Violation> {
         self.remove_topic(id)?;
-        if self.cluster.feature_level >= FeatureLevel::DATA_PROTECTION { self.add_tombstone(id) } else { Ok(()) }
+        self.add_tombstone(id)
     }
 
     fn remove_topic(&mut self, id: TopicId) -> Result<Arc<Topic>, Violation> {

@@ -93,7 +93,7 @@ pub fn decode(at: MetadataIndex, bytes: Bytes) -> Result<MetadataBatch, Metadata
     let malformed = |_| MetadataError::Malformed { at, position: 0, reason: MalformedRecord::Protobuf };
     let message = proto::Batch::decode(bytes).map_err(malformed)?;
     let feature_level = FeatureLevel(message.feature_level);
-    if feature_level > FeatureLevel::MAX {
+    if !feature_level.is_known() {
         return Err(MetadataError::TooNew { at, level: feature_level });
     }
     let header = MetadataHeader {

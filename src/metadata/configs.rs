@@ -24,9 +24,6 @@ pub(crate) const FSYNC: &str = "fsync";
 /// The topic setting that selects retention, compaction or both.
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 
-/// The topic settings that turn on schema validation. Releases below feature level 6 would ignore them.
-pub(crate) const SCHEMA_VALIDATION_KEYS: [&str; 2] = ["dohle.key.schema.validation", "dohle.value.schema.validation"];
-
 /// The topic setting that allows share groups to write dead letters to the topic.
 pub(crate) const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
 

@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use super::hash::Digest;
-use super::record::FeatureLevel;
 
 /// The name under which Kafka's tools list the metadata log's format version.
 pub(crate) const DOHLE_VERSION: &str = "dohle.version";
@@ -22,8 +21,7 @@ pub(crate) struct Feature {
     pub highest: i16,
 }
 
-/// The feature that switches on share groups (1) and their dead-letter queues (2). Brokers ignore it below
-/// `FeatureLevel::SHARE_GROUPS`.
+/// The feature that switches on share groups (1) and their dead-letter queues (2).
 pub(crate) const SHARE_VERSION: Feature = Feature { name: "share.version", lowest: 0, highest: 2 };
 
 /// The supported features. `metadata.version` uses the level numbers of Kafka 4.3. `streams.version` is omitted, so
@@ -36,14 +34,13 @@ pub(crate) const FEATURES: [Feature; 5] = [
     Feature { name: "transaction.version", lowest: 0, highest: 2 },
 ];
 
+/// A feature without any effect, which can be changed only at `FeatureLevel::TEST`. Tests use it to see that a record
+/// is refused until an upgrade is finalized. ApiVersions does not list it.
+pub(crate) const TEST_FEATURE: Feature = Feature { name: "dohle.test.version", lowest: 0, highest: 1 };
+
 impl Feature {
     pub fn named(name: &str) -> Option<&'static Self> {
-        FEATURES.iter().find(|feature| feature.name == name)
-    }
-
-    /// Returns the highest level that a cluster at `cluster_level` can use, which is also the default.
-    pub fn highest_at(&self, cluster_level: FeatureLevel) -> i16 {
-        if *self == SHARE_VERSION && cluster_level < FeatureLevel::DEAD_LETTERS { 1 } else { self.highest }
+        FEATURES.iter().chain([&TEST_FEATURE]).find(|feature| feature.name == name)
     }
 
     pub fn supports(&self, level: i16) -> bool {
@@ -58,16 +55,16 @@ pub struct Features {
 }
 
 impl Features {
-    pub(super) fn level(&self, feature: &Feature, cluster_level: FeatureLevel) -> i16 {
-        self.lowered.get(feature.name).copied().unwrap_or(feature.highest_at(cluster_level))
+    pub(super) fn level(&self, feature: &Feature) -> i16 {
+        self.lowered.get(feature.name).copied().unwrap_or(feature.highest)
     }
 
     pub(crate) fn lowered(&self) -> impl Iterator<Item = (&'static str, i16)> + '_ {
         self.lowered.iter().map(|(name, level)| (*name, *level))
     }
 
-    pub(super) fn set(&mut self, feature: &'static Feature, level: i16, cluster_level: FeatureLevel) {
-        if level == feature.highest_at(cluster_level) {
+    pub(super) fn set(&mut self, feature: &'static Feature, level: i16) {
+        if level == feature.highest {
             self.lowered.remove(feature.name);
         } else {
             self.lowered.insert(feature.name, level);

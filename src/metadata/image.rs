@@ -130,12 +130,12 @@ pub struct ActiveController {
 impl Cluster {
     /// Returns whether clients may use share groups.
     pub(crate) fn has_share_groups(&self) -> bool {
-        self.feature_level >= FeatureLevel::SHARE_GROUPS && self.level_of(&SHARE_VERSION) > 0
+        self.level_of(&SHARE_VERSION) > 0
     }
 
     /// Returns the finalized level of one of Kafka's features.
     pub(crate) fn level_of(&self, feature: &Feature) -> i16 {
-        self.features.level(feature, self.feature_level)
+        self.features.level(feature)
     }
 
     pub(super) fn digest(&self) -> Digest {

@@ -289,7 +289,7 @@ pub struct StrayTopic {
 /// Each comes with the partition's leader epoch at the time of the report, and is valid only during that epoch.
 pub type LogEnds = BTreeMap<(TopicId, PartitionIndex), (LeaderEpoch, LogEnd)>;
 
-/// Hashes a node's `strays` and `log_ends` into `digest`. Empty ones add nothing, so older releases get the same hash.
+/// Hashes a node's `strays` and `log_ends` into `digest`.
 fn digest_reports(mut digest: Digest, strays: &Strays, log_ends: &LogEnds) -> Digest {
     let with_end = |digest: Digest, index: &PartitionIndex, end: &LogEnd| {
         digest.pair(index.0 as u32, end.epoch.0 as u32).word(end.offset.0 as u64)

@@ -7,7 +7,7 @@ use super::StateHash;
 use super::acls::Acl;
 use super::configs::ConfigScope;
 use super::deleted::Deletion;
-use super::features::SHARE_VERSION;
+use super::features::TEST_FEATURE;
 use super::nodes::{LogEnds, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
@@ -68,25 +68,11 @@ pub enum MetadataRecord {
 }
 
 impl MetadataRecord {
-    /// Returns the feature level that is required to write this record, or `None` if all releases support it.
+    /// Returns the feature level that is required to write this record, or `None` if every level allows it.
     pub(crate) fn required_level(&self) -> Option<FeatureLevel> {
         // There is no wildcard arm, so that every new record type must declare its level.
         match self {
-            Self::NodeDiskSize { .. } => Some(FeatureLevel::DISK_SIZES),
-            Self::NodeStrays { .. } | Self::NodeLogEnds { .. } | Self::TopicTombstones { .. } => {
-                Some(FeatureLevel::DATA_PROTECTION)
-            }
-            Self::AclCreated { .. }
-            | Self::AclDeleted { .. }
-            | Self::CredentialChanged { .. }
-            | Self::QuotaChanged { .. }
-            | Self::SecurityStageSet { .. } => Some(FeatureLevel::SECURITY),
-            Self::TopicSoftDeleted { .. }
-            | Self::DeletedPartitionsChanged { .. }
-            | Self::TopicRestored { .. }
-            | Self::TopicPurged { .. } => Some(FeatureLevel::TOPIC_RESTORE),
-            Self::NodeSchemaRegistry { .. } => Some(FeatureLevel::SCHEMA_REGISTRY),
-            Self::FeatureSet { feature, .. } if *feature == SHARE_VERSION.name => Some(FeatureLevel::SHARE_GROUPS),
+            Self::FeatureSet { feature, .. } if *feature == TEST_FEATURE.name => Some(FeatureLevel::TEST),
             Self::ClusterCreated { .. }
             | Self::FeatureLevelSet { .. }
             | Self::FeatureSet { .. }
@@ -98,15 +84,29 @@ impl MetadataRecord {
             | Self::NodeShuttingDown { .. }
             | Self::NodeDraining { .. }
             | Self::NodeFull { .. }
+            | Self::NodeDiskSize { .. }
+            | Self::NodeSchemaRegistry { .. }
+            | Self::NodeStrays { .. }
+            | Self::NodeLogEnds { .. }
             | Self::NodeRemoved { .. }
             | Self::TopicCreated { .. }
             | Self::TopicDeleted { .. }
+            | Self::TopicTombstones { .. }
             | Self::PartitionsCreated { .. }
             | Self::PartitionsChanged { .. }
             | Self::PartitionsReassigned { .. }
+            | Self::TopicSoftDeleted { .. }
+            | Self::DeletedPartitionsChanged { .. }
+            | Self::TopicRestored { .. }
+            | Self::TopicPurged { .. }
             | Self::ConfigSet { .. }
             | Self::ConfigUnset { .. }
-            | Self::ProducerIdsAllocated { .. } => None,
+            | Self::ProducerIdsAllocated { .. }
+            | Self::AclCreated { .. }
+            | Self::AclDeleted { .. }
+            | Self::CredentialChanged { .. }
+            | Self::QuotaChanged { .. }
+            | Self::SecurityStageSet { .. } => None,
         }
     }
 }
@@ -145,7 +145,7 @@ pub struct RecordOrigin {
     pub principal: String,
     pub api: String,
     pub client_id: String,
-    /// The client's IP address. Empty if a node issued the command by itself, or if an older release handled it.
+    /// The client's IP address. Empty if a node issued the command by itself.
     pub address: String,
     /// Why a node issued the command by itself, such as the evidence that a broker has failed. Empty for clients.
     pub reason: String,
@@ -162,39 +162,29 @@ pub struct RecordOrigin {
 /// The version of the metadata log format, which defines the records and fields that a node must understand. The
 /// operator raises the level once all nodes support the new one.
 ///
-/// A format change that older releases cannot read needs a new level here, a check in
-/// `MetadataRecord::required_level` or in the code that writes it, and a sample data directory in `tests/releases`.
+/// Until the first release, a format changes without a new level, and `DATA_FORMAT` rises instead. Afterwards, each
+/// release adds at most one level, which `MetadataRecord::required_level` demands for the release's new records.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// The initial level, which every release supports.
+    /// The initial level, which every node supports.
     pub const FIRST: Self = Self(1);
-    /// The feature level at which brokers report their disk sizes, and larger brokers get proportionally more replicas.
-    pub(crate) const DISK_SIZES: Self = Self(2);
-    /// The level that adds protections against data loss, such as leader elections that compare the replicas' logs.
-    pub(crate) const DATA_PROTECTION: Self = Self(3);
-    /// The level that adds ACLs, users, client quotas and the security stage.
-    pub const SECURITY: Self = Self(4);
-    /// The level at which a deleted topic can be restored during a grace period.
-    pub const TOPIC_RESTORE: Self = Self(5);
-    /// The level that adds the built-in schema registry and schema validation on produce.
-    pub const SCHEMA_REGISTRY: Self = Self(6);
-    /// The level that adds share groups.
-    pub const SHARE_GROUPS: Self = Self(7);
-    /// The level that adds dead-letter queues.
-    pub const DEAD_LETTERS: Self = Self(8);
-    /// The level at which every broker serves consumers from its followers.
-    pub(crate) const FOLLOWER_FETCH: Self = Self(8);
-    /// The level at which replicas move between log directories, and are rebuilt after a disk failure.
-    pub(crate) const LOG_DIR_MOVES: Self = Self(8);
-
     /// The highest level that this release supports.
-    pub const MAX: Self = Self::DEAD_LETTERS;
+    pub const MAX: Self = Self::FIRST;
+    /// A level that stands in for the next release, so that tests can upgrade a cluster with only one binary. It adds
+    /// nothing but `TEST_FEATURE`. Its number is far above `MAX`, so that no real level will ever have it.
+    pub const TEST: Self = Self(1000);
 
-    /// Returns the highest feature level that this node advertises: `MAX`, capped by `dohle.feature.level.max`.
+    /// Returns whether this binary can read metadata that was written at this level.
+    pub(crate) fn is_known(self) -> bool {
+        self <= Self::MAX || self == Self::TEST
+    }
+
+    /// Returns the highest feature level that this node advertises. A cluster never rises above the level of any of its
+    /// nodes, so it reaches `TEST` only if every node has opted in.
     pub(crate) fn max_supported(settings: &ResolvedConfig) -> Self {
-        u32::try_from(settings.number(key!("dohle.feature.level.max"))).map_or(Self::MAX, Self).min(Self::MAX)
+        if settings.boolean(key!("dohle.test.feature.level.enable")) { Self::TEST } else { Self::MAX }
     }
 }
 

@@ -5,7 +5,7 @@
 //! (`controller/elections.rs`).
 
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
-use super::record::{FeatureLevel, MetadataRecord};
+use super::record::MetadataRecord;
 use super::topics::Topic;
 use super::{Image, snapshot};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, ProducerId, RecoveryId};
@@ -33,8 +33,6 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     let kept = snapshot::records(image).filter_map(|mut record| {
         match &mut record {
             MetadataRecord::NodeUnfenced { .. } | MetadataRecord::NodeShuttingDown { .. } => return None,
-            // Raise the feature level, because the elections after a recovery must be able to compare log ends.
-            MetadataRecord::FeatureLevelSet { level } => *level = FeatureLevel::DATA_PROTECTION.max(*level),
             MetadataRecord::PartitionsCreated { partitions, .. } => {
                 partitions.iter_mut().for_each(|partition| await_recovery(partition, next.epoch()));
             }

@@ -59,10 +59,9 @@ impl SecurityStage {
         Self::VALUES.iter().copied().find(|stage| stage.name() == name)
     }
 
-    /// Mixes the security stage into `digest`. `Open` leaves it unchanged, so that the hash matches that of releases
-    /// without security stages.
+    /// Mixes the security stage into `digest`.
     pub(super) fn digest(self, digest: Digest) -> Digest {
-        if self == Self::Open { digest } else { digest.word(DigestKind::SecurityStage as u64).word(self as u64) }
+        digest.word(DigestKind::SecurityStage as u64).word(self as u64)
     }
 }
 

@@ -3,6 +3,7 @@
 use super::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use super::codec::{self, MalformedRecord, MetadataError};
 use super::configs::ConfigScope;
+use super::features::TEST_FEATURE;
 use super::nodes::{BootKind, Registration};
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
@@ -292,11 +293,15 @@ fn invalid_security_records_are_rejected() {
     ] {
         assert_eq!(image().try_apply(&record), Err(reason));
     }
-    let mut old = Image::default();
-    old.apply(MetadataIndex(1), &MetadataRecord::FeatureLevelSet { level: FeatureLevel::DATA_PROTECTION });
-    for record in security_history() {
-        assert_eq!(old.try_apply(&record), Err("the record requires a higher feature level than the cluster has"));
-    }
+}
+
+#[test]
+fn a_record_is_rejected_below_its_feature_level() {
+    let record = MetadataRecord::FeatureSet { feature: TEST_FEATURE.name, level: 0 };
+    let mut image = image();
+    assert_eq!(image.try_apply(&record), Err("the record requires a higher feature level than the cluster has"));
+    assert_eq!(image.try_apply(&MetadataRecord::FeatureLevelSet { level: FeatureLevel::TEST }), Ok(()));
+    assert_eq!(image.try_apply(&record), Ok(()));
 }
 
 #[test]

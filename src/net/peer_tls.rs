@@ -209,7 +209,6 @@ impl PeerTls {
             if let Some(key) = keys.get(usize::from(reply)) {
                 return Box::pin(self.start_tls(connection, key, address)).await;
             }
-            // A release that has no TLS replies with a text, which also means that the node has no secret.
             failure = if reply == OTHER_SECRET { Failure::Different } else { Failure::MissingThere };
         }
         if self.is_required() {

@@ -96,7 +96,6 @@ impl Startup<'_> {
             cluster: self.config.cluster_id(),
             seeds,
             is_controller: self.config.roles.controller,
-            max_level: FeatureLevel::max_supported(&self.config.settings),
         };
         let status = match known {
             None => BootstrapState::Empty,
@@ -255,7 +254,7 @@ impl Startup<'_> {
     fn single_node_plan(&self, bootstrap: &Bootstrap) -> Roster {
         let node = self.config.node_id.unwrap_or(NodeId(1));
         let me = Member { node, directory: bootstrap.directory(), address: self.peer_address.to_owned() };
-        let cluster = bootstrap.new_identity(self.world, FeatureLevel::max_supported(&self.config.settings));
+        let cluster = bootstrap.new_identity(self.world);
         Roster { cluster, controllers: vec![me] }
     }
 

@@ -223,7 +223,9 @@ fn broker_identity(
             // machine crash: a later run may have crashed without updating `session.toml`.
             BootKind::Clean | BootKind::MachineCrash => LastShutdown::MachineCrash,
         },
-        expected_last_run: (membership.previous_run.epoch.filter(|_| membership.previous_run.is_in_log_dirs))
+        expected_last_run: membership
+            .previous_run
+            .epoch
             .map(|epoch| (epoch, membership.previous_run.boot == BootKind::Clean)),
         controllers: membership.controllers.iter().map(|member| member.address.clone()).collect(),
         join_info: JoinInfo {

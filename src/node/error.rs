@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::identity::IdentityError;
+use crate::base::data_format::FormatMismatch;
 use crate::base::ids::{ClusterId, ClusterIdentity, NodeId, RecoveryId};
 use crate::broker::MissingLogDir;
 use crate::controller::Rejection;
@@ -46,6 +47,8 @@ pub enum StartError {
     )]
     ForeignLogDir { path: PathBuf, node: NodeId, cluster: String },
     #[error(transparent)]
+    Format(#[from] FormatMismatch),
+    #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(
         "this node has not joined a cluster, and cannot bootstrap one without the controller role\nhint: set --seeds \
@@ -84,8 +87,8 @@ pub enum StartError {
     )]
     ConflictingRecovery { ours: RecoveryId, theirs: RecoveryId, node: NodeId },
     #[error(
-        "the cluster's feature level {level} is above this node's maximum, and cannot be lowered\nhint: unset \
-         dohle.feature.level.max"
+        "the cluster's feature level {level} is above this node's maximum, and cannot be lowered\nhint: start the \
+         node with a release that supports that level"
     )]
     FeatureLevelTooHigh { level: FeatureLevel },
     #[error(
@@ -128,11 +131,6 @@ pub enum SecurityError {
          127.0.0.1 with --admin-listen and --peer-listen"
     )]
     ExposedPorts { ports: String },
-    #[error("a secure cluster needs feature level {}\nhint: unset dohle.feature.level.max", FeatureLevel::SECURITY)]
-    FeatureLevelLimited,
-    #[error(
-        "failed to lock the cluster: {0}\nhint: start the node without --secure and --secret-file, and run `dohle \
-         cluster upgrade finalize` first"
-    )]
+    #[error("failed to lock the cluster: {0}\nhint: start the node without --secure and --secret-file")]
     Rejected(Rejection),
 }

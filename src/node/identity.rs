@@ -13,14 +13,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 
 use super::error::StartError;
 use crate::base::World;
+use crate::base::data_format::{DATA_FORMAT, FormatMismatch, check_format};
 use crate::base::disk::Disk;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId, RecoveryId};
 use crate::config::{NodeConfig, SeedConfig};
-use crate::log::LogDir;
+use crate::log::{LogDir, LogError};
 use crate::quorum::{HARD_STATE_FILE, Member, Roster};
 
 const FILE: &str = "node.toml";
@@ -28,7 +28,6 @@ const FILE: &str = "node.toml";
 const METADATA_DIR: &str = "metadata";
 /// The name prefix of the directories that disaster recovery creates to hold the rebuilt metadata and Raft state.
 const RECOVERY_PREFIX: &str = "recovery.";
-const FORMAT_VERSION: u32 = 1;
 
 /// The lifecycle stage of a data directory that has been assigned to a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -98,9 +97,7 @@ struct NodeFile {
     format_version: u32,
     state: DirectoryStage,
     cluster_id: String,
-    /// Omitted if the cluster was bootstrapped below feature level 3, so that older releases can read the file.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    bootstrap_id: Option<String>,
+    bootstrap_id: String,
     /// This field is present only after a disaster recovery of the metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recovery_id: Option<u64>,
@@ -118,6 +115,34 @@ struct ControllerEntry {
     address: String,
 }
 
+/// The only field of `node.toml` that every data format has.
+#[derive(Deserialize)]
+struct FormatField {
+    format_version: u32,
+}
+
+/// Fails if one of `directories` holds a node's identity or its logs in another data format. This only reads, so call
+/// it before anything is locked or written.
+///
+/// Each directory is checked for both, because the data directory may be a log directory too. An unreadable or damaged
+/// file passes here, and is reported by the code that needs its content.
+pub(super) fn check_data_formats<'a>(
+    world: &World,
+    directories: impl IntoIterator<Item = &'a Path>,
+) -> Result<(), FormatMismatch> {
+    for path in directories {
+        if let Ok(Some(bytes)) = world.disk.read(&path.join(FILE))
+            && let Ok(FormatField { format_version }) = toml::from_slice(&bytes)
+        {
+            check_format(format_args!("the data directory {}", path.display()), format_version)?;
+        }
+        if let Err(LogError::Format(mismatch)) = LogDir::new(world.disk.clone(), path).read_meta() {
+            return Err(mismatch);
+        }
+    }
+    Ok(())
+}
+
 /// Returns the id of an unformatted data directory, generating and persisting one if needed. The id must survive a
 /// restart, because other initial voters refer to the directory by it.
 pub(crate) fn load_or_create_directory_id(
@@ -133,7 +158,7 @@ pub(crate) fn load_or_create_directory_id(
     }
     let (directory, seeds) = (generate_id(), seeds.to_vec());
     let directory_id = directory.to_string();
-    let file = EmptyNodeFile { format_version: FORMAT_VERSION, state: EmptyState::Empty, directory_id, seeds };
+    let file = EmptyNodeFile { format_version: DATA_FORMAT, state: EmptyState::Empty, directory_id, seeds };
     disk.replace(&path, toml::to_string(&file).map_err(io::Error::other)?.as_bytes())?;
     Ok(directory)
 }
@@ -224,10 +249,10 @@ impl NodeIdentity {
         };
         let ClusterIdentity { id, bootstrap, recovery } = self.roster.cluster;
         let file = NodeFile {
-            format_version: FORMAT_VERSION,
+            format_version: DATA_FORMAT,
             state: self.stage,
             cluster_id: id.to_string(),
-            bootstrap_id: (!bootstrap.0.is_zero()).then(|| bootstrap.to_string()),
+            bootstrap_id: bootstrap.to_string(),
             recovery_id: recovery.has_happened().then_some(recovery.0),
             node_id: self.node.0,
             directory_id: self.directory.to_string(),
@@ -240,8 +265,8 @@ impl NodeIdentity {
     fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
         let file: NodeFile = toml::from_str(text).map_err(|error| error.to_string())?;
-        if file.format_version != FORMAT_VERSION {
-            return Err(format!("format version {} is unsupported, expected {FORMAT_VERSION}", file.format_version));
+        if file.format_version != DATA_FORMAT {
+            return Err(format!("format version {} is unsupported, expected {DATA_FORMAT}", file.format_version));
         }
         let directory = |text: &str| text.parse::<DirectoryId>().map_err(|error| error.to_string());
         let member = |entry: ControllerEntry| {
@@ -249,8 +274,7 @@ impl NodeIdentity {
             Ok(Member { node: NodeId(entry.node_id), directory, address: entry.address })
         };
         let id = file.cluster_id.parse::<ClusterId>().map_err(|error| error.to_string())?;
-        let bootstrap = file.bootstrap_id.map(|text| text.parse::<BootstrapId>()).transpose();
-        let bootstrap = bootstrap.map_err(|error| error.to_string())?.unwrap_or_default();
+        let bootstrap = file.bootstrap_id.parse::<BootstrapId>().map_err(|error| error.to_string())?;
         let roster = Roster {
             cluster: ClusterIdentity { id, bootstrap, recovery: RecoveryId(file.recovery_id.unwrap_or(0)) },
             controllers: file.controllers.into_iter().map(member).collect::<Result<_, String>>()?,
@@ -260,30 +284,15 @@ impl NodeIdentity {
     }
 }
 
-/// Returns a copy of `config` with the data directory and node id that the node will actually use.
-///
-/// The data directory defaults to the first log directory, so that preserving `log.dirs` preserves the whole node. A
-/// node created by an older release, whose default was a separate directory, keeps using that directory.
-pub(super) fn resolve_data_dir(world: &World, config: &NodeConfig) -> Result<NodeConfig, StartError> {
+/// Returns a copy of `config` with the node id that the node will actually use. Fails if the data directory has no
+/// identity although the log directories show that the node had one.
+pub(super) fn resolve_node_id(world: &World, config: &NodeConfig) -> Result<NodeConfig, StartError> {
     let has_identity = |data_dir: &Path| {
         let failed = |cause| StartError::DataDirectory { path: data_dir.to_owned(), cause };
         NodeIdentity::exists(&*world.disk, data_dir).map_err(failed)
     };
     if has_identity(&config.data_dir)? {
         return Ok(config.clone());
-    }
-    if let Some(former) = &config.legacy_data_dir
-        && has_identity(former)?
-    {
-        warn!(
-            event = "node.legacy_data_dir_used",
-            data_dir = %former.display(),
-            log_dir = %config.data_dir.display(),
-            "the node's identity and metadata are stored outside its log directory. Keep both directories and set \
-             --data-dir, or stop the node and move node.toml, session.toml, log_dirs.toml, hard_state and metadata to \
-             the log directory"
-        );
-        return Ok(config.with_data_dir(former));
     }
     // The default data directory is the first log dir, so it changes when a disk is added at the front of `log.dirs`.
     if let Some(found) = config.log_dirs.iter().find(|path| has_identity(path).unwrap_or(false)) {
@@ -346,8 +355,8 @@ mod tests {
     #[test]
     fn newer_or_corrupt_node_file_is_rejected() {
         let text = identity().to_toml().unwrap();
-        let later = text.replace("format_version = 1", "format_version = 2");
-        assert!(NodeIdentity::parse(later.as_bytes()).unwrap_err().contains("format version 2"));
+        let later = text.replace(&format!("format_version = {DATA_FORMAT}"), "format_version = 99");
+        assert!(NodeIdentity::parse(later.as_bytes()).unwrap_err().contains("format version 99"));
         for damaged in [text.replace("founding", "lost"), text.replace("cluster_id", "cluster"), String::new()] {
             assert!(NodeIdentity::parse(damaged.as_bytes()).is_err(), "{damaged}");
         }

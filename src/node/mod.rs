@@ -22,7 +22,7 @@ pub mod session;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tonic::transport::server::Router;
@@ -80,7 +80,9 @@ impl RunningNode {
     }
 
     async fn assemble(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
-        let config = &identity::resolve_data_dir(world, config)?;
+        let directories = [&config.data_dir].into_iter().chain(&config.log_dirs);
+        identity::check_data_formats(world, directories.map(PathBuf::as_path))?;
+        let config = &identity::resolve_node_id(world, config)?;
         let (health, data_directory) = (Health::default(), open_data_directory(world, config)?);
         health.set(Condition::DataDirectory, true);
         let Ports { admin, peer, mut kafka, mut registry } = Ports::bind(world, config).await?;

@@ -17,10 +17,11 @@ use tracing::warn;
 
 use super::control::ControlServices;
 use super::error::StartError;
-use super::identity::{DirectoryStage, IdentityError, NodeIdentity};
+use super::identity::{DirectoryStage, IdentityError, NodeIdentity, check_data_formats};
 use super::lock_data_directory;
 use super::security::SavedState;
 use crate::base::World;
+use crate::base::data_format::FormatMismatch;
 use crate::base::disk::FileLock;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, RecoveryId};
 use crate::base::limits::{QUORUM_STATUS_TIMEOUT, REDISCOVERY_INTERVAL};
@@ -50,6 +51,8 @@ pub enum RecoveryError {
     NoMetadata(PathBuf),
     #[error("failed to read or write {}: {cause}", .path.display())]
     Io { path: PathBuf, cause: io::Error },
+    #[error(transparent)]
+    Format(#[from] FormatMismatch),
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error("{} does not record a node id\nhint: add --node-id with the id that this node had", .0.display())]
@@ -289,7 +292,9 @@ async fn check_quorum_is_lost(
     }
 }
 
+/// Locks the data directory. The data format is checked first, because locking creates a file.
 fn lock(world: &World, data_dir: &Path) -> Result<Box<dyn FileLock>, RecoveryError> {
+    check_data_formats(world, log_dirs(world, data_dir).iter().map(LogDir::path))?;
     lock_data_directory(world, data_dir).map_err(|error| match error {
         StartError::DataDirectory { path, cause } => RecoveryError::Io { path, cause },
         _ => RecoveryError::NodeIsRunning(data_dir.to_owned()),

@@ -33,7 +33,7 @@ use crate::config::listener::{Address, ListenerConfig, Protocol};
 use crate::config::{NodeConfig, key};
 use crate::controller::{Command, SetSecurityStage};
 use crate::metadata::Image;
-use crate::metadata::record::{FeatureLevel, RecordOrigin};
+use crate::metadata::record::RecordOrigin;
 use crate::metadata::security::SecurityStage;
 use crate::net::authority::{generate_secret, issue_certificate};
 use crate::quorum::{Controller, DecisionError, ImageReceiver, SetOnce};
@@ -79,9 +79,6 @@ impl SecurityManager {
             is_secure: config.is_secure.unwrap_or(earlier.is_secure),
             secret_file: config.secret_file.clone().or(earlier.secret_file),
         };
-        if state.is_secure && FeatureLevel::max_supported(&config.settings) < FeatureLevel::SECURITY {
-            return Err(SecurityError::FeatureLevelLimited.into());
-        }
         let mut security = NodeSecurity::open(world, &config.settings);
         security.secret_file = state.secret_file.clone().unwrap_or_else(|| data_dir.join(SECRET_FILE));
         let mut manager = Self {

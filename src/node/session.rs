@@ -24,9 +24,6 @@ struct SessionFile {
     boot_id: String,
     /// Whether all data was flushed and nothing was written afterwards.
     clean: bool,
-    /// Whether the log directories hold a copy of `broker_epoch`. Older releases omit this field.
-    #[serde(default)]
-    in_log_dirs: bool,
 }
 
 /// The information that a starting node has about its previous process run.
@@ -34,8 +31,6 @@ struct SessionFile {
 pub struct PreviousRun {
     pub boot: BootKind,
     pub epoch: Option<BrokerEpoch>,
-    /// Whether the log directories hold a copy of the previous run's broker epoch.
-    pub is_in_log_dirs: bool,
     /// Whether the page cache may hold writes that the kernel failed to write to disk.
     pub may_have_failed_sync: bool,
 }
@@ -43,8 +38,7 @@ pub struct PreviousRun {
 impl PreviousRun {
     /// Reads `session.toml`. If it is missing, the broker never registered or wrote data, so reports a clean shutdown.
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Self> {
-        let unknown =
-            |boot| Ok(Self { boot, epoch: None, is_in_log_dirs: false, may_have_failed_sync: boot != BootKind::Clean });
+        let unknown = |boot| Ok(Self { boot, epoch: None, may_have_failed_sync: boot != BootKind::Clean });
         let Some(bytes) = disk.read(&data_dir.join(FILE))? else { return unknown(BootKind::Clean) };
         let file = std::str::from_utf8(&bytes).ok().and_then(|text| toml::from_str::<SessionFile>(text).ok());
         let Some(file) = file else { return unknown(BootKind::MachineCrash) };
@@ -55,12 +49,7 @@ impl PreviousRun {
         } else {
             BootKind::MachineCrash
         };
-        Ok(Self {
-            boot,
-            epoch: Some(BrokerEpoch(file.broker_epoch)),
-            is_in_log_dirs: file.in_log_dirs,
-            may_have_failed_sync: file.boot_id.is_empty(),
-        })
+        Ok(Self { boot, epoch: Some(BrokerEpoch(file.broker_epoch)), may_have_failed_sync: file.boot_id.is_empty() })
     }
 }
 
@@ -107,7 +96,7 @@ fn write_session(
 ) -> io::Result<()> {
     let boot_id = boot.map_or_else(String::new, |boot| boot.0.to_string());
     let incarnation_id = incarnation.to_string();
-    let file = SessionFile { broker_epoch: epoch.0, incarnation_id, boot_id, clean, in_log_dirs: true };
+    let file = SessionFile { broker_epoch: epoch.0, incarnation_id, boot_id, clean };
     let text = toml::to_string(&file).map_err(io::Error::other)?;
     disk.replace(&data_dir.join(FILE), text.as_bytes())
 }

@@ -61,8 +61,6 @@ pub struct OpenRequest {
     pub log_end: Offset,
     /// The epoch of the follower's last record.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Whether the follower flushes its log before joining the ISR as a new replica. Only old brokers send `false`.
-    pub flushes_while_adding: bool,
 }
 
 /// The sender of an [`OpenRequest`], as identified by the connection handshake.

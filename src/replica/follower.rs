@@ -163,7 +163,6 @@ impl Follower {
             log_start: self.log.log_start,
             log_end: self.log.end,
             last_epoch: epochs.last_epoch(),
-            flushes_while_adding: true,
         })
     }
 

@@ -86,8 +86,6 @@ pub(super) struct RemoteReplica {
     /// The follower's log offsets, or `None` until it opens a replication stream in this leader epoch.
     offsets: Option<LogOffsets>,
     lag: LagClock,
-    /// Whether the follower flushes its log while a reassignment is adding it, as stated in its `OpenRequest`.
-    pub(super) flushes_while_adding: bool,
     /// The offset up to which a newly assigned replica must flush to join the ISR. `None` while it is lagging.
     flush_target: Option<Offset>,
 }
@@ -105,7 +103,6 @@ impl RemoteReplica {
             stream: None,
             offsets: None,
             lag: LagClock { caught_up_at: replica.in_isr.then_some(now), sampled_end: log_end, sampled_at: now },
-            flushes_while_adding: false,
             flush_target: None,
         }
     }
@@ -206,7 +203,7 @@ impl RemoteReplica {
     /// Joining the ISR completes the reassignment and deletes the old replica, so the copy must be durable first. The
     /// target does not follow the high watermark, or a flush could never reach it under load. See replication rule R8.
     pub(super) fn update_flush_target(&mut self, committed: Offset, log_end: Offset, now: Millis, policy: &IsrPolicy) {
-        let must_flush = self.adding && !self.in_isr && self.flushes_while_adding;
+        let must_flush = self.adding && !self.in_isr;
         let is_due = must_flush && self.may_join(committed, log_end, now, policy);
         self.flush_target = is_due.then(|| self.flush_target.unwrap_or(committed));
     }

@@ -205,7 +205,6 @@ impl Leader {
         // The first acknowledgement will report the flushed offset.
         let offsets = LogOffsets { log_start: request.log_start, end: request.log_end, flushed_end: request.log_start };
         follower.open(request.stream, offsets, self.log.end, now);
-        follower.flushes_while_adding = request.flushes_while_adding;
         self.reevaluate(now, effects);
         OpenResponse::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start }
     }

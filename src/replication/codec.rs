@@ -267,7 +267,7 @@ mod tests {
         std::iter::from_fn(|| decoder.next().now_or_never().unwrap()).collect()
     }
 
-    /// Returns the bytes that tonic's generated code sends, which older releases use.
+    /// Returns the bytes that tonic's generated code sends.
     fn encode_with_prost(frames: &[proto::LeaderFrame]) -> Vec<u8> {
         let encode = |frame: &proto::LeaderFrame| {
             [&[0][..], &(frame.encoded_len() as u32).to_be_bytes(), &frame.encode_to_vec()].concat()

@@ -58,7 +58,6 @@ pub(super) fn encode_open(
         log_start: open.log_start.0,
         log_end: open.log_end.0,
         last_epoch: open.last_epoch.map(|epoch| epoch.0),
-        flushes_while_adding: open.flushes_while_adding,
     })
 }
 
@@ -76,7 +75,6 @@ pub(super) fn decode_open(
         log_start: Offset(open.log_start),
         log_end: Offset(open.log_end),
         last_epoch: open.last_epoch.map(LeaderEpoch),
-        flushes_while_adding: open.flushes_while_adding,
     };
     Ok((TopicId(decode_uuid(&open.topic_id)?), PartitionIndex(open.partition), request))
 }

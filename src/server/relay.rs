@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   admin port ── lane byte ──────────────────────────► broker
-//!   admin port ◄─ READY ─────────────────────────────── broker    an older release sends a text instead
+//!   admin port ◄─ READY ─────────────────────────────── broker
 //!   admin port ── length, RelayHeader ────────────────► broker
 //!   admin port ◄─ length, reason for a rejection ────── broker    empty if the broker accepts
 //!   admin port ◄──────── the Kafka protocol ──────────► broker
@@ -41,12 +41,11 @@ impl Network for RelayNetwork {
             let mut connection = self.inner.connect_peer(address).await?;
             Lane::Relay.send_handshake(&mut connection).await?;
             connection.flush().await?;
-            // The buffer is large enough to distinguish an older release from a node that requires the secret.
-            let mut first = [0; 16];
-            match (connection.read(&mut first).await?, first[0]) {
+            let mut first = [0];
+            match (connection.read(&mut first).await?, first) {
                 (0, _) => return Err(io::Error::other("the node's broker is not running")),
-                (1, READY) => {}
-                _ => return Err(io::Error::new(io::ErrorKind::Unsupported, "it does not accept relayed requests")),
+                (_, [READY]) => {}
+                _ => return Err(io::Error::other("the node sent an invalid reply to the relay handshake")),
             }
             write_frame(&mut connection, &self.header.encode_to_vec()).await?;
             let rejection = read_frame(&mut connection).await?;

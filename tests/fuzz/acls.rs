@@ -14,7 +14,6 @@ use bytes::Bytes;
 use dohle::base::ids::MetadataIndex;
 use dohle::metadata::acls::{Acl, AclFilter, Acls, Effect, Operation, PatternFilter, PatternType, ResourceType};
 use dohle::metadata::codec::{decode_chunk, encode_chunk};
-use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Image, MetadataRecord};
 use dohle::security::Principal;
 use dohle::security::authorizer::Policy;
@@ -67,7 +66,6 @@ fn parse_acl(line: &[u8]) -> Option<Acl> {
 /// Encodes, decodes and applies the records that create the ACLs, and returns the result.
 fn store(all: &[Acl]) -> Acls {
     let mut image = Image::default();
-    image.apply(INDEX, &MetadataRecord::FeatureLevelSet { level: FeatureLevel::SECURITY });
     let mut apply = |to_record: fn(Acl) -> MetadataRecord| {
         let records: Vec<_> = all.iter().cloned().map(to_record).collect();
         for record in decode_chunk(INDEX, encode_chunk(&records)).expect("encoded ACLs can be decoded") {

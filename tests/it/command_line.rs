@@ -232,3 +232,13 @@ fn a_configured_default_replication_factor_is_never_lowered() {
     let (code, text) = dohle(&cluster, 1, "topic create orders");
     assert!(code != Some(0) && text.contains("INVALID_REPLICATION_FACTOR"), "{text}");
 }
+
+#[tokio::test]
+async fn a_command_reports_a_port_that_lacks_its_service() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut command = Command::new(DOHLE);
+    command.args(["user", "list", "--admin", &listener.local_addr().unwrap().to_string()]);
+    tokio::spawn(axum::serve(listener, axum::Router::new()).into_future());
+    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("does not support this command"), "{output:?}");
+}

@@ -360,7 +360,7 @@ type SessionMessage = Result<proto::SessionRequest, Status>;
 /// Returns the `Hello` message with which broker `NODE` opens its heartbeat session with the controller.
 fn hello(epoch: BrokerEpoch, address: &str) -> SessionMessage {
     let hello = proto::Hello {
-        cluster_id: Bytes::copy_from_slice(&CLUSTER.0.0),
+        cluster_id: IDENTITY.encode(),
         node_id: NODE.0,
         broker_epoch: epoch.0,
         peer_address: address.to_owned(),

@@ -25,7 +25,7 @@ use dohle::metadata::record::{FeatureLevel, MetadataBatch, MetadataHeader, Recor
 use dohle::metadata::{Image, MetadataRecord, codec};
 use dohle::quorum::SetOnce;
 use dohle::rpc::controller as proto;
-use dohle::rpc::peer::{ForwardedFor, KafkaRequest};
+use dohle::rpc::peer::KafkaRequest;
 use dohle::server::kafka::PeerRequestHandler;
 use dohle::server::peer::{PeerPort, PeerServices};
 use dohle::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
@@ -284,18 +284,17 @@ async fn a_broker_switches_away_from_a_stale_controller() {
 }
 
 #[tokio::test]
-async fn client_request_forwarded_by_an_older_release_is_rejected() {
+async fn a_peer_request_is_accepted_only_from_the_same_cluster() {
     let fixture = TestBroker::start(1, []).await;
     let handler = PeerRequestHandler::new(fixture.running.broker.clone());
     let api = ApiKey::AddPartitionsToTxn;
     let header =
         RequestHeader { api, version: 5, correlation_id: 0, client_id: None, tagged_fields: Default::default() };
     let frame = dohle::wire::Frame::request(&mut Writer::new(), &header, &AddPartitionsToTxnRequest::default());
-    let direct =
-        KafkaRequest { cluster_id: CLUSTER.0.0.to_vec().into(), frame: frame.unwrap().body(), forwarded_for: None };
-    let forwarded = KafkaRequest { forwarded_for: Some(ForwardedFor {}), ..direct.clone() };
-    assert!(handler.handle(direct).await.is_ok());
-    assert_eq!(handler.handle(forwarded).await.unwrap_err().code(), tonic::Code::Unimplemented);
+    let ours = KafkaRequest { cluster_id: CLUSTER.0.0.to_vec().into(), frame: frame.unwrap().body() };
+    let foreign = KafkaRequest { cluster_id: vec![0; 16].into(), ..ours.clone() };
+    assert!(handler.handle(ours).await.is_ok());
+    assert!(handler.handle(foreign).await.is_err());
 }
 
 /// A broker that was removed from the cluster must shut down, not keep trying to report an offline replica.
@@ -391,14 +390,14 @@ async fn a_retried_deletion_does_not_delete_a_recreated_topic() {
 }
 
 #[tokio::test]
-async fn a_command_that_an_older_controller_cannot_decode_is_rejected() {
+async fn a_command_that_the_controller_cannot_decode_is_rejected() {
     let on_command =
         |_| -> BoxFuture<'static, _> { Box::pin(ready(Err(Status::invalid_argument("unknown record type")))) };
     let world = dohle::host::world();
     let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
     let link = ControllerLink::new(world, IDENTITY, vec![address]);
     match link.submit(&create_topics(&["orders"]), &RecordOrigin::default(), TIMEOUT).await {
-        Err(SubmitError::Rejected(rejection)) => assert_eq!(rejection.code, RejectionCode::UnsupportedVersion),
+        Err(SubmitError::Rejected(rejection)) => assert_eq!(rejection.code, RejectionCode::InvalidRequest),
         other => panic!("{other:?}"),
     }
 }

@@ -4,7 +4,10 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::process::{DOHLE, Server, http_get};
+use crate::process::{DOHLE, Server, http_get, poll_until};
+
+/// The most threads that an idle node may keep, apart from those whose number depends on the cores.
+const MAX_IDLE_THREADS: usize = 16;
 
 pub fn server(data: &TempDir) -> Command {
     let mut command = Command::new(DOHLE);
@@ -32,6 +35,24 @@ fn a_server_serves_probes_and_stops_cleanly_on_sigterm_and_sigint() {
         assert_eq!(server.stop(signal).code(), Some(0), "{signal}");
         server.wait_for_event("node.stopped");
     }
+}
+
+#[test]
+fn an_idle_node_has_few_threads() {
+    let data = TempDir::new().unwrap();
+    let mut server = start(&data);
+    server.wait_for_event("node.ready");
+
+    let process = server.id();
+    let list_threads = || {
+        let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
+        // A thread may exit between the listing and the read.
+        let names = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+        // The numbers of reactors and of the allocator's threads depend on the machine's cores.
+        let names = names.filter(|name| !name.starts_with("reactor-") && !name.starts_with("jemalloc"));
+        names.collect::<Vec<_>>()
+    };
+    poll_until("the node has few threads", list_threads, |names| names.len() <= MAX_IDLE_THREADS);
 }
 
 #[test]
@@ -178,17 +199,6 @@ fn a_recreated_container_takes_its_identity_from_the_volume() {
 }
 
 #[test]
-fn a_node_finds_existing_metadata_outside_its_log_dir() {
-    let (work, volume) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let mut before = Server::start("the server", container_server(&work, &volume).args(["--data-dir", "./dohle-data"]));
-    let cluster = before.wait_for_event("node.started")["cluster"].clone();
-    before.stop("-TERM");
-    let mut after = Server::start("the server", &mut container_server(&work, &volume));
-    after.wait_for_event("node.legacy_data_dir_used");
-    assert_eq!(after.wait_for_event("node.started")["cluster"], cluster);
-}
-
-#[test]
 fn log_level_of_a_container_is_set_by_its_environment() {
     let work = TempDir::new().unwrap();
     let mut command = container_server(&work, &work);
@@ -214,7 +224,11 @@ fn the_data_directory_is_logged_as_an_absolute_path() {
 #[test]
 fn another_nodes_log_dir_is_rejected_before_the_bootstrap() {
     let (work, volume) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let meta = "version=1\ncluster.id=Mk3OEYBSD34fcwNTJENDM2Qk\nnode.id=7\ndirectory.id=AAAAAAAAAAAAAAAAAAAAAw\n";
+    let meta = format!(
+        "version=1\ncluster.id=Mk3OEYBSD34fcwNTJENDM2Qk\nnode.id=7\ndirectory.id=AAAAAAAAAAAAAAAAAAAAAw\n\
+         dohle.format.version={}\ndohle.bootstrap.id=AAAAAAAAAAAAAAAAAAAABA\n",
+        dohle::base::data_format::DATA_FORMAT
+    );
     std::fs::write(volume.path().join("meta.properties"), meta).unwrap();
     let output = container_server(&work, &volume).output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();

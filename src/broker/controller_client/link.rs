@@ -177,8 +177,8 @@ impl ControllerLink {
         // Retrying is safe, because every command is either guarded by an epoch or detects that it was already applied.
         let (address, reply) = self.call_controller(timeout, call).await?;
         let Some(reply) = reply else {
-            let message = format!("the controller at {address} runs an older release that lacks this request");
-            return Ok(Err(Rejection { code: RejectionCode::UnsupportedVersion, message }.into()));
+            let message = format!("the controller at {address} cannot decode the request");
+            return Ok(Err(Rejection { code: RejectionCode::InvalidRequest, message }.into()));
         };
         let index = MetadataIndex(reply.index);
         match reply.result {

@@ -30,7 +30,6 @@ use crate::controller::{
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::nodes::Node;
-use crate::metadata::record::FeatureLevel;
 use crate::net::{LivenessResult, Prober};
 use crate::partition::Partition;
 use crate::rpc::controller as proto;
@@ -168,7 +167,7 @@ async fn report_and_unfence(
     report_rebuilt(broker, image, epoch).await?;
     report_full_dirs(broker, image, epoch).await?;
     report_disk_size(broker, image, epoch).await?;
-    report_schema_registry(broker, image, epoch, *was_unfenced).await?;
+    report_schema_registry(broker, image, epoch).await?;
     // Report stray replicas before unfencing, so that adopting strays never misses those of an active broker.
     if report_strays(broker, image, epoch).await? {
         request_unfence(broker, image, epoch, was_unfenced).await?;
@@ -176,15 +175,14 @@ async fn report_and_unfence(
     report_log_ends(broker, image, epoch).await
 }
 
-/// Returns this broker's registration for `epoch`. Returns `None` below feature level `DATA_PROTECTION`.
-fn registration_for_reports<'a>(broker: &Broker, image: &'a Image, epoch: BrokerEpoch) -> Option<&'a Node> {
-    let is_allowed = image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION;
-    image.nodes().get(broker.node()).filter(|me| is_allowed && me.epoch == epoch)
+/// Returns this broker's registration for `epoch`, or `None` if `image` does not have it yet.
+fn own_registration<'a>(broker: &Broker, image: &'a Image, epoch: BrokerEpoch) -> Option<&'a Node> {
+    image.nodes().get(broker.node()).filter(|me| me.epoch == epoch)
 }
 
 /// Reports replicas that are on disk but not assigned to this broker. Returns false until the disks have been scanned.
 async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<bool, SubmitError> {
-    let Some(me) = registration_for_reports(broker, image, epoch) else { return Ok(true) };
+    let Some(me) = own_registration(broker, image, epoch) else { return Ok(true) };
     let Some(strays) = broker.0.log_dirs.watch_strays().borrow().clone() else { return Ok(false) };
     if strays == me.strays {
         return Ok(true);
@@ -201,7 +199,7 @@ async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Re
 
 /// Reports the log end of each leaderless local replica to the controller, unless it is already in the metadata.
 async fn report_log_ends(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
-    let Some(me) = registration_for_reports(broker, image, epoch).filter(|me| me.is_active()) else { return Ok(()) };
+    let Some(me) = own_registration(broker, image, epoch).filter(|me| me.is_active()) else { return Ok(()) };
     let log_ends = Arc::new(broker.0.partitions.leaderless_log_ends(image));
     // Obsolete log ends are harmless, so clear them only once no partition is leaderless, not after every election.
     let is_known = log_ends.iter().all(|(partition, end)| me.log_ends.get(partition) == Some(end));
@@ -225,7 +223,7 @@ fn stop_reason(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Option<Str
 async fn report_full_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let full = broker.0.context.full_log_dirs.full();
     let log_dirs: Vec<_> = full.iter().map(|dir| dir.display().to_string()).collect();
-    let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
+    let me = own_registration(broker, image, epoch);
     if me.is_none_or(|me| me.full_log_dirs == log_dirs) {
         return Ok(());
     }
@@ -233,40 +231,24 @@ async fn report_full_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) ->
     broker.submit(&request, &broker_origin("ReportFull"), COMMAND_TIMEOUT).await.map(drop)
 }
 
-/// Reports this broker's total disk size, if the cluster's feature level supports that report.
+/// Reports this broker's total disk size, which determines its share of the replicas.
 async fn report_disk_size(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let bytes = broker.0.log_dirs.disk_bytes();
-    let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
-    if image.cluster().feature_level < FeatureLevel::DISK_SIZES || me.is_none_or(|me| me.disk_bytes == Some(bytes)) {
+    let me = own_registration(broker, image, epoch);
+    if me.is_none_or(|me| me.disk_bytes == Some(bytes)) {
         return Ok(());
     }
     let request = Command::ReportDiskSize { node: broker.node(), epoch, bytes };
     broker.submit(&request, &broker_origin("ReportDiskSize"), COMMAND_TIMEOUT).await.map(drop)
 }
 
-/// Reports whether this broker serves the schema registry, as soon as the cluster's feature level allows that.
-async fn report_schema_registry(
-    broker: &Broker,
-    image: &Image,
-    epoch: BrokerEpoch,
-    was_unfenced: bool,
-) -> Result<(), SubmitError> {
+/// Reports whether this broker serves the schema registry.
+async fn report_schema_registry(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let is_enabled = schema_registry_listen(broker.settings()).is_some();
-    let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
+    let me = own_registration(broker, image, epoch);
     let Some(me) = me.filter(|me| me.has_schema_registry != is_enabled) else { return Ok(()) };
-    if image.cluster().feature_level >= FeatureLevel::SCHEMA_REGISTRY {
-        let request = Command::ReportSchemaRegistry { node: me.id, epoch, is_enabled };
-        return broker.submit(&request, &broker_origin("ReportSchemaRegistry"), COMMAND_TIMEOUT).await.map(drop);
-    }
-    // Warn only once, when the broker first becomes active.
-    if me.is_active() && !was_unfenced {
-        warn!(
-            event = "broker.schema_registry_delayed",
-            needed_level = %FeatureLevel::SCHEMA_REGISTRY,
-            "the schema registry stays off until the feature level is raised with `dohle cluster upgrade finalize`"
-        );
-    }
-    Ok(())
+    let request = Command::ReportSchemaRegistry { node: me.id, epoch, is_enabled };
+    broker.submit(&request, &broker_origin("ReportSchemaRegistry"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Reports offline replicas, so that the controller removes them from the ISR and does not elect them.
@@ -287,7 +269,7 @@ async fn report_offline(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> R
 
 /// Returns the replicas of a failed disk that have a new log on another one, and are still marked as offline.
 fn rebuilding_replicas(broker: &Broker, image: &Image) -> Vec<Arc<Partition>> {
-    if !broker.0.log_dirs.any_failed() || image.cluster().feature_level < FeatureLevel::LOG_DIR_MOVES {
+    if !broker.0.log_dirs.any_failed() {
         return Vec::new();
     }
     let offline = image
@@ -317,7 +299,7 @@ async fn request_unfence(
     epoch: BrokerEpoch,
     was_unfenced: &mut bool,
 ) -> Result<(), SubmitError> {
-    let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
+    let me = own_registration(broker, image, epoch);
     let is_fenced = me.map(Node::is_fenced);
     *was_unfenced |= is_fenced == Some(false);
     if is_fenced != Some(true) {

@@ -32,8 +32,7 @@ impl Broker {
             let image = self.image();
             self.0.peers.get(&image.nodes().get(node)?.registration.peer_address, self.world())
         };
-        let request =
-            proto::KafkaRequest { cluster_id: self.cluster().0.0.to_vec().into(), frame, forwarded_for: None };
+        let request = proto::KafkaRequest { cluster_id: self.cluster().0.0.to_vec().into(), frame };
         let call = |channel| async move {
             let mut client = PeerClient::new(channel)
                 .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)

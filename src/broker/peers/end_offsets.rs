@@ -1,7 +1,6 @@
 //! Fetches end offsets from partition leaders, from which a metrics scrape computes consumer lag.
 //!
-//! Brokers use ListOffsets for this, but support only the query for the latest offset. Brokers of older releases reject
-//! the request.
+//! Brokers use ListOffsets for this, but support only the query for the latest offset.
 
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;

@@ -43,7 +43,7 @@ impl ShareConfig {
             },
             isolation: if is_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted },
             may_renew: is_on(key!("share.renew.acknowledge.enable")),
-            // Earlier releases accepted malformed durations. Starting at the earliest record skips nothing.
+            // The value was validated when it was set. If it is malformed anyway, the earliest record skips nothing.
             offset_reset: text(key!("share.auto.offset.reset"))
                 .map_or(OffsetReset::Latest, |it| OffsetReset::parse(it).unwrap_or(OffsetReset::Earliest)),
         }

@@ -18,7 +18,6 @@ use crate::base::ids::PartitionIndex;
 use crate::base::limits::{LOG_MOVE_ATTEMPTS, MAX_LOG_MOVE_STEP_BYTES};
 use crate::broker::Broker;
 use crate::log::{LogCopy, LogError};
-use crate::metadata::record::FeatureLevel;
 use crate::partition::PartitionError;
 
 /// The longest pause after a step. It limits how long a changed throttle goes unnoticed.
@@ -29,9 +28,6 @@ impl Broker {
     /// Queues the move of a replica to the log directory `target`. Blocks on disk I/O.
     pub fn move_replica(&self, topic: &str, index: PartitionIndex, target: &Path) -> Result<(), MoveError> {
         let image = self.image();
-        if image.cluster().feature_level < FeatureLevel::LOG_DIR_MOVES {
-            return Err(MoveError::NotFinalized);
-        }
         self.0.log_dirs.check_target(target, 0)?;
         let topic = image.topics().named(topic).ok_or(MoveError::NoReplica)?.id;
         let partition = self.partition(topic, index).map_err(|error| match error {

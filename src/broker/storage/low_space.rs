@@ -102,7 +102,6 @@ mod tests {
     use crate::base::ids::{MetadataIndex, Uuid};
     use crate::metadata::MetadataRecord;
     use crate::metadata::deleted::Deletion;
-    use crate::metadata::record::FeatureLevel;
 
     #[test]
     fn disk_is_low_below_its_margin_or_if_it_fills_quickly() {
@@ -117,7 +116,6 @@ mod tests {
     #[test]
     fn oldest_topics_are_purged_until_enough_space_is_free() {
         let (mut image, at, dir) = (Image::default(), MetadataIndex(1), Path::new("/a"));
-        image.apply(at, &MetadataRecord::FeatureLevelSet { level: FeatureLevel::MAX });
         let topics = [9, 8, 7, 6].map(|byte| TopicId(Uuid([byte; 16])));
         for (sequence, topic) in (0..).zip(topics) {
             let deletion = Deletion { sequence, deleted_at: WallMillis(0), expires_at: WallMillis(1) };

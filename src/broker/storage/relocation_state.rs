@@ -43,8 +43,6 @@ pub enum MoveError {
     UnknownDir,
     #[error("the broker has no replica of the partition")]
     NoReplica,
-    #[error("moving replicas needs a newer feature level; run `dohle cluster upgrade finalize`")]
-    NotFinalized,
     #[error("the target needs {needed} free bytes but has only {free}")]
     NoSpace { needed: u64, free: u64 },
     #[error("{0}")]

@@ -152,7 +152,7 @@ impl RuleArgs {
         shortcuts.copied().chain(self.operation.iter().map(String::as_str)).collect()
     }
 
-    async fn to_request(&self, effect: &str, admin: &AdminClient) -> Result<AclList, CliError> {
+    fn to_request(&self, effect: &str) -> Result<AclList, CliError> {
         let mut acls = Vec::new();
         for (resource_type, name) in self.resources.list() {
             let operations = self.operations_on(resource_type);
@@ -170,7 +170,7 @@ impl RuleArgs {
                 effect: effect.to_owned(),
             }));
         }
-        Ok(AclList { acls, validate_only: self.dry_run.validate_only(admin).await? })
+        Ok(AclList { acls, validate_only: self.dry_run.is_set() })
     }
 }
 
@@ -208,7 +208,7 @@ pub(super) async fn run(
             return Ok(String::new());
         }
         AclCommand::Revoke { rules, deny, yes } => {
-            let selected = rules.to_request(if deny { "deny" } else { "allow" }, admin).await?;
+            let selected = rules.to_request(if deny { "deny" } else { "allow" })?;
             let verb = if selected.validate_only { "would delete" } else { "deleted" };
             let question = format!("{}Delete these ACLs?", format_acls(&selected.acls));
             console.confirm(&question, yes || selected.validate_only)?;
@@ -227,7 +227,7 @@ pub(super) async fn run(
             return Ok(render(&missing, output, |_| commands));
         }
     };
-    let acls = create(rules.to_request(effect, admin).await?, admin, console).await?;
+    let acls = create(rules.to_request(effect)?, admin, console).await?;
     let heading = if rules.dry_run.is_set() { "would create these ACLs:\n" } else { "" };
     Ok(render(&acls, output, |acls| format!("{heading}{}", format_acls(acls))))
 }

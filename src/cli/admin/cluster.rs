@@ -79,7 +79,7 @@ pub(super) async fn run(
         ClusterCommand::Upgrade(command) => {
             let node = AdminClient::connect(target.address(host::environment()), world).await?;
             if let UpgradeCommand::Finalize { dry_run, yes } = command {
-                let question = "Finalize the upgrade? Older releases cannot join the cluster afterwards.";
+                let question = "Finalize the upgrade? The cluster cannot be rolled back afterwards.";
                 console.confirm(question, yes || dry_run.is_set())?;
             }
             run_upgrade(command, &node, target.output).await.map(|text| console.print_report(&text))
@@ -200,7 +200,7 @@ pub(super) async fn run_upgrade(
     let upgrade = match command {
         UpgradeCommand::Status => admin.call(client.describe_upgrade(DescribeUpgradeRequest {})).await?,
         UpgradeCommand::Finalize { dry_run, .. } => {
-            let validate_only = dry_run.validate_only(admin).await?;
+            let validate_only = dry_run.is_set();
             let upgrade = admin.call(client.finalize_upgrade(FinalizeUpgradeRequest { validate_only })).await?;
             if validate_only {
                 let text = format!("would finalize the upgrade at feature level {}\n", upgrade.feature_level);

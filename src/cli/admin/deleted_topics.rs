@@ -23,9 +23,8 @@ pub(in crate::cli) struct DeletedTopicArgs {
 }
 
 impl DeletedTopicArgs {
-    async fn into_request(self, admin: &AdminClient) -> Result<SelectDeletedTopics, CliError> {
-        let validate_only = self.dry_run.validate_only(admin).await?;
-        Ok(SelectDeletedTopics { name: self.topic, topic_id: self.id, validate_only })
+    fn into_request(self) -> SelectDeletedTopics {
+        SelectDeletedTopics { name: self.topic, topic_id: self.id, validate_only: self.dry_run.is_set() }
     }
 }
 
@@ -47,7 +46,7 @@ fn format_list(topics: &[RestorableTopic]) -> String {
 }
 
 pub(super) async fn restore(args: DeletedTopicArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
-    let request = args.into_request(admin).await?;
+    let request = args.into_request();
     let verb = if request.validate_only { "would restore" } else { "restored" };
     let restored = admin.call(DeletedTopicsClient::new(admin.channel()).restore(request)).await?;
     Ok(render(&restored, output, |restored| format_restored(verb, restored)))
@@ -78,7 +77,7 @@ pub(super) async fn purge(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    let request = args.into_request(admin).await?;
+    let request = args.into_request();
     if will_prompt(yes || request.validate_only) {
         let mut selected = fetch_all(admin).await?;
         selected.retain(|it| it.name == request.name && request.topic_id.as_ref().is_none_or(|id| *id == it.topic_id));
@@ -100,8 +99,7 @@ pub(super) async fn purge_deleted(deleted: &DeletedTopic, admin: &AdminClient) -
     let mut client = DeletedTopicsClient::new(admin.channel());
     let purged = admin.call(async {
         match client.purge(request).await {
-            // A release without this service has no grace period.
-            Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unimplemented) => Ok(().into()),
+            Err(status) if status.code() == tonic::Code::NotFound => Ok(().into()),
             result => result.map(|response| response.map(drop)),
         }
     });

@@ -157,7 +157,7 @@ pub(super) async fn run(
             }
         }
         NodeCommand::Drain(DrainArgs { node: node_id, leaders_only, pace, dry_run }) => {
-            if dry_run.validate_only(admin).await? {
+            if dry_run.is_set() {
                 let (node, text) = preview_drain(admin, node_id, leaders_only).await?;
                 return Ok(render(&node, output, |_| text));
             }
@@ -168,14 +168,14 @@ pub(super) async fn run(
             Ok(render(&drained, output, format_drained))
         }
         NodeCommand::Undrain { node: node_id, dry_run } => {
-            let undrained = drain(admin, node_id, false, dry_run.validate_only(admin).await?).await?;
+            let undrained = drain(admin, node_id, false, dry_run.is_set()).await?;
             let state = if dry_run.is_set() { "would no longer be" } else { "is no longer" };
             Ok(render(&undrained, output, |_| format!("node {node_id} {state} draining\n")))
         }
         NodeCommand::Decommission { node: node_id, pace, dry_run, yes } => {
             ensure_other_node(admin, node_id).await?;
             ensure_no_sole_deleted(&describe(admin, node_id).await?)?;
-            if dry_run.validate_only(admin).await? {
+            if dry_run.is_set() {
                 return preview_decommission(admin, node_id, output).await;
             }
             console.confirm(&format!("Move all replicas off node {node_id} and remove it from the cluster?"), yes)?;

@@ -104,7 +104,7 @@ pub(super) async fn run(
             unreachable!("`quorum recover` should have been handled before connecting to a node")
         }
     };
-    let change = ChangeQuorumRequest { add, remove, validate_only: dry_run.validate_only(admin).await? };
+    let change = ChangeQuorumRequest { add, remove, validate_only: dry_run.is_set() };
     let status = change_voters(admin, &change, &mut Progress::new(console, output)).await?;
     if change.validate_only {
         let added = change.add.iter().map(|node| format!("would add node {node} to the voters\n"));

@@ -88,7 +88,7 @@ pub(super) async fn run(
     };
     let EntityArgs { user, default_user: is_default_user, client_id, default_client_id: is_default_client_id } = entity;
     let entity = Some(QuotaEntity { user, is_default_user, client_id, is_default_client_id });
-    let validate_only = dry_run.validate_only(admin).await?;
+    let validate_only = dry_run.is_set();
     let quota = admin.call(client.alter(AlterQuotaRequest { entity, set, unset, validate_only })).await?;
     let table = format_quotas(slice::from_ref(&quota)).render();
     Ok(render(&quota, output, |quota| match (quota.limits.is_empty(), validate_only) {

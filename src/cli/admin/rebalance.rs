@@ -157,7 +157,7 @@ pub(super) async fn run(
 async fn preview(dry_run: DryRun, admin: &AdminClient, output: Output) -> Result<String, CliError> {
     let sizes = fetch_sizes(admin).await?;
     let plan = fetch_plan(admin, &[], &sizes).await?;
-    if dry_run.validate_only(admin).await? {
+    if dry_run.is_set() {
         validate_moves(admin, &plan).await?;
     }
     let moves: Vec<PlannedMove> = plan.into_iter().map(|m| PlannedMove::new(m, &sizes)).collect();
@@ -166,7 +166,7 @@ async fn preview(dry_run: DryRun, admin: &AdminClient, output: Output) -> Result
 }
 
 /// Validates the moves that would empty a broker. Returns the number of its replicas that would leave it or are already
-/// leaving it. The node must support dry runs.
+/// leaving it.
 pub(super) async fn validate_emptying(admin: &AdminClient, broker: i32) -> Result<u64, CliError> {
     let (moving, plan) = (list_moving(admin).await?, fetch_plan(admin, &[broker], &Sizes::new()).await?);
     validate_moves(admin, &plan).await?;

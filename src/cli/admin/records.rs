@@ -30,8 +30,8 @@ use crate::host;
 use crate::rpc::admin::consume_records_request::Start;
 use crate::rpc::admin::records_client::RecordsClient;
 use crate::rpc::admin::{
-    CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, DescribeCapabilitiesRequest, DescribeSchemaRequest,
-    LogStats, ProduceRecordsRequest, RecordHeader, RecordSearch, TopicRecord,
+    CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, DescribeSchemaRequest, LogStats,
+    ProduceRecordsRequest, RecordHeader, RecordSearch, TopicRecord,
 };
 
 /// The size of the records in one Produce call. The remainder is for the topic's name and the framing of each record.
@@ -317,9 +317,6 @@ async fn consume(
         Since::Timestamp(time) => Start::TimestampMs(time),
     });
     let (is_share_group, group) = (args.share_group.is_some(), args.share_group.or(args.group));
-    if is_share_group {
-        check_share_groups(admin).await?;
-    }
     let request = ConsumeRecordsRequest {
         topic: args.topic,
         partitions: args.partition,
@@ -345,9 +342,7 @@ async fn consume(
         };
         let Some(chunk) = chunk else { break };
         needs_hint = false;
-        if args.search.is_some() {
-            check_search(&chunk, console)?;
-        }
+        note_search_limit(&chunk, console);
         let text = format_records(&chunk.records, output, &args.print, escapes);
         let started_at = Instant::now();
         match console.out.write_all(&text).and_then(|()| console.out.flush()) {
@@ -381,30 +376,15 @@ fn format_records(records: &[TopicRecord], output: Output, fields: &[Field], esc
     text
 }
 
-/// Fails if the node would treat a share group as a consumer group.
-async fn check_share_groups(admin: &AdminClient) -> Result<(), CliError> {
-    if admin.call(admin.cluster_client().describe_capabilities(DescribeCapabilitiesRequest {})).await?.has_share_groups
-    {
-        return Ok(());
-    }
-    let message = "the node runs an older release without --share-group\nhint: use another node with --admin";
-    Err(CliError { exit: Exit::Failed, message: message.to_owned() })
-}
-
-/// Prints a note if a search has reached its limit. Fails if the node has ignored the search.
-fn check_search(chunk: &ConsumedRecords, console: &mut Console) -> Result<(), CliError> {
-    let Some(progress) = chunk.progress else {
-        let message = "the node runs an older release that cannot search\nhint: use another node with --admin";
-        return Err(CliError { exit: Exit::Failed, message: message.to_owned() });
-    };
-    if progress.is_limit_reached {
+/// Prints a note if a search has reached its limit.
+fn note_search_limit(chunk: &ConsumedRecords, console: &mut Console) {
+    if let Some(progress) = chunk.progress.filter(|progress| progress.is_limit_reached) {
         console.eprintln(&format!(
             "note: the search reached its limit of size or time after {} records; narrow it with --since, --offset or \
              --partition",
             progress.scanned_records
         ));
     }
-    Ok(())
 }
 
 /// Returns a note if `--offset` is beyond the end of a selected partition.

@@ -230,7 +230,10 @@ impl From<RecoveryError> for CliError {
             RecoveryError::NodeIsRunning(_) | RecoveryError::OtherCluster { .. } | RecoveryError::QuorumIsAlive(_) => {
                 Exit::Unsafe
             }
-            RecoveryError::Io { .. } | RecoveryError::Identity(_) | RecoveryError::ClockTooLate => Exit::Failed,
+            RecoveryError::Io { .. }
+            | RecoveryError::Format(_)
+            | RecoveryError::Identity(_)
+            | RecoveryError::ClockTooLate => Exit::Failed,
         };
         failure(exit, error.to_string())
     }

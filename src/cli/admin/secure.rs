@@ -98,7 +98,7 @@ async fn connect(target: &Target, world: &World) -> Result<AdminClient, CliError
 /// Validates the next step, and describes what the command would do. Later steps depend on the effects of that one.
 async fn preview(args: &SecureArgs, target: &Target, world: &World) -> Result<String, CliError> {
     let (admin, goal) = (connect(target, world).await?, args.goal());
-    let validate_only = args.dry_run.validate_only(&admin).await?;
+    let validate_only = args.dry_run.is_set();
     let request = SecureRequest { stage: goal.name().to_owned(), force: args.force, validate_only };
     let status = admin.call(admin.cluster_client().secure(request)).await?;
     Ok(render(&status, target.output, |SecurityStatus { stage, nodes, waiting_for, .. }| {

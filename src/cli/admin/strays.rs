@@ -64,7 +64,7 @@ pub(super) async fn run(
             Ok(String::new())
         }
         StrayCommand::Adopt { topic_id, name, config, dry_run } => {
-            let (configs, validate_only) = (configs::to_unique_map(config)?, dry_run.validate_only(admin).await?);
+            let (configs, validate_only) = (configs::to_unique_map(config)?, dry_run.is_set());
             let request = AdoptStraysRequest { topic_id: topic_id.to_string(), name, configs, validate_only };
             let topic = admin.call(client.adopt(request)).await?;
             if !validate_only {
@@ -77,7 +77,7 @@ pub(super) async fn run(
             }))
         }
         StrayCommand::Purge { topic_id, dry_run, yes } => {
-            let validate_only = dry_run.validate_only(admin).await?;
+            let validate_only = dry_run.is_set();
             let warning = format!("a purge permanently deletes all records of topic id {topic_id}");
             console.confirm_always(&warning, yes || validate_only)?;
             let request = PurgeStraysRequest { topic_id: topic_id.to_string(), validate_only };

@@ -192,8 +192,8 @@ impl AdminClient {
         let message = match (status.code(), status.message()) {
             // A node sends no message for an unknown method, and HTTP status 404 for an unknown service.
             (Code::Unimplemented, detail) if detail.is_empty() || detail.ends_with("status code 404") => format!(
-                "{address} does not support this command\nhint: use --admin to connect to a node that runs a newer \
-                 release"
+                "{address} does not support this command\nhint: check that this is an admin port, or change it \
+                 with --admin"
             ),
             (code, "") => format!("{address} rejected the request: {code}"),
             (Code::Unauthenticated, detail) => format!("cannot log in to {address}: {detail}{}", self.login.advice),

@@ -86,7 +86,7 @@ pub(super) fn parse_topic_name(text: &str) -> Result<String, &'static str> {
     check_name(text).map(|()| text.to_owned()).map_err(|_| expected)
 }
 
-/// Returns a client that accepts large responses, because an older node ignores `omit_partitions`.
+/// Returns a client that accepts large responses, such as the list of topics in a large cluster.
 pub(super) fn new_client(admin: &AdminClient) -> TopicsClient<AdminChannel> {
     TopicsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
@@ -94,7 +94,7 @@ pub(super) fn new_client(admin: &AdminClient) -> TopicsClient<AdminChannel> {
 /// Fetches a topic's summary and configuration, without its partitions.
 pub(super) async fn fetch_topic(admin: &AdminClient, name: &str) -> Result<Topic, CliError> {
     let request = DescribeTopicRequest { name: name.to_owned(), omit_partitions: true };
-    Ok(Topic { partitions: Vec::new(), ..admin.call(new_client(admin).describe(request)).await? })
+    admin.call(new_client(admin).describe(request)).await
 }
 
 pub(super) fn count_partitions(topic: &Topic) -> u64 {

@@ -135,7 +135,7 @@ pub(super) async fn run(
         TopicCommand::Restore(args) => deleted_topics::restore(args, admin, output).await,
         TopicCommand::Purge { args, yes } => deleted_topics::purge(args, yes, admin, output, console).await,
         TopicCommand::Delete { topic, purge, dry_run, yes } => {
-            let validate_only = dry_run.validate_only(admin).await?;
+            let validate_only = dry_run.is_set();
             let action = if purge { "Permanently erase" } else { "Delete" };
             let shows_size = validate_only || will_prompt(yes);
             let size = if shows_size { usage::fetch_size(admin, &topic).await } else { String::new() };

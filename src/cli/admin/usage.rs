@@ -35,7 +35,7 @@ impl Sample {
         Ok(Self { taken_at, topics: topics.into_iter().map(|topic| (topic.topic_id.clone(), topic)).collect() })
     }
 
-    /// Like `take`, but returns an empty sample if the node is slow, busy or runs an older release.
+    /// Like `take`, but returns an empty sample if the node is slow or busy.
     async fn take_or_empty(admin: &AdminClient, request: &DescribeLogsRequest) -> Self {
         let sample = timeout(2 * LOG_STATS_TIMEOUT, Self::take(admin, request)).await.ok().and_then(Result::ok);
         sample.unwrap_or_else(|| Self { taken_at: Instant::now(), topics: BTreeMap::new() })
@@ -150,7 +150,7 @@ impl Measurement {
 
 /// A measurement of all topics whose latest sample is read one topic at a time, in the order of their names.
 pub(super) struct MeasurementStream {
-    /// The rest of the latest sample. `None` after its end, or if the node is slow, busy or runs an older release.
+    /// The rest of the latest sample. `None` after its end, or if the node is slow or busy.
     unread: Option<Streaming<TopicLogs>>,
     /// The name of the last topic that was read, which is the only topic in `measurement.latest`.
     name: String,

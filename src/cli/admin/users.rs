@@ -103,7 +103,7 @@ pub(super) async fn run(
             return Ok(String::new());
         }
         UserCommand::Delete { name, dry_run, yes } => {
-            let validate_only = dry_run.validate_only(admin).await?;
+            let validate_only = dry_run.is_set();
             console.confirm(&format!("Delete the credentials of user {}?", printable(&name)), yes || validate_only)?;
             let user = admin.call(client.delete(DeleteUserRequest { name, validate_only })).await?;
             let verb = if validate_only { "would delete" } else { "deleted" };
@@ -117,7 +117,7 @@ pub(super) async fn run(
             (args, false)
         }
     };
-    let validate_only = args.dry_run.validate_only(admin).await?;
+    let validate_only = args.dry_run.is_set();
     let password = if args.password_stdin { read_password()? } else { generate_password(&*world.entropy) };
     let [sha256, sha512] = [ScramMechanism::Sha256, ScramMechanism::Sha512].map(|it| derive(it, &password, world));
     let credentials =

@@ -223,22 +223,3 @@ fn decoding_errors_name_the_invalid_field() {
     let unknown = proto::Rejection { code: 30_000, message: String::new() };
     assert_eq!(decode_reply(Some(Kind::Rejection(unknown))), Err(MalformedRecord::UnknownValue("refused.code")));
 }
-
-#[test]
-fn an_older_controller_finds_no_command_in_a_dry_run() {
-    use prost::Message;
-
-    /// The part of `SubmitRequest` with which a release without dry runs reads a `Remove` command.
-    #[derive(Message)]
-    struct OlderRequest {
-        #[prost(message, optional, tag = "15")]
-        remove: Option<proto::Remove>,
-    }
-    let is_understood = |command: &Command| {
-        let bytes = proto::SubmitRequest { command: encode_command(command), ..Default::default() }.encode_to_vec();
-        OlderRequest::decode(bytes.as_slice()).unwrap().remove.is_some()
-    };
-    let remove = Command::Remove { node: NodeId(3) };
-    assert!(is_understood(&remove));
-    assert!(!is_understood(&Command::DryRun(Box::new(remove))));
-}

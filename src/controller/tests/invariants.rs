@@ -4,7 +4,6 @@ use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::controller::{AlterPartition, Command, ElectionKind};
 use crate::metadata::nodes::{BootKind, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Image, snapshot};
 use std::collections::BTreeMap;
@@ -21,8 +20,6 @@ pub(crate) struct InvariantChecker {
     /// The replicas that have flushed every committed record, as reported by the partition's leader. Enabling `fsync`
     /// does not add a replica here, because records that were committed earlier may still be unflushed.
     on_disk: BTreeMap<PartitionKey, ReplicaSet>,
-    /// The replicas that restarted with an empty disk and have not caught up since.
-    wiped: BTreeMap<PartitionKey, ReplicaSet>,
     pub elections: usize,
     /// The number of elections in which the new leader may have lacked committed records.
     pub unclean_elections: usize,
@@ -97,11 +94,10 @@ impl InvariantChecker {
             return;
         }
         let get = |sets: &BTreeMap<PartitionKey, ReplicaSet>| sets.get(&key).copied().unwrap_or_default();
-        let (isr, elr, flushed) = (get(&self.complete), get(&self.wiped), get(&self.on_disk));
-        let state = PartitionState { isr, elr, flushed, ..PartitionState::default() };
+        let state =
+            PartitionState { isr: get(&self.complete), flushed: get(&self.on_disk), ..PartitionState::default() };
         let moved = Partition { replicas: old.replicas.clone(), state }.with_replicas(&new.replicas).state;
         self.complete.insert(key, moved.isr);
-        self.wiped.insert(key, moved.elr);
         self.on_disk.insert(key, moved.flushed);
         let added = old.members(old.state.adding).any(|node| new.position(node).is_some());
         self.reassignments += usize::from(added && !new.is_reassigning());
@@ -133,10 +129,8 @@ impl InvariantChecker {
         let is_outdated = request.previous_epoch < Some(previous.epoch);
         let crashed =
             current.epoch != previous.epoch && (unproven || request.registration.boot == BootKind::MachineCrash);
-        if wiped {
-            let wiped = self.wiped.entry(key).or_default();
-            *wiped = wiped.with(replica);
-        } else if !crashed || !is_outdated && replica.is_subset_of(self.on_disk[&key]) {
+        let has_kept_records = !crashed || !is_outdated && replica.is_subset_of(self.on_disk[&key]);
+        if !wiped && has_kept_records {
             return none;
         }
         self.mark_incomplete(key, replica)
@@ -159,7 +153,6 @@ impl InvariantChecker {
         command: &Command,
     ) {
         let complete = self.complete.entry(key).or_default();
-        let wiped = self.wiped.entry(key).or_default();
         if let Command::AlterPartitions(_) = command {
             // replicas that join the ISR have caught up
             *complete = complete.with(new.state.isr.without(old.state.isr));
@@ -185,13 +178,9 @@ impl InvariantChecker {
             let is_enabled = image.configs().unclean_leader_election(key.0) && !old.awaits_restore();
             let allowed = requested || is_enabled || new.replicas.len() == 1;
             let no_clean_candidate = old.state.isr.with(old.state.elr).is_subset_of(lost);
-            let is_best_left = if image.cluster().feature_level < FeatureLevel::DATA_PROTECTION {
-                old.state.last_known_leader == Some(leader) && !replica.is_subset_of(*wiped)
-            } else {
-                let end = |node: &NodeId| image.nodes().get(*node)?.log_ends.get(&key).map(|(_, end)| *end);
-                let is_no_better = |node| end(node).is_some() && end(node) <= end(&leader);
-                new.replicas.iter().all(is_no_better)
-            };
+            let end = |node: &NodeId| image.nodes().get(*node)?.log_ends.get(&key).map(|(_, end)| *end);
+            let is_no_better = |node| end(node).is_some() && end(node) <= end(&leader);
+            let is_best_left = new.replicas.iter().all(is_no_better);
             let is_justified = allowed || no_clean_candidate && is_best_left;
             assert!(is_justified, "{key:?}: the leader lacks committed records: {new:?}");
             let recovery = new.state.recovery;
@@ -233,8 +222,6 @@ impl InvariantChecker {
         if state.leader.is_some() && state.isr.len() >= min_isr {
             self.complete.insert(key, state.isr);
         }
-        let wiped = self.wiped.entry(key).or_default();
-        *wiped = wiped.without(state.isr);
     }
 }
 

@@ -11,7 +11,6 @@ use crate::base::rng::Rng;
 use crate::controller::*;
 use crate::metadata::nodes::BootKind;
 use crate::metadata::partitions::Partition;
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
 use std::sync::Arc;
 
@@ -22,12 +21,15 @@ const STEPS: usize = 1_500;
 fn invariants_hold_for_random_commands() {
     let (mut elections, mut unclean, mut reassigned, mut isr_changes, mut rejected) = (0, 0, 0, 0, 0);
     let (mut restored, mut purged) = (0, 0);
-    for seed in 0..24 {
+    for seed in 0..36 {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
-        let mut world = World::at_level(NODES, [FeatureLevel::DISK_SIZES, FeatureLevel::MAX][seed as usize % 2]);
+        let mut world = World::with_nodes(NODES);
         world.step_ms = 3_000; // short enough that some leader candidates count as recently registered
-        world.defaults.delete_grace_ms = 30 * world.step_ms;
+
+        // Only every second seed tests restores. That needs frequent deletions, which cut most reassignments short.
+        let has_grace_period = seed % 2 == 1;
+        world.defaults.delete_grace_ms = if has_grace_period { 30 * world.step_ms } else { 0 };
         let mut restarts = 0;
         for _ in 0..STEPS {
             let command = command(&mut rng, &world, &mut restarts);
@@ -52,7 +54,7 @@ fn invariants_hold_for_random_commands() {
 #[test]
 fn snapshots_match_after_random_security_commands() {
     let mut rng = Rng::new(1);
-    let mut world = World::at_level(1, FeatureLevel::SECURITY);
+    let mut world = World::with_nodes(1);
     let mut records = 0;
     for _ in 0..STEPS {
         let (name, number) = (name(&mut rng), rng.below(3));
@@ -93,10 +95,13 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         67..71 => take_offline(rng, world, node),
         74..80 => reassign(rng, world),
         80..85 => report_log_ends(rng, world, node),
+        // Without a grace period there is nothing to restore or purge, so these steps advance reassignments instead.
+        85..88 if world.defaults.delete_grace_ms == 0 => reassign(rng, world),
+        88..92 if world.defaults.delete_grace_ms == 0 => alter(rng, world),
         85..88 => Command::RestoreTopic { topic: deleted_topic(rng, world), validate_only: rng.one_in(8) },
         88..89 => Command::PurgeTopics { topics: (0..=rng.below(2)).map(|_| deleted_topic(rng, world)).collect() },
         89..90 => Command::PurgeExpiredTopics,
-        90..92 if world.image.cluster().feature_level >= FeatureLevel::TOPIC_RESTORE => delete(rng),
+        90..92 => delete(rng),
         _ => alter(rng, world),
     }
 }
@@ -175,7 +180,10 @@ fn reassign(rng: &mut Rng, world: &World) -> Command {
         0 => (1..=NODES).map(NodeId).filter(|_| rng.one_in(2)).collect(),
         _ => it.original_replicas().collect(),
     };
-    let other = NodeId(1 + rng.below(NODES as usize) as i32);
+    // Prefer an active node, because a replica on a fenced one cannot catch up.
+    let candidates = [(); 3].map(|()| NodeId(1 + rng.below(NODES as usize) as i32));
+    let active = candidates.into_iter().find(|node| world.image.nodes().is_active(*node) && !nodes.contains(node));
+    let other = active.unwrap_or(candidates[0]);
     if !nodes.is_empty() && !nodes.contains(&other) {
         let slot = rng.below(nodes.len());
         nodes[slot] = other;

@@ -15,7 +15,6 @@ use crate::base::limits::{MAX_ACL_COMPARISONS, MAX_ACLS, MAX_SECURITY_CHANGES, M
 use crate::controller::*;
 use crate::metadata::acls::{Acl, AclFilter, Effect, Operation, PatternFilter, PatternType, ResourceType};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::security::SecurityStage;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 use crate::metadata::{Image, MetadataRecord};
@@ -116,7 +115,7 @@ fn numbered_acl(number: usize) -> Acl {
 
 /// Returns a world that has `count` ACLs. They bypass the controller, whose test harness checks every step.
 fn world_with_acls(count: usize) -> World {
-    let mut world = World::at_level(1, FeatureLevel::SECURITY);
+    let mut world = World::with_nodes(1);
     (0..count).for_each(|it| world.image.apply(world.index, &MetadataRecord::AclCreated { acl: numbered_acl(it) }));
     world
 }

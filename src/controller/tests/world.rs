@@ -53,12 +53,7 @@ impl World {
 
     /// Creates a bootstrapped cluster with `nodes` active brokers.
     pub fn with_nodes(nodes: i32) -> Self {
-        Self::at_level(nodes, FeatureLevel::MAX)
-    }
-
-    /// Creates a bootstrapped cluster with `nodes` active brokers, at the given feature level.
-    pub fn at_level(nodes: i32, level: FeatureLevel) -> Self {
-        let mut world = Self { controllers: vec![(NodeId(1), Some(level))], ..Self::new() };
+        let mut world = Self::new();
         let cluster = ClusterIdentity { id: CLUSTER, ..Default::default() };
         let create = CreateCluster { cluster, initial_voters: Vec::new(), configs: Vec::new(), security: None };
         world.run_ok(Command::CreateCluster(create));

@@ -196,7 +196,7 @@ impl DecisionLoop {
         self.catch_up(leader_term).await?;
         let mut initial = VecDeque::from([self.activation()]);
         if self.image.borrow().cluster().id.is_none() {
-            // An initial voter that has not reported its feature level in time is assumed to run the oldest release.
+            // An initial voter that has not reported its feature level in time is assumed to support only the first.
             drop(timeout(MAX_VOTER_SILENCE, self.quorum.wait_for_all_levels()).await);
             let create = Command::CreateCluster(self.controller_config.create_cluster.clone());
             initial.push_front(PendingCommand::internal(create, "CreateCluster"));

@@ -36,7 +36,6 @@ use crate::base::World;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
 use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY, SEED_TIMEOUT, SOLE_SEED_WAIT};
 use crate::base::mutants::Mutant;
-use crate::metadata::record::FeatureLevel;
 use crate::quorum::raft::types::Member;
 use crate::rpc::controller as proto;
 use proto::probe_reply::State;
@@ -55,8 +54,6 @@ pub struct LocalNode {
     pub cluster: Option<ClusterId>,
     pub seeds: Vec<String>,
     pub is_controller: bool,
-    /// The highest feature level that this node supports.
-    pub max_level: FeatureLevel,
 }
 
 /// A node's progress towards becoming a cluster member.
@@ -117,25 +114,22 @@ impl Bootstrap {
         Self { me, persist, state, started_empty, early_caller: Arc::default(), older_caller: watch::Sender::new(None) }
     }
 
-    /// Creates the identity of a new cluster. `level` is a feature level that every initial voter supports.
-    pub fn new_identity(&self, world: &World, level: FeatureLevel) -> ClusterIdentity {
+    /// Creates the identity of a new cluster.
+    pub fn new_identity(&self, world: &World) -> ClusterIdentity {
         let id = self.me.cluster.unwrap_or_else(|| ClusterId(world.entropy.uuid()));
-        let bootstrap = match level >= FeatureLevel::DATA_PROTECTION && !Mutant::BootstrapIdOmitted.is_enabled() {
-            true => BootstrapId::new(world.clock.now().0, world.entropy.uuid()),
-            false => BootstrapId::default(),
+        let bootstrap = match Mutant::BootstrapIdOmitted.is_enabled() {
+            true => BootstrapId::default(),
+            false => BootstrapId::new(world.clock.now().0, world.entropy.uuid()),
         };
         ClusterIdentity { id, bootstrap, ..ClusterIdentity::default() }
     }
 
     /// Notes that the peer at `address` treats this node as a controller. `cluster` is its encoded `ClusterIdentity`.
     pub fn record_call(&self, cluster: &[u8], address: &str) {
-        // The identity may be empty, because older releases do not send it in Raft requests.
-        let theirs = ClusterIdentity::decode(cluster);
-        let is_other_id = |theirs: ClusterIdentity| self.me.cluster.is_some_and(|id| id != theirs.id);
-        if theirs.map_or(!cluster.is_empty(), is_other_id) {
+        let Some(theirs) = ClusterIdentity::decode(cluster) else { return };
+        if self.me.cluster.is_some_and(|id| id != theirs.id) {
             return;
         }
-        let theirs = theirs.unwrap_or_default();
         match &*self.state.borrow() {
             BootstrapState::Empty => {
                 let mut caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner);
@@ -215,7 +209,6 @@ impl Bootstrap {
                 seeds_hash: hash_seeds(&self.me.seeds),
                 is_controller: self.me.is_controller,
                 pending_cluster_id: planned.map(ClusterIdentity::encode),
-                max_feature_level: self.me.max_level.0,
             })
         };
         let reply_state = match &*self.state.borrow() {
@@ -480,11 +473,7 @@ impl Bootstrap {
             problems.push(format!("cannot bootstrap a cluster with more than {MAX_INITIAL_VOTERS} seeds"));
         }
         if problems.is_empty() {
-            let levels = replies.iter().flatten().filter_map(|reply| match reply {
-                State::Uninitialized(seed) => Some(FeatureLevel(seed.max_feature_level)),
-                State::Initialized(_) => None,
-            });
-            let cluster = self.new_identity(world, levels.min().unwrap_or_default());
+            let cluster = self.new_identity(world);
             return Ok(Roster { cluster, controllers: voters });
         }
         Err(problems.join("; "))

@@ -17,6 +17,7 @@ use super::controller_roster::Roster;
 use super::seeds::Seeds;
 use crate::base::World;
 use crate::base::clock::WallMillis;
+use crate::base::data_format::{DATA_FORMAT, check_format};
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::limits::SEED_TIMEOUT;
 use crate::base::store::{Store, StoreBatch, Table};
@@ -29,8 +30,8 @@ use crate::quorum::raft::types::{Member, RaftId, Types};
 use crate::rpc::controller::probe_reply::State;
 use crate::rpc::{controller as proto, raft};
 
-/// The first bytes of a metadata backup file, which are followed by a CRC-32C of the rest.
-const BACKUP_MAGIC: &[u8] = b"dohle metadata backup 1\n";
+/// The start of a backup file's first line, which ends with the data format. A CRC-32C of the rest follows that line.
+const BACKUP_MAGIC: &str = "dohle metadata backup ";
 
 /// The cluster metadata and the list of Raft voters, as read from a controller's disk or from a backup file.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -106,13 +107,16 @@ impl Backup {
             image: encode_image(&self.metadata.image),
         };
         let body = message.encode_to_vec();
-        [BACKUP_MAGIC, &crc32c::crc32c(&body).to_be_bytes(), &body].concat()
+        let first_line = format!("{BACKUP_MAGIC}{DATA_FORMAT}\n");
+        [first_line.as_bytes(), &crc32c::crc32c(&body).to_be_bytes(), &body].concat()
     }
 
     /// Decodes and verifies the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let framed = bytes.strip_prefix(BACKUP_MAGIC).and_then(<[u8]>::split_first_chunk);
-        let (checksum, body) = framed.ok_or_else(|| invalid_data("the file is not a metadata backup"))?;
+        let not_a_backup = || invalid_data("the file is not a metadata backup");
+        let (format, rest) = split_format(bytes).ok_or_else(not_a_backup)?;
+        check_format("the backup", format).map_err(invalid_data)?;
+        let (checksum, body) = rest.split_first_chunk().ok_or_else(not_a_backup)?;
         if crc32c::crc32c(body).to_be_bytes() != *checksum {
             return Err(invalid_data("checksum mismatch: the backup is corrupt or incomplete"));
         }
@@ -126,6 +130,14 @@ impl Backup {
         };
         Ok(Self { cluster, metadata })
     }
+}
+
+/// Splits a backup file into the data format that its first line names, and the bytes after that line.
+fn split_format(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    let rest = bytes.strip_prefix(BACKUP_MAGIC.as_bytes())?;
+    let line_end = rest.iter().position(|byte| *byte == b'\n')?;
+    let format = std::str::from_utf8(&rest[..line_end]).ok()?.parse().ok()?;
+    Some((format, &rest[line_end + 1..]))
 }
 
 /// Asks other nodes whether this node missed a disaster recovery of its cluster. If so, returns the new controllers.

@@ -34,7 +34,7 @@ struct TestController {
 
 impl TestController {
     fn new(retention_bytes: u64) -> Self {
-        let (disk, cluster, dir) = (MemoryDisk::default(), Bytes::from_static(&[1; 16]), "/data/history".into());
+        let (disk, cluster, dir) = (MemoryDisk::default(), Bytes::from_static(&[1; 40]), "/data/history".into());
         let settings = Settings { disk: Arc::new(disk.clone()), dir, cluster, retention_ms: 8 * DAY, retention_bytes };
         Self { disk, settings, entries: Vec::new(), image: Arc::default(), now: START }
     }
@@ -242,7 +242,7 @@ fn purged_entries_and_deleted_files_leave_a_gap() {
 #[test]
 fn another_log_is_never_appended_to_a_segment() {
     let recovered = Bytes::from([&[1; 32][..], &[2; 8][..]].concat());
-    let (same, other) = (Bytes::from_static(&[1; 16]), Bytes::from_static(&[2; 16]));
+    let (same, other) = (Bytes::from_static(&[1; 40]), Bytes::from_static(&[2; 40]));
     for (cluster, expected) in [(recovered, vec![1, 2, 0, 1, 2, 3]), (same, vec![1, 2, 0]), (other, vec![0, 1, 2, 3])] {
         let mut node = TestController::new(1 << 30);
         node.record(&mut node.open(), 2);

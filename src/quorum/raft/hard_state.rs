@@ -61,7 +61,6 @@ impl HardState {
     /// Opens or creates the hard state file for the store in directory `store`. Blocks, so call it only at startup.
     pub fn open(disk: &dyn Disk, store: &Path) -> io::Result<Self> {
         let path = store.with_file_name(HARD_STATE_FILE);
-        migrate_file(disk, store, &path)?;
         let file = disk.open(&path, OpenMode::Create)?;
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         let read = file.read_at(&mut bytes, 0)?;
@@ -127,16 +126,6 @@ impl HardState {
         self.written_at = Some(Instant::now());
         Ok(())
     }
-}
-
-/// Moves the hard state file from its old location inside the store's directory to `path`. If a crash left a file in
-/// both places, the old one is used. It is not stale, as `path` is only updated after the old file is durably removed.
-fn migrate_file(disk: &dyn Disk, store: &Path, path: &Path) -> io::Result<()> {
-    let former = store.join(HARD_STATE_FILE);
-    let Some(bytes) = disk.read(&former)? else { return Ok(()) };
-    disk.replace(path, &bytes)?;
-    disk.remove_file(&former)?;
-    disk.sync_dir(store)
 }
 
 fn encode_slot(sequence: u64, acked: AckedState) -> Vec<u8> {

@@ -224,7 +224,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         if is_heartbeat {
             self.connections.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
         }
-        let level = FeatureLevel(reply.max_feature_level).max(FeatureLevel::FIRST);
+        let level = FeatureLevel(reply.max_feature_level);
         self.connections.levels.send_if_modified(|levels| levels.insert(self.to, level) != Some(level));
         or_unreachable(codec::decode_append_reply(reply))
     }
@@ -333,10 +333,7 @@ pub(crate) async fn receive_snapshot(
 
 /// Checks that a request comes from our cluster and is addressed to this voter.
 pub(crate) fn check_recipient(ours: ClusterIdentity, me: RaftId, cluster: &[u8], to: u64) -> Result<(), Status> {
-    // Releases below feature level 3 send no identity, and their clusters have no bootstrap id.
-    if !(cluster.is_empty() && ours.bootstrap.0.is_zero()) {
-        ours.check_peer(cluster).map_err(Status::failed_precondition)?;
-    }
+    ours.check_peer(cluster).map_err(Status::failed_precondition)?;
     if to == me.0 {
         return Ok(());
     }

@@ -541,7 +541,7 @@ fn ack(args: &Args<'_>) -> Ack {
     Ack { stream: StreamId(args.position(1) as u64), offsets: LogOffsets { log_start, end: Offset(end), flushed_end } }
 }
 
-/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0] [old_release]`
+/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0]`
 fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRequest) {
     let id = args.position(1);
     let follower = FollowerId { id: NodeId(id as i32), broker_epoch: BrokerEpoch(args.value_or("broker", 100 + id)) };
@@ -551,7 +551,6 @@ fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRe
         log_start: Offset(args.value_or("start", 0)),
         log_end: Offset(args.value_or("end", 0)),
         last_epoch: args.value("last").map(|epoch| LeaderEpoch(epoch as i32)),
-        flushes_while_adding: !args.has("old_release"),
     };
     (follower, open)
 }

@@ -5,7 +5,6 @@ use crate::base::ids::MetadataIndex;
 use crate::base::limits::{DENIAL_LOG_INTERVAL, MAX_LOGGED_DENIALS, MAX_MISSING_ACCESS_BYTES, MAX_MISSING_ACCESSES};
 use crate::metadata::MetadataRecord;
 use crate::metadata::acls::PatternType;
-use crate::metadata::record::FeatureLevel;
 
 const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
@@ -49,7 +48,6 @@ fn stage_and_settings_decide_what_is_enforced() {
 #[test]
 fn missing_accesses_are_listed_until_they_are_granted() {
     let (authorizer, mut image) = (authorizer(false, SecurityStage::Audit), Image::default());
-    image.apply(MetadataIndex(1), &MetadataRecord::FeatureLevelSet { level: FeatureLevel::SECURITY });
     for name in ["b", "a", "b"] {
         let alice = Principal::user("alice");
         authorizer.authorize_strictly(&image, &alice, ADDRESS, Operation::Read, ResourceType::Topic, name);

@@ -81,13 +81,9 @@ impl PeerRequestHandler {
     /// Handles one request and returns the encoded response.
     ///
     /// # Errors
-    /// Rejects requests from another cluster, and client requests forwarded by a broker on an older release. That
-    /// broker then returns NOT_COORDINATOR to its client.
+    /// Rejects requests from another cluster.
     pub async fn handle(&self, request: KafkaRequest) -> Result<Bytes, Status> {
         let broker = self.broker_for(&request.cluster_id)?;
-        if request.forwarded_for.is_some() {
-            return Err(Status::unimplemented("forwarded client requests are not supported"));
-        }
         broker.handle_peer_request(request.frame).await
     }
 }

@@ -227,8 +227,7 @@ fn decode(leader: &Leader, request: RegistryRequest) -> Result<Operation, Respon
 
 fn check_usable(image: &Image) -> Result<(), Response> {
     if !image.has_schema_registry() {
-        let message = "the schema registry is not enabled; start a broker with --schema-registry-listen, and run \
-                       `dohle cluster upgrade finalize` if the cluster was upgraded";
+        let message = "the schema registry is not enabled; start a broker with --schema-registry-listen";
         return Err(Response::error(codes::DISABLED, message));
     }
     check_schemas_topic(image).map_err(|problem| Response::error(codes::STORE_ERROR, &problem))

@@ -9,9 +9,9 @@ use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::{http_text, wait_for_count};
 
 /// Starts a cluster in which node N is alone in `rack-N`.
-fn start(settings: &[&str]) -> Cluster {
+fn start() -> Cluster {
     let selector = "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector";
-    let mut cluster = Cluster::new(NODES, &[settings, &[selector]].concat());
+    let mut cluster = Cluster::new(NODES, &[selector]);
     for node in 1..=NODES {
         cluster.configure(node, &[&format!("broker.rack=rack-{node}")]);
         cluster.launch(node);
@@ -28,7 +28,7 @@ fn follower_bytes(cluster: &Cluster, node: usize) -> usize {
 
 #[test]
 fn librdkafka_reads_from_its_rack_and_survives_the_loss_of_that_follower() {
-    let mut cluster = start(&[]);
+    let mut cluster = start();
     let mut client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     let observer = observer(&client);
@@ -46,19 +46,17 @@ fn librdkafka_reads_from_its_rack_and_survives_the_loss_of_that_follower() {
 }
 
 #[test]
-fn java_consumer_reads_from_its_rack_once_the_upgrade_is_finalized() {
+fn java_consumer_reads_from_its_rack() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
-    for (settings, is_from_follower) in [(&[][..], true), (&["dohle.feature.level.max=7"], false)] {
-        let cluster = start(settings);
-        let mut wire = WireClient::connect(cluster.kafka(1));
-        create(&mut wire, vec![topic_on(TOPIC, &[1, 2, 3])], false);
-        let id = wire.topic_id(TOPIC);
-        wire.produce(id, 0, b"nearby");
-        let arguments = format!("--topic {TOPIC} --partition 0 --offset 0 --max-messages 1 --command-property");
-        let arguments = Vec::from_iter(arguments.split(' ').chain(["client.rack=rack-3"]));
-        assert_eq!(run_tool("kafka-console-consumer", &cluster.bootstrap(), &arguments, "").output, "nearby\n");
-        assert_eq!(follower_bytes(&cluster, 3) > 0, is_from_follower);
-    }
+    let cluster = start();
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic_on(TOPIC, &[1, 2, 3])], false);
+    let id = wire.topic_id(TOPIC);
+    wire.produce(id, 0, b"nearby");
+    let arguments = format!("--topic {TOPIC} --partition 0 --offset 0 --max-messages 1 --command-property");
+    let arguments = Vec::from_iter(arguments.split(' ').chain(["client.rack=rack-3"]));
+    assert_eq!(run_tool("kafka-console-consumer", &cluster.bootstrap(), &arguments, "").output, "nearby\n");
+    assert!(follower_bytes(&cluster, 3) > 0);
 }

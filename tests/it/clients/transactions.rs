@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use rdkafka::consumer::{BaseConsumer, Consumer, DefaultConsumerContext};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, DefaultConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
@@ -74,6 +74,33 @@ pub(super) fn payload_counts(client: &ClientConfig, topic: &str, isolation: &str
         }
     }
     found
+}
+
+#[test]
+fn metrics_report_groups_and_transactions_after_a_crash() {
+    let mut cluster = Cluster::start(1, &[]);
+    let mut client = cluster.client();
+    create_topic(&client, INPUT, (1, 1), &[]);
+    let producer = txn_producer(&client, "till").unwrap();
+    producer.begin_transaction().unwrap();
+    send_all(&producer, INPUT, 0..100);
+    producer.commit_transaction(TIMEOUT).unwrap();
+    let consumer: BaseConsumer = client.set("group.id", "readers").create().unwrap();
+    let mut offsets = TopicPartitionList::new();
+    offsets.add_partition_offset(INPUT, 0, Offset::Offset(42)).unwrap();
+    eventually("the offset is committed", || consumer.commit(&offsets, CommitMode::Sync));
+    drop((producer, consumer));
+
+    cluster.kill(1);
+    cluster.restart(1);
+    let scrape = || http_text(cluster.admin(1), "/metrics").unwrap().1;
+    for line in [
+        r#"kafka_consumergroup_current_offset{consumergroup="readers",topic="orders",partition="0"} 42"#,
+        r#"kafka_server_group_coordinator_metrics_group_count{protocol="classic",state="Empty"} 1"#,
+        r#"dohle_transactions{state="CompleteCommit"} 1"#,
+    ] {
+        poll_until(line, scrape, |text| text.contains(line));
+    }
 }
 
 #[test]

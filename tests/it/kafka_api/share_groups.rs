@@ -374,8 +374,9 @@ fn the_fetch_quota_throttles_share_consumers() {
 }
 
 #[test]
-fn share_groups_need_a_finalized_upgrade() {
-    let cluster = Cluster::start(1, &["dohle.feature.level.max=6"]);
+fn share_groups_are_refused_while_their_feature_is_off() {
+    let cluster = Cluster::start(1, &[]);
+    assert_eq!(WireClient::connect(cluster.kafka(1)).downgrade_feature("share.version", 0), ErrorCode::None);
     assert_eq!(heartbeat(&cluster, 1, "worker", 0).error_code, ErrorCode::UnsupportedVersion);
 }
 

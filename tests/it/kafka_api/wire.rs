@@ -13,6 +13,7 @@ use dohle::wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponsePartition, MetadataResponseTopic,
 };
 use dohle::wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use dohle::wire::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use dohle::wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Writer};
 
 use crate::process::TIMEOUT;
@@ -38,6 +39,22 @@ impl WireClient {
     pub fn call<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
         self.send(version, request);
         self.read_response::<R>(version)
+    }
+
+    /// Raises the finalized level of a feature, and returns the error code.
+    pub fn upgrade_feature(&mut self, feature: &str, level: i16) -> ErrorCode {
+        self.update_feature(feature, level, 1)
+    }
+
+    /// Lowers the finalized level of a feature, and returns the error code.
+    pub fn downgrade_feature(&mut self, feature: &str, level: i16) -> ErrorCode {
+        self.update_feature(feature, level, 2)
+    }
+
+    fn update_feature(&mut self, feature: &str, max_version_level: i16, upgrade_type: i8) -> ErrorCode {
+        let update =
+            FeatureUpdateKey { feature: feature.into(), max_version_level, upgrade_type, ..Default::default() };
+        self.call_latest(&UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() }).error_code
     }
 
     /// Sends a request and waits for the response. Returns `None` if the connection closes first.

@@ -16,7 +16,6 @@ use dohle::log::{CleanerConfig, Compaction, CompactionStep, DirMeta, EpochStart,
 use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::deleted::Deletion;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
-use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Delta, Image, MetadataRecord};
 use dohle::partition::{BrokerContext, CleanupPolicy, Partition, PartitionEffect, TargetRole, TopicSettings};
 use dohle::record::BatchBuilder;
@@ -52,9 +51,7 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let mut node = Self::start(Machine::new("machine", &SharedRng::new(1), &Trace::default()), Image::default());
-        node.apply(&[MetadataRecord::FeatureLevelSet { level: FeatureLevel::MAX }]);
-        node
+        Self::start(Machine::new("machine", &SharedRng::new(1), &Trace::default()), Image::default())
     }
 
     fn start(machine: Machine, image: Image) -> Self {

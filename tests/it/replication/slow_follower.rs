@@ -1,4 +1,4 @@
-//! Tests a leader with a follower that reads slowly. The follower uses tonic's generated client, as older releases do.
+//! Tests a leader with a follower that reads slowly. The follower uses tonic's generated client.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer}
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, free_address};
-use crate::health::{dohle, json};
+use crate::health::json;
 use crate::process::{TIMEOUT, http, http_text, poll_until};
 
 /// The capacity of a producer's queue of delivery results. No test sends more records.
@@ -175,19 +175,13 @@ fn the_schemas_topic_is_internal_only_while_the_registry_is_enabled() {
         let noop = br#"{"keytype":"NOOP","magic":0}"#;
         TestProducer::new(cluster, ("_schemas", 0), &[]).produce(Some(noop), None)
     };
-    cluster.configure(1, &[&listen, "dohle.feature.level.max=5"]);
     cluster.restart(1);
-    cluster.wait_for_event(1, "broker.schema_registry_delayed");
     json(&cluster, 1, "topic create _schemas --partitions 1");
     assert_eq!(write_schemas(&cluster), Ok(0));
-    let (code, output) = dohle(&cluster, 1, &format!("topic create orders {VALIDATES_VALUES}"));
-    assert!(code != Some(0) && output.contains("needs feature level 6"), "{output}");
 
-    // Raising the feature level enables the registry without another restart.
     cluster.stop(1);
     cluster.configure(1, &[&listen]);
     cluster.restart(1);
-    json(&cluster, 1, "cluster upgrade finalize");
     let value = register(&registry, "orders-value", "a");
     assert_eq!(json(&cluster, 1, "topic describe _schemas")["configs"]["cleanup.policy"], "compact");
     assert_eq!(write_schemas(&cluster), Err(InvalidTopic));

@@ -267,19 +267,6 @@ fn each_api_needs_kafkas_permission_on_the_cluster() {
 }
 
 #[test]
-fn changes_need_feature_level_4() {
-    let cluster = Cluster::start(1, &[AUTHORIZER[0], AUTHORIZER[1], "dohle.feature.level.max=3"]);
-    let (mut wire, unsupported) = (connect(&cluster, 1), ErrorCode::UnsupportedVersion);
-    assert_eq!(create_acls(&mut wire, vec![allow_on_cluster(Operation::All)]), [unsupported]);
-    assert_eq!(alter_users(&mut wire, &[], vec![upsertion("ada", 1, 4096)]), [unsupported]);
-    assert_eq!(alter_quotas(&mut wire, vec![byte_rate("user=ada", 1.0)]), [unsupported]);
-    for command in ["user create ada", "cluster secure", "cluster secure --status"] {
-        let (code, output) = dohle(&cluster, 1, command);
-        assert!(code == Some(5) && output.contains("run `dohle cluster upgrade finalize`"), "{command}: {output}");
-    }
-}
-
-#[test]
 fn changes_appear_as_events_and_survive_a_crash() {
     let mut cluster = Cluster::start(1, &AUTHORIZER);
     let mut wire = connect(&cluster, 1);

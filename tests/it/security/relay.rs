@@ -30,10 +30,10 @@ fn connect(cluster: &Cluster, cluster_id: &[u8], address: &str) -> Result<TcpStr
 #[test]
 fn relayed_connections_are_limited_for_each_address_and_end_when_the_cluster_is_locked() {
     let cluster = Cluster::start(1, &[]);
-    // The rejection names the cluster id and the bootstrap id.
+    // The rejection names the cluster id and the bootstrap id. The recovery id, which follows them, is zero.
     let rejection = connect(&cluster, &[], "10.0.0.1:1").unwrap_err();
     let ids = rejection.split([' ', ',', ')']).filter_map(|word| word.parse::<Uuid>().ok());
-    let id: Vec<u8> = ids.flat_map(|id| id.0).collect();
+    let id: Vec<u8> = ids.flat_map(|id| id.0).chain([0; 8]).collect();
 
     let mut open: Vec<_> = (0..256).map(|_| connect(&cluster, &id, "10.0.0.1:1").unwrap()).collect();
     assert!(connect(&cluster, &id, "10.0.0.1:2").unwrap_err().contains("too many connections"));

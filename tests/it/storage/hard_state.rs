@@ -5,7 +5,7 @@ use std::path::Path;
 
 use dohle::base::World;
 use dohle::base::disk::OpenMode;
-use dohle::quorum::{HardState, RaftId, RaftLog, Types};
+use dohle::quorum::{RaftId, RaftLog, Types};
 use openraft::Vote;
 use openraft::storage::RaftLogStorage;
 use openraft::storage::RaftLogStorageExt;
@@ -14,12 +14,9 @@ use openraft::type_config::TypeConfigExt;
 
 use super::machine;
 use super::raft_log::open_storage;
-use crate::world::disk::DiskOp;
 
 const STORE_DIR: &str = "/data/metadata";
 const HARD_STATE: &str = "/data/hard_state";
-/// The path of the `hard_state` file in older releases.
-const LEGACY_HARD_STATE: &str = "/data/metadata/hard_state";
 const SLOT_BYTES: u64 = 4096;
 
 fn open(world: &World) -> std::io::Result<RaftLog> {
@@ -92,30 +89,5 @@ fn a_torn_slot_falls_back_to_the_other_slot() {
         drop(open(&world).expect("the store is ahead of the older slot"));
         delete_store(&world);
         assert!(open_error(&world).contains("the store has lost data"), "the older slot should still apply");
-    });
-}
-
-#[test]
-fn moving_the_hard_state_out_of_the_store_survives_a_crash() {
-    Types::run(async {
-        for seed in 0..50 {
-            let machine = machine(seed);
-            let world = machine.boot_process();
-            let mut log = open(&world).unwrap();
-            vote(&mut log, 3).await;
-            drop(log);
-            world.disk.rename(Path::new(HARD_STATE), Path::new(LEGACY_HARD_STATE)).unwrap();
-            world.disk.sync_dir(Path::new(STORE_DIR)).unwrap();
-            if seed % 2 == 0 {
-                machine.disk.fail_next(DiskOp::Sync);
-            }
-            drop(HardState::open(&*world.disk, Path::new(STORE_DIR)));
-            machine.disk.crash_machine();
-            let world = machine.boot_process();
-            drop(open(&world).expect("the store is intact"));
-            assert_eq!(world.disk.read(Path::new(LEGACY_HARD_STATE)).unwrap(), None);
-            delete_store(&world);
-            assert!(open_error(&world).contains("the store has lost data"), "seed {seed}");
-        }
     });
 }

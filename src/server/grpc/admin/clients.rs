@@ -41,7 +41,7 @@ impl Clients for AdminServices {
     }
 }
 
-/// Returns the busiest clients of a broker, or `None` if it is dead, slow or runs an older release.
+/// Returns the busiest clients of a broker, or `None` if it is dead or slow.
 async fn ask_broker(state: &AdminState, broker: &Node, duration_ms: u32) -> Option<BusiestClients> {
     let request = MeasureTrafficRequest { cluster_id: state.services.cluster.encode(), duration_ms };
     let measure = |channel| async move { ClientTrafficClient::new(channel).measure(request).await };

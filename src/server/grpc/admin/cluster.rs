@@ -41,8 +41,6 @@ impl Cluster for AdminServices {
         request: Request<DescribeCapabilitiesRequest>,
     ) -> Result<Response<Capabilities>, Status> {
         Ok(Response::new(Capabilities {
-            has_dry_runs: true,
-            has_share_groups: true,
             principal: Caller::of(&request)?.principal.as_str().to_owned(),
             is_locked: self.security()?.is_admin_locked(),
             node_id: self.state()?.services.node.0,

@@ -10,7 +10,6 @@ use super::session::{RelaySession, log_outcome};
 use crate::base::ids::NodeId;
 use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::client::{BrokerConnection, ClientError};
-use crate::metadata::record::FeatureLevel;
 use crate::rpc::admin::{DescribeNodeRequest, Disk, DiskReplica, MoveReplicaRequest, NodeDisks, ReplicaMove};
 use crate::wire::ErrorCode;
 use crate::wire::messages::alter_replica_log_dirs::{
@@ -24,10 +23,6 @@ pub(super) async fn describe(session: RelaySession, request: DescribeNodeRequest
 }
 
 pub(super) async fn move_replica(session: RelaySession, request: MoveReplicaRequest) -> Result<ReplicaMove, Status> {
-    if session.image.cluster().feature_level < FeatureLevel::LOG_DIR_MOVES {
-        let message = "moving replicas needs a newer feature level\nhint: run `dohle cluster upgrade finalize`";
-        return Err(Status::failed_precondition(message));
-    }
     let connection = connect(&session, request.node_id).await?;
     let planned = plan(&fetch_disks(&connection).await?, &request)?;
     if request.validate_only {

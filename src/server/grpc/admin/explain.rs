@@ -170,10 +170,6 @@ fn group_not_found(group: &str) -> Status {
 
 fn coordinator_error(node: NodeId, error: &PeerError) -> Status {
     match error {
-        PeerError::Rejected { status, .. } if status.code() == Code::Unimplemented => Status::unimplemented(format!(
-            "the group's coordinator, node {node}, runs an older release that cannot explain groups\nhint: upgrade \
-             node {node}, or run `dohle group describe`"
-        )),
         PeerError::Rejected { status, .. } if matches!(status.code(), Code::NotFound | Code::Unavailable) => {
             Status::new(status.code(), status.message())
         }
@@ -243,18 +239,5 @@ fn to_member(label: &MemberLabel) -> proto::ExplainedMember {
         instance_id: label.instance_id.as_deref().map(str::to_owned),
         client_id: label.client_id.to_string(),
         host: label.host.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn coordinator_without_the_peer_service_is_reported_as_an_older_release() {
-        let error = PeerError::Rejected { address: "b:9093".to_owned(), status: Box::new(Status::unimplemented("")) };
-        let status = coordinator_error(NodeId(2), &error);
-        assert_eq!(status.code(), Code::Unimplemented);
-        assert!(status.message().contains("node 2, runs an older release"), "{status}");
     }
 }

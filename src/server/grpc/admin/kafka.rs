@@ -101,7 +101,7 @@ fn to_code(error: &ClientError) -> tonic::Code {
             _ => Code::FailedPrecondition,
         },
         ClientError::Expired { last } => to_code(last),
-        ClientError::OlderRelease { .. } | ClientError::UnsupportedVersion { .. } => Code::FailedPrecondition,
+        ClientError::UnsupportedVersion { .. } => Code::FailedPrecondition,
         ClientError::Encode(_) => Code::InvalidArgument,
         ClientError::Record(..) => Code::DataLoss,
         _ => Code::Unavailable,

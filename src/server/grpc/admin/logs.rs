@@ -110,7 +110,7 @@ fn group_by_leader(image: &Image, ids: &[TopicId]) -> TopicsByLeader {
     by_leader
 }
 
-/// Returns the figures that `leader` reports, which are none if it is dead, slow or runs an older release.
+/// Returns the figures that `leader` reports, which are none if it is dead or slow.
 async fn ask_leader(state: &AdminState, image: &Image, leader: NodeId, topic_ids: Vec<Bytes>) -> Vec<LeaderLog> {
     let Some(node) = image.nodes().get(leader) else { return Vec::new() };
     let cluster_id = Bytes::copy_from_slice(&state.services.cluster.id.0.0);

@@ -15,12 +15,11 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::topics::upgrade_needed;
 use super::{AdminServices, AdminState, acls};
 use crate::base::ids::NodeId;
 use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, SECRET_RELOAD_INTERVAL, SECURITY_SURVEY_TIMEOUT};
 use crate::controller::{Command, SetSecurityStage};
-use crate::metadata::record::{FeatureLevel, RecordOrigin};
+use crate::metadata::record::RecordOrigin;
 use crate::metadata::security::SecurityStage;
 use crate::net::authority::generate_secret;
 use crate::net::{Lane, Peer, PeerError};
@@ -110,18 +109,8 @@ impl AdminServices {
         Ok(survey)
     }
 
-    /// Returns the cluster's security stage. Fails before the upgrade that added the stages has been finalized, because
-    /// nodes of the older release cannot report their state.
-    fn conversion_stage(&self) -> Result<SecurityStage, Status> {
-        let image = self.image()?;
-        if image.cluster().feature_level < FeatureLevel::SECURITY {
-            return Err(upgrade_needed("the cluster's feature level is too low"));
-        }
-        Ok(image.security_stage())
-    }
-
     pub(super) async fn security_status(&self) -> Result<SecurityStatus, Status> {
-        let stage = self.conversion_stage()?;
+        let stage = self.image()?.security_stage();
         Ok(assess(stage, self.state()?.services.node, self.survey_security().await?))
     }
 
@@ -146,7 +135,7 @@ impl AdminServices {
         origin: &RecordOrigin,
     ) -> Result<SecurityStatus, Status> {
         let goal = SecurityStage::from_name(&goal).ok_or_else(|| Status::invalid_argument("unknown security stage"))?;
-        let (node, current) = (self.broker()?.node(), self.conversion_stage()?);
+        let (node, current) = (self.broker()?.node(), self.image()?.security_stage());
         let survey = self.survey_security().await?;
         let Some(next) = SecurityStage::from_code(current.code() + 1).filter(|next| *next <= goal) else {
             return Ok(assess(current, node, survey));

@@ -245,7 +245,9 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
         RejectionCode::StaleAcls => Status::aborted(
             "the controller rejected the change, because the ACLs changed after it was authorized\nhint: try again",
         ),
-        RejectionCode::UnsupportedVersion => upgrade_needed(&message),
+        RejectionCode::UnsupportedVersion => Status::failed_precondition(format!(
+            "{message}\nhint: upgrade all nodes, then run `dohle cluster upgrade finalize`"
+        )),
         RejectionCode::TopicAlreadyExists => Status::already_exists(message),
         RejectionCode::InvalidTopic
         | RejectionCode::InvalidPartitions
@@ -255,13 +257,6 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
         | RejectionCode::InvalidRequest => Status::invalid_argument(message),
         _ => Status::failed_precondition(message),
     }
-}
-
-/// Returns the error for a request that needs a newer release or a higher feature level.
-pub(super) fn upgrade_needed(problem: &str) -> Status {
-    Status::failed_precondition(format!(
-        "{problem}\nhint: upgrade all nodes, then run `dohle cluster upgrade finalize`"
-    ))
 }
 
 /// Returns the error for a controller reply that does not match the command.

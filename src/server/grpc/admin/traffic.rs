@@ -29,7 +29,7 @@ impl AdminServices {
     }
 }
 
-/// Returns the counters of a broker, or `None` if it is dead, slow or runs an older release.
+/// Returns the counters of a broker, or `None` if it is dead or slow.
 async fn fetch_traffic(state: &AdminState, broker: &Node) -> Option<BrokerTraffic> {
     let request = BrokerTrafficRequest { cluster_id: state.services.cluster.encode() };
     let describe = |channel| async move { ClientTrafficClient::new(channel).describe(request).await };

@@ -1,8 +1,8 @@
 //! AlterClientQuotas (49), versions 0-1. Sets or removes the quotas of users and client ids. Unlike Kafka, Dohle has no
 //! quotas for `ip` entities.
 //!
-//! Errors (per entity): INVALID_REQUEST, with a message; POLICY_VIOLATION if a limit is reached; UNSUPPORTED_VERSION
-//! below feature level 4; REQUEST_TIMED_OUT if no controller is active.
+//! Errors (per entity): INVALID_REQUEST, with a message; POLICY_VIOLATION if a limit is reached; REQUEST_TIMED_OUT if
+//! no controller is active.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -6,7 +6,6 @@
 //! - LOG_DIR_NOT_FOUND: the path is not in `log.dirs`.
 //! - REPLICA_NOT_AVAILABLE: this broker has no replica of the partition.
 //! - KAFKA_STORAGE_ERROR: the replica is offline, or the target has failed or lacks space.
-//! - UNSUPPORTED_VERSION: the cluster's feature level is too low.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -36,7 +35,6 @@ pub(crate) async fn handle(
         Ok(()) => ErrorCode::None,
         Err(MoveError::UnknownDir) => ErrorCode::LogDirNotFound,
         Err(MoveError::NoReplica) => ErrorCode::ReplicaNotAvailable,
-        Err(MoveError::NotFinalized) => ErrorCode::UnsupportedVersion,
         Err(MoveError::NoSpace { .. } | MoveError::Storage(_)) => ErrorCode::KafkaStorageError,
     };
     context.listener_context().cold_reads.call(move || respond(&request, start)).await

@@ -2,9 +2,8 @@
 //! one credential of each user. The broker derives the stored keys, so a salted password never leaves it.
 //!
 //! Errors (per user): UNACCEPTABLE_CREDENTIAL, with a message; UNSUPPORTED_SASL_MECHANISM; DUPLICATE_RESOURCE;
-//! RESOURCE_NOT_FOUND; POLICY_VIOLATION if a limit is reached; UNSUPPORTED_VERSION below feature level 4;
-//! REQUEST_TIMED_OUT if no controller is active; CLUSTER_AUTHORIZATION_FAILED, also if the admin port is locked and
-//! another user changes a super user.
+//! RESOURCE_NOT_FOUND; POLICY_VIOLATION if a limit is reached; REQUEST_TIMED_OUT if no controller is active;
+//! CLUSTER_AUTHORIZATION_FAILED, also if the admin port is locked and another user changes a super user.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

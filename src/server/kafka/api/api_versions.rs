@@ -7,7 +7,7 @@
 //! - UNSUPPORTED_VERSION for an unknown version. The response uses v0 and includes the supported range (KIP-511).
 //! - INVALID_REQUEST if the client's software name or version is malformed.
 
-use crate::metadata::features::{DOHLE_VERSION, FEATURES, Feature, SHARE_VERSION};
+use crate::metadata::features::{DOHLE_VERSION, FEATURES, Feature};
 use crate::metadata::image::Cluster;
 use crate::metadata::record::FeatureLevel;
 use crate::server::kafka::auth::Permission;
@@ -59,8 +59,7 @@ pub(crate) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
 fn list_features(cluster: &Cluster, max_level: FeatureLevel) -> Vec<(Feature, i16)> {
     let to_i16 = |level: FeatureLevel| i16::try_from(level.0).unwrap_or(i16::MAX);
     let dohle = Feature { name: DOHLE_VERSION, lowest: to_i16(FeatureLevel::FIRST), highest: to_i16(max_level) };
-    let is_off = |feature: &Feature| *feature == SHARE_VERSION && !cluster.has_share_groups();
-    let kafka = FEATURES.iter().map(|it| (*it, if is_off(it) { 0 } else { cluster.level_of(it) }));
+    let kafka = FEATURES.iter().map(|it| (*it, cluster.level_of(it)));
     kafka.chain([(dohle, to_i16(cluster.feature_level))]).collect()
 }
 

@@ -1,7 +1,7 @@
 //! CreateAcls (30), versions 1-3. Creates ACLs. Creating one that exists is not an error.
 //!
 //! Errors (per ACL): SECURITY_DISABLED without an authorizer; INVALID_REQUEST, with a message; POLICY_VIOLATION if a
-//! limit is reached; UNSUPPORTED_VERSION below feature level 4; REQUEST_TIMED_OUT if no controller is active.
+//! limit is reached; REQUEST_TIMED_OUT if no controller is active.
 
 use std::rc::Rc;
 

@@ -1,7 +1,7 @@
 //! DeleteAcls (31), versions 1-3. Deletes the ACLs that match any of the filters, and lists them for each filter.
 //!
 //! Errors (per filter): SECURITY_DISABLED without an authorizer; INVALID_REQUEST for an unknown code or too many
-//! matches; UNSUPPORTED_VERSION below feature level 4; REQUEST_TIMED_OUT if no controller is active.
+//! matches; REQUEST_TIMED_OUT if no controller is active.
 
 use std::rc::Rc;
 

@@ -5,7 +5,7 @@
 //! - UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, GROUP_MAX_SIZE_REACHED, INVALID_REQUEST.
 //! - GROUP_ID_NOT_FOUND, also if the id belongs to another type of group.
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
-//! - UNSUPPORTED_VERSION if share groups are disabled, or the cluster's upgrade is not finalized.
+//! - UNSUPPORTED_VERSION if share groups are disabled.
 //! - GROUP_AUTHORIZATION_FAILED; TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it names.
 
 use std::future::Future;

@@ -7,7 +7,6 @@ use tokio::time::Instant;
 use super::session::{FetchSession, PartitionRequest, SessionPartition};
 use crate::log::ReadLocation;
 use crate::metadata::nodes::Node;
-use crate::metadata::record::FeatureLevel;
 use crate::partition::{FetchResult, FetchSpec, Isolation, Partition, PartitionError, Watch};
 use crate::server::kafka::auth::MetadataView;
 use crate::server::kafka::request::context::RequestContext;
@@ -40,7 +39,7 @@ impl ReplicaChoice {
             Self::Leader
         } else if listener.rack.as_ref() == Some(rack) {
             Self::Local
-        } else if listener.is_rack_aware && context.view().cluster().feature_level >= FeatureLevel::FOLLOWER_FETCH {
+        } else if listener.is_rack_aware {
             Self::Remote(rack.detached())
         } else {
             Self::Leader

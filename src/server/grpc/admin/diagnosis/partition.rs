@@ -10,7 +10,6 @@ use crate::base::limits::MAX_EXPLAINED_CAUSES;
 use crate::controller::awaited_brokers;
 use crate::metadata::Image;
 use crate::metadata::partitions::Partition;
-use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
 use crate::rpc::admin::Finding;
 
@@ -32,7 +31,6 @@ fn describe_wait(image: &Image, (topic, index, partition): Located<'_>) -> (Stri
     let (usable, missing): (Vec<NodeId>, Vec<NodeId>) = partition.members(candidates).partition(is_usable);
     let silent: Vec<NodeId> = usable.iter().copied().filter(|id| !has_reported(id)).collect();
     let is_unclean = image.configs().unclean_leader_election(topic.id);
-    let compares_logs = image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION;
     let (reason, awaited): (&str, Vec<NodeId>) = match state.last_known_leader {
         _ if partition.awaits_recovery() => (
             "after a metadata recovery, all brokers must be active, and one must have a complete log",
@@ -52,7 +50,6 @@ fn describe_wait(image: &Image, (topic, index, partition): Located<'_>) -> (Stri
         _ if is_unclean => ("the controller must first compare the replicas' logs", silent),
         _ if !state.elr.is_empty() => ("no replica that has all committed records is available", nodes(state.elr)),
         None => (NEEDS_UNCLEAN_ELECTION, Vec::new()),
-        Some(last) if !compares_logs => ("only the last leader may be elected", vec![last]),
         Some(_) if missing.is_empty() => ("the controller must first compare the replicas' logs", silent),
         Some(_) => ("no replica is known to be complete, so the logs of all replicas must be compared", missing),
     };

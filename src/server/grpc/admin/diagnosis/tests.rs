@@ -19,7 +19,7 @@ const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 fn build_image(fenced: &[i32], state: PartitionState) -> Arc<Image> {
     let mut records = vec![
         MetadataRecord::ClusterCreated { cluster: ClusterId(Uuid([9; 16])) },
-        MetadataRecord::FeatureLevelSet { level: FeatureLevel::DATA_PROTECTION },
+        MetadataRecord::FeatureLevelSet { level: FeatureLevel::MAX },
     ];
     for id in [1, 2] {
         let (node, epoch, registration) = (NodeId(id), BrokerEpoch(1), Box::new(Registration::example(id as u8)));

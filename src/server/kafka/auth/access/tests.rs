@@ -6,7 +6,6 @@ use super::*;
 use crate::base::ids::MetadataIndex;
 use crate::metadata::MetadataRecord;
 use crate::metadata::acls::{Acl, Effect, PatternType};
-use crate::metadata::record::FeatureLevel;
 use crate::security::authorizer::Policy;
 
 const ORDERS: Resource<'static> = Resource::Topic("orders");
@@ -22,9 +21,7 @@ impl TestClient {
         let (stages, images) = (watch::Sender::new(stage), watch::Sender::new(Arc::default()));
         let authorizer = NodeAuthorizer::with_policy(false, Policy::default(), stages.subscribe());
         let access = ClientAccess::new(authorizer, images.subscribe(), Principal::user("alice"), [10, 0, 0, 1].into());
-        let client = Self { access, stages, images };
-        client.apply(&MetadataRecord::FeatureLevelSet { level: FeatureLevel::SECURITY });
-        client
+        Self { access, stages, images }
     }
 
     fn apply(&self, record: &MetadataRecord) {

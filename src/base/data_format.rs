@@ -1,0 +1,38 @@
+//! The number that identifies the format of a node's files, and the error for data in another format.
+//!
+//! The number is stored in each place that can reach a node separately: `node.toml` for the data directory,
+//! `meta.properties` for each log directory, and the first line of a metadata backup. It is checked before anything is
+//! locked or written, so the build that wrote the data can still use it afterwards.
+
+use std::fmt::Display;
+
+/// The only data format that this build reads and writes.
+///
+/// The number rises with each incompatible change to a stored format, including the metadata records and the state
+/// hash. Data is never converted. After the first release, a change must use a feature level instead, so that clusters
+/// can be upgraded.
+pub const DATA_FORMAT: u32 = 2;
+
+/// The error for a directory or backup that is not in [`DATA_FORMAT`].
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{subject} is in data format {found}, but this build of Dohle reads only format {DATA_FORMAT}. Nothing was \
+     changed\nhint: {}",
+    hint(*.found)
+)]
+pub struct FormatMismatch {
+    subject: String,
+    found: u32,
+}
+
+fn hint(found: u32) -> &'static str {
+    if found > DATA_FORMAT {
+        return "use the newer build that wrote it";
+    }
+    "use the build that wrote it, or start a new cluster with empty directories. See docs/upgrade.md"
+}
+
+/// Fails unless `found` is [`DATA_FORMAT`]. `subject` names the data in the error, for example "the backup".
+pub(crate) fn check_format(subject: impl Display, found: u32) -> Result<(), FormatMismatch> {
+    if found == DATA_FORMAT { Ok(()) } else { Err(FormatMismatch { subject: subject.to_string(), found }) }
+}
