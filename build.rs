@@ -5,6 +5,8 @@
 
 #[path = "proto/kafka/compiler/mod.rs"]
 mod compiler;
+#[path = "proto/services.rs"]
+mod services;
 
 use std::env;
 use std::error::Error;
@@ -12,9 +14,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use compiler::{Output, Source};
+use prost_build::Config;
 use protox::prost::Message;
 use protox::prost_reflect::prost_types::FileDescriptorSet;
-use tonic_prost_build::Builder;
 
 /// Kafka's internal topics: the directory of their record schemas, and the name of the generated enum.
 const INTERNAL_TOPICS: [(&str, &str); 3] = [
@@ -69,17 +71,19 @@ fn compile_protobuf() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(&files, ["proto"])?;
     write_admin_descriptors(&descriptors)?;
-    let builder = tonic_prost_build::configure().bytes(".").btree_map(".");
-    with_admin_json(builder.skip_debug([".dohle.metadata.v1.ScramCredential"])).compile_fds(descriptors)?;
+    let mut config = Config::new();
+    config.bytes(["."]).btree_map(["."]).skip_debug([".dohle.metadata.v1.ScramCredential"]);
+    add_admin_json(&mut config);
+    config.service_generator(Box::new(services::Generator)).compile_fds(descriptors)?;
     Ok(())
 }
 
 /// Makes admin messages serializable for `-o json`, with protobuf's field names and enum values as strings.
-fn with_admin_json(builder: Builder) -> Builder {
+fn add_admin_json(config: &mut Config) {
     const NODE_STATE: &str = "#[serde(serialize_with = \"crate::rpc::words::write_node_state\")]";
     const SKIP_IF_NONE: &str = "#[serde(skip_serializing_if = \"Option::is_none\")]";
     const CHANGE: &str = "#[serde(serialize_with = \"crate::rpc::words::write_change\")]";
-    builder
+    config
         .type_attribute(".dohle.admin.v1", "#[derive(serde::Serialize)]")
         .type_attribute(".dohle.admin.v1.Event.kind", "#[serde(rename_all = \"snake_case\")]")
         .field_attribute(".dohle.admin.v1.BackupChunk.data", "#[serde(skip)]")
@@ -97,7 +101,7 @@ fn with_admin_json(builder: Builder) -> Builder {
         .field_attribute(".dohle.admin.v1.Node.state", NODE_STATE)
         .field_attribute(".dohle.admin.v1.NodeChanged.before", NODE_STATE)
         .field_attribute(".dohle.admin.v1.NodeChanged.after", NODE_STATE)
-        .field_attribute(".dohle.admin.v1.TopicChanged.change", CHANGE)
+        .field_attribute(".dohle.admin.v1.TopicChanged.change", CHANGE);
 }
 
 /// Writes the descriptors of the admin services: with comments for gRPC reflection, and without for the web console.

@@ -1,10 +1,18 @@
 //! The gRPC messages and services of the peer and admin ports, generated from `proto/*.proto`.
 //!
-//! The fields are documented in the `.proto` files.
+//! The fields are documented in the `.proto` files. The clients and servers come from `proto/services.rs`, and share the
+//! code in `client.rs`, `server.rs` and `codec.rs`.
 #![allow(unused_qualifications, clippy::large_enum_variant, clippy::too_many_lines, reason = "generated code")]
 
+mod client;
+mod codec;
 pub(crate) mod sentences;
+mod server;
 pub mod words;
+
+pub use client::Transport;
+pub use codec::Streaming;
+pub use server::ResponseStream;
 
 /// Mirrors the protobuf package hierarchy, because the generated code refers to other packages by relative path.
 mod dohle {

@@ -1,5 +1,6 @@
 //! Tests of the admin API's traffic counters, record search and failover times.
 
+use dohle::rpc::Streaming;
 use dohle::rpc::admin::cluster_client::ClusterClient;
 use dohle::rpc::admin::metadata_client::MetadataClient;
 use dohle::rpc::admin::records_client::RecordsClient;
@@ -9,8 +10,8 @@ use dohle::rpc::admin::{
     TopicRecord,
 };
 use rustix::process::{Pid, Signal, kill_process};
+use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Streaming};
 
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};

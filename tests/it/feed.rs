@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,17 +25,18 @@ use dohle::metadata::{Image, MetadataRecord, codec};
 use dohle::quorum::SetOnce;
 use dohle::rpc::controller as proto;
 use dohle::rpc::peer::KafkaRequest;
+use dohle::rpc::{ResponseStream, Streaming};
 use dohle::server::kafka::PeerRequestHandler;
 use dohle::server::peer::{PeerPort, PeerServices};
 use dohle::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use dohle::wire::{ApiKey, RequestHeader, Writer};
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 use proto::controller_server::{Controller, ControllerServer};
 use proto::feed_frame::Frame;
 use tempfile::TempDir;
 use tokio::time::timeout;
 use tonic::transport::Server;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 
 use crate::controller::{CLUSTER, IDENTITY, TestController, create_topics, registration};
 use crate::process::TIMEOUT;
@@ -64,14 +64,9 @@ struct MockController {
     on_command: CommandHandler,
 }
 
-type Frames<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Controller for MockController {
-    type FeedStream = Frames<proto::FeedFrame>;
-    type SessionStream = Frames<proto::SessionReply>;
-
-    async fn feed(&self, _: Request<proto::FeedRequest>) -> Result<Response<Self::FeedStream>, Status> {
+    async fn feed(&self, _: Request<proto::FeedRequest>) -> Result<Response<ResponseStream<proto::FeedFrame>>, Status> {
         let mut current = self.current.lock().unwrap();
         let script = match current.clone() {
             Some(script) => script,
@@ -111,7 +106,7 @@ impl Controller for MockController {
     async fn session(
         &self,
         _: Request<Streaming<proto::SessionRequest>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    ) -> Result<Response<ResponseStream<proto::SessionReply>>, Status> {
         Ok(Response::new(Box::pin(stream::pending())))
     }
 

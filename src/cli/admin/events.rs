@@ -2,7 +2,6 @@
 
 use clap::{Args, Subcommand};
 use prost::Message;
-use tonic::Streaming;
 
 use super::calendar::{format_utc, parse_duration, parse_time};
 use super::origin::format_origin;
@@ -12,6 +11,7 @@ use crate::base::World;
 use crate::base::limits::{DEFAULT_EVENTS_AGE_MS, EVENTS_FOLLOW_DELAY, MAX_LOG_FOLLOW_DELAY};
 use crate::cli::console::printable;
 use crate::cli::{Console, Output};
+use crate::rpc::Streaming;
 use crate::rpc::admin::metadata_client::MetadataClient;
 use crate::rpc::admin::{
     Event, HistoryRange, MetadataAtRequest, MetadataDiffRequest, MetadataLogEntry, MetadataLogReply,

@@ -5,16 +5,18 @@
 
 use std::future::Future;
 
+use prost::Message;
 use serde::Serialize;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Status};
 
 use super::target::{AdminClient, CliError, to_json};
 use crate::base::limits::PRINTED_ROWS_PER_BATCH;
 use crate::cli::console::TextTable;
 use crate::cli::{Console, Output};
+use crate::rpc::Streaming;
 
 /// Prints the messages of a streaming gRPC call. `to_table` formats one batch of them, with any header row.
-pub(super) async fn print_stream<T: Serialize>(
+pub(super) async fn print_stream<T: Message + Default + Serialize>(
     request: impl Future<Output = Result<Response<Streaming<T>>, Status>>,
     to_table: impl Fn(&[T]) -> TextTable,
     admin: &AdminClient,

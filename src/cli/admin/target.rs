@@ -7,9 +7,10 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
+use prost::Message;
 use serde::Serialize;
 use tokio::time::timeout;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Code, Response, Status};
 
 use super::login::{AdminChannel, Login, log_in};
 use crate::base::World;
@@ -20,6 +21,7 @@ use crate::client::ClientError;
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::rpc::STALE_HEADER;
+use crate::rpc::Streaming;
 use crate::rpc::admin::cluster_client::ClusterClient;
 
 const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";
@@ -147,7 +149,7 @@ impl AdminClient {
     }
 
     /// Awaits a streaming gRPC call and collects all of its messages.
-    pub(super) async fn call_stream<T>(
+    pub(super) async fn call_stream<T: Message + Default>(
         &self,
         request: impl Future<Output = Result<Response<Streaming<T>>, Status>>,
     ) -> Result<Vec<T>, CliError> {
@@ -160,7 +162,10 @@ impl AdminClient {
     }
 
     /// Awaits the next message of a stream with a timeout. Returns `None` if the stream has ended without an error.
-    pub(super) async fn next_message<T>(&self, stream: &mut Streaming<T>) -> Result<Option<T>, CliError> {
+    pub(super) async fn next_message<T: Message + Default>(
+        &self,
+        stream: &mut Streaming<T>,
+    ) -> Result<Option<T>, CliError> {
         let next = timeout(ADMIN_REQUEST_TIMEOUT, stream.message()).await;
         next.map_err(|_| self.timeout_error())?.map_err(|status| self.status_error(&status))
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use clap::{Args, ValueEnum};
 use futures_util::future::try_join;
 use serde::Serialize;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Status};
 
 use super::listing::Listing;
 use super::login::AdminChannel;
@@ -16,6 +16,7 @@ use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::console::{TextTable, printable};
 use crate::cli::{Console, Output};
 use crate::metadata::topics::check_name;
+use crate::rpc::Streaming;
 use crate::rpc::admin::partitions_client::PartitionsClient;
 use crate::rpc::admin::topics_client::TopicsClient;
 use crate::rpc::admin::{

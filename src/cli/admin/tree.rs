@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
+use prost::Message;
 use serde_json::{Value, json};
-use tonic::Streaming;
 
 use super::listing::Listing;
 use super::target::{AdminClient, CliError, render};
@@ -15,6 +15,7 @@ use super::topic_views::{fetch_topic, list_partitions, new_client};
 use crate::cli::console::{TextTable, printable};
 use crate::cli::{Console, Exit, Output};
 use crate::config::listener::Address;
+use crate::rpc::Streaming;
 use crate::rpc::admin::nodes_client::NodesClient;
 use crate::rpc::admin::{
     ClusterStatus, ClusterStatusRequest, ListNodesRequest, ListTopicsRequest, Listener, MetadataState, Node, NodeState,
@@ -114,7 +115,7 @@ pub(super) async fn run(
 }
 
 /// Prints the children of a path while they arrive.
-async fn print_children<T>(
+async fn print_children<T: Message + Default>(
     mut children: Streaming<T>,
     to_name: fn(T) -> String,
     admin: &AdminClient,

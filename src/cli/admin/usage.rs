@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until, timeout};
-use tonic::Streaming;
 
 use super::target::{AdminClient, CliError};
 use crate::base::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES};
+use crate::rpc::Streaming;
 use crate::rpc::admin::logs_client::LogsClient;
 use crate::rpc::admin::{DescribeLogsRequest, LogStats, TopicLogs, TopicSummary};
 

@@ -1,10 +1,8 @@
 //! The gRPC service that nodes call on controllers. Passes each request to the controller or to cluster bootstrap.
 
-use std::pin::Pin;
-
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
-use tonic::{Request, Response, Status, Streaming};
+use futures_util::StreamExt;
+use tonic::{Request, Response, Status};
 
 use crate::base::ids::MetadataIndex;
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
@@ -12,6 +10,7 @@ use crate::controller::codec;
 use crate::metadata::codec::decode_origin;
 use crate::quorum::{Bootstrap, CommittedReply, Controller, DecisionError, Member, SetOnce};
 use crate::rpc::controller as proto;
+use crate::rpc::{ResponseStream, Streaming};
 use proto::controller_server::ControllerServer;
 use proto::submit_reply::Result as Outcome;
 
@@ -30,13 +29,8 @@ pub(crate) fn service(
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-type Frames<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl proto::controller_server::Controller for ControllerService {
-    type FeedStream = Frames<proto::FeedFrame>;
-    type SessionStream = Frames<proto::SessionReply>;
-
     async fn submit(&self, request: Request<proto::SubmitRequest>) -> Result<Response<proto::SubmitReply>, Status> {
         let proto::SubmitRequest { cluster_id, origin, command } = request.into_inner();
         let controller = self.controller_for(&cluster_id)?;
@@ -73,7 +67,10 @@ impl proto::controller_server::Controller for ControllerService {
         Ok(Response::new(proto::JoinQuorumReply { result: Some(result) }))
     }
 
-    async fn feed(&self, request: Request<proto::FeedRequest>) -> Result<Response<Self::FeedStream>, Status> {
+    async fn feed(
+        &self,
+        request: Request<proto::FeedRequest>,
+    ) -> Result<Response<ResponseStream<proto::FeedFrame>>, Status> {
         let proto::FeedRequest { cluster_id, next_index } = request.into_inner();
         let frames = self.controller_for(&cluster_id)?.feed(MetadataIndex(next_index));
         let frames = frames.map(|frame| frame.map_err(|error| Status::unavailable(error.to_string())));
@@ -83,7 +80,7 @@ impl proto::controller_server::Controller for ControllerService {
     async fn session(
         &self,
         request: Request<Streaming<proto::SessionRequest>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    ) -> Result<Response<ResponseStream<proto::SessionReply>>, Status> {
         let replies = self.controller.get()?.session(request.into_inner());
         Ok(Response::new(Box::pin(replies)))
     }

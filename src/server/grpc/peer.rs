@@ -6,13 +6,14 @@ use std::task::{Context, Poll};
 
 use tonic::body::Body;
 use tonic::server::NamedService;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 use tower::Service;
 
 use crate::base::executor::BoxFuture;
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::quorum::{Quorum, SetOnce};
 use crate::replication::{REPLICATE_PATH, ReplicationLeader};
+use crate::rpc::Streaming;
 use crate::rpc::peer::peer_server::{Peer, PeerServer};
 use crate::rpc::peer::registry_leader_server::{RegistryLeader, RegistryLeaderServer};
 use crate::rpc::peer::{KafkaRequest, KafkaResponse, RegistryReply, RegistryRequest};

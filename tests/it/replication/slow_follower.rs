@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dohle::base::ids::NodeId;
 use dohle::replica::leader::Acks;
+use dohle::rpc::Streaming;
 use dohle::rpc::replication as proto;
 use dohle::rpc::replication::follower_frame::Frame as FollowerMessage;
 use dohle::rpc::replication::leader_frame::Frame as LeaderMessage;
@@ -13,7 +14,6 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{interval, timeout};
-use tonic::Streaming;
 use tonic::transport::Endpoint;
 
 use super::cluster::{CLUSTER, Cluster, TIMEOUT, TOPIC, block_on};

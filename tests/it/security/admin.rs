@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dohle::rpc::Streaming;
 use dohle::rpc::admin::events_client::EventsClient;
 use dohle::rpc::admin::records_client::RecordsClient;
 use dohle::rpc::admin::topics_client::TopicsClient;
@@ -18,11 +19,12 @@ use dohle::rpc::admin::{
     DeleteTopicRequest, DeletedTopic, Event, ListTopicsRequest, ProduceRecordsRequest, TopicRecord, WatchRequest,
 };
 use futures_util::{StreamExt, stream};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Request, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 

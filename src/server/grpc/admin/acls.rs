@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 
-use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::AdminServices;
@@ -11,6 +10,7 @@ use super::topics::{check_outcomes, origin, to_status, unexpected_reply};
 use crate::controller::{Command, CreateAcls, DeleteAcls, Reply};
 use crate::metadata::Image;
 use crate::metadata::acls::{Acl, AclFilter, Effect, Operation, PatternType, ResourceType};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::acls_server::Acls;
 use crate::rpc::admin::{self as proto, Access, AccessDecision, AclList, ListAclsRequest};
 use crate::rpc::admin::{MissingAcls, MissingAclsRequest};
@@ -20,9 +20,7 @@ use crate::server::authorizer::MissingAccess;
 
 #[tonic::async_trait]
 impl Acls for AdminServices {
-    type ListStream = BoxStream<'static, Result<proto::Acl, Status>>;
-
-    async fn list(&self, request: Request<ListAclsRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(&self, request: Request<ListAclsRequest>) -> Result<Response<ResponseStream<proto::Acl>>, Status> {
         let filter = AclFilter { principal: request.into_inner().principal, ..AclFilter::default() };
         let select = move |image: &Image| Vec::from_iter(image.acls().matching(&filter).map(convert::acl));
         let acls = self.read_on_worker(&self.image()?, select).await?;

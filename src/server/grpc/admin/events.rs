@@ -1,19 +1,18 @@
 //! The `Events` service, which streams single changes.
 
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tonic::{Request, Response, Status};
 
 use super::AdminServices;
 use crate::base::limits::DEFAULT_EVENTS_AGE_MS;
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::events_server::Events;
 use crate::rpc::admin::{Event, MetadataLogRequest, WatchRequest};
 use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Events for AdminServices {
-    type WatchStream = BoxStream<'static, Result<Event, Status>>;
-
-    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<ResponseStream<Event>>, Status> {
         let (caller, follow) = (Caller::of(&request)?, request.get_ref().follow);
         let since_ms = Some(self.state()?.clock.now().0 - DEFAULT_EVENTS_AGE_MS);
         let request = MetadataLogRequest { since_ms, follow, only_new: follow, expand: true, ..Default::default() };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use futures_util::stream::{BoxStream, StreamExt};
+use futures_util::stream::StreamExt;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
@@ -24,6 +24,7 @@ use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::topics::Topic;
 use crate::net::{Lane, Peer};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::logs_server::Logs;
 use crate::rpc::admin::{DescribeLogsRequest, LogStats, TopicLogs, TrimTopicRequest, TrimmedPartition, TrimmedTopic};
 use crate::rpc::peer::leader_logs_client::LeaderLogsClient;
@@ -40,9 +41,10 @@ type TopicsByLeader = BTreeMap<NodeId, Vec<Bytes>>;
 
 #[tonic::async_trait]
 impl Logs for AdminServices {
-    type DescribeStream = BoxStream<'static, Result<TopicLogs, Status>>;
-
-    async fn describe(&self, request: Request<DescribeLogsRequest>) -> Result<Response<Self::DescribeStream>, Status> {
+    async fn describe(
+        &self,
+        request: Request<DescribeLogsRequest>,
+    ) -> Result<Response<ResponseStream<TopicLogs>>, Status> {
         let (caller, request, state) = (Caller::of(&request)?, request.into_inner(), self.state()?);
         let image = self.image()?;
         let named = request.topic.map(|name| find_topic(&image, &caller, &name).map(|topic| topic.id)).transpose()?;

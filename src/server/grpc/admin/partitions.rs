@@ -1,6 +1,5 @@
 //! The admin services for partitions and for strays (replicas on disk that the metadata does not assign to the node).
 
-use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::topics::{origin, unexpected_reply};
@@ -10,6 +9,7 @@ use crate::base::limits::MAX_REBALANCE_SIZES;
 use crate::controller;
 use crate::controller::{AdoptStrays, AlterReassignments, Command, PartitionOutcome, Reply};
 use crate::metadata::Image;
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::partitions_server::Partitions;
 use crate::rpc::admin::strays_server::Strays;
 use crate::rpc::admin::{
@@ -21,9 +21,10 @@ use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Partitions for AdminServices {
-    type ListStream = BoxStream<'static, Result<Partition, Status>>;
-
-    async fn list(&self, request: Request<ListPartitionsRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(
+        &self,
+        request: Request<ListPartitionsRequest>,
+    ) -> Result<Response<ResponseStream<Partition>>, Status> {
         let (caller, request) = (Caller::of(&request)?, request.into_inner());
         let condition = request.condition();
         let image = self.image()?;
@@ -41,9 +42,7 @@ impl Partitions for AdminServices {
         self.stream_from_worker(partitions).map(Response::new)
     }
 
-    type PlanStream = BoxStream<'static, Result<Reassignment, Status>>;
-
-    async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<Self::PlanStream>, Status> {
+    async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<ResponseStream<Reassignment>>, Status> {
         let image = self.image()?;
         let PlanRequest { brokers_to_empty, sizes } = request.into_inner();
         let sizes = sizes.iter().take(MAX_REBALANCE_SIZES).filter_map(|size| {
@@ -107,9 +106,7 @@ fn to_rejection(it: PartitionOutcome) -> Option<RejectedReassignment> {
 
 #[tonic::async_trait]
 impl Strays for AdminServices {
-    type ListStream = BoxStream<'static, Result<StrayTopic, Status>>;
-
-    async fn list(&self, _: Request<ListStraysRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(&self, _: Request<ListStraysRequest>) -> Result<Response<ResponseStream<StrayTopic>>, Status> {
         let strays = self.read_on_worker(&self.image()?, convert::strays).await?;
         self.stream_from_worker(strays.into_iter()).map(Response::new)
     }

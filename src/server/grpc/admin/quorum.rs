@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use futures_util::stream;
-use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::AdminServices;
@@ -13,6 +12,7 @@ use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation
 use crate::metadata::Image;
 use crate::metadata::configs::QUORUM_MEMBER;
 use crate::quorum::{Backup, StoredMetadata};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::metadata_server::Metadata;
 use crate::rpc::admin::quorum_server::Quorum;
 use crate::rpc::admin::{BackupChunk, BackupRequest, ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
@@ -88,27 +88,25 @@ fn validate_change(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumS
 
 #[tonic::async_trait]
 impl Metadata for AdminServices {
-    type LogStream = BoxStream<'static, Result<MetadataLogReply, Status>>;
-
-    async fn log(&self, request: Request<MetadataLogRequest>) -> Result<Response<Self::LogStream>, Status> {
+    async fn log(
+        &self,
+        request: Request<MetadataLogRequest>,
+    ) -> Result<Response<ResponseStream<MetadataLogReply>>, Status> {
         self.list_history(Caller::of(&request)?, request.into_inner()).await.map(Response::new)
     }
 
-    type DiffStream = BoxStream<'static, Result<MetadataLogReply, Status>>;
-
-    async fn diff(&self, request: Request<MetadataDiffRequest>) -> Result<Response<Self::DiffStream>, Status> {
+    async fn diff(
+        &self,
+        request: Request<MetadataDiffRequest>,
+    ) -> Result<Response<ResponseStream<MetadataLogReply>>, Status> {
         self.diff_history(Caller::of(&request)?, request.into_inner()).map(Response::new)
     }
 
-    type AtStream = BoxStream<'static, Result<MetadataState, Status>>;
-
-    async fn at(&self, request: Request<MetadataAtRequest>) -> Result<Response<Self::AtStream>, Status> {
+    async fn at(&self, request: Request<MetadataAtRequest>) -> Result<Response<ResponseStream<MetadataState>>, Status> {
         self.past_state(Caller::of(&request)?, request.into_inner()).map(Response::new)
     }
 
-    type BackupStream = BoxStream<'static, Result<BackupChunk, Status>>;
-
-    async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
+    async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<ResponseStream<BackupChunk>>, Status> {
         let (state, image) = (self.state()?, self.image()?);
         if !has_loaded_metadata(&image, state.services.broker.as_ref()) {
             return Err(Status::unavailable("this node has not loaded the metadata yet"));

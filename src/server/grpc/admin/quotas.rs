@@ -1,6 +1,5 @@
 //! The `Quotas` service, which lists and changes client quotas.
 
-use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::AdminServices;
@@ -8,14 +7,13 @@ use super::topics::{check_outcomes, origin};
 use crate::controller::{AlterQuotas, Command, QuotaAlteration};
 use crate::metadata::Image;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::quotas_server::Quotas;
 use crate::rpc::admin::{self as proto, AlterQuotaRequest, ListQuotasRequest, Quota};
 
 #[tonic::async_trait]
 impl Quotas for AdminServices {
-    type ListStream = BoxStream<'static, Result<Quota, Status>>;
-
-    async fn list(&self, _: Request<ListQuotasRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(&self, _: Request<ListQuotasRequest>) -> Result<Response<ResponseStream<Quota>>, Status> {
         let image = self.image()?;
         let select = |image: &Image| Vec::from_iter(image.quotas().iter().map(|(entity, ..)| entity.clone()));
         let mut entities = self.read_on_worker(&image, select).await?;

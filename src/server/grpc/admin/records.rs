@@ -15,7 +15,7 @@ use std::task::Context;
 
 use axum::extract::State;
 use axum::middleware::Next;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -40,6 +40,7 @@ use crate::client::{
     RecordWriter, ShareMember, ShareReader, StartPosition, TopicReader, WriteSettings,
 };
 use crate::metadata::acls::{Operation, ResourceType};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::consume_records_request::Start;
 use crate::rpc::admin::records_server::Records;
 use crate::rpc::admin::{
@@ -76,8 +77,6 @@ pub(super) async fn offload_produce(
 
 #[tonic::async_trait]
 impl Records for AdminServices {
-    type ConsumeStream = BoxStream<'static, Result<ConsumedRecords, Status>>;
-
     async fn produce(&self, request: Request<ProduceRecordsRequest>) -> Result<Response<ProducedRecords>, Status> {
         let (caller, ProduceRecordsRequest { topic, records, .. }) = (Caller::of(&request)?, request.get_ref());
         self.check_record_access(
@@ -110,7 +109,10 @@ impl Records for AdminServices {
         response.await.map_err(|_| Status::unknown("the node stopped during the write"))?.map(Response::new)
     }
 
-    async fn consume(&self, request: Request<ConsumeRecordsRequest>) -> Result<Response<Self::ConsumeStream>, Status> {
+    async fn consume(
+        &self,
+        request: Request<ConsumeRecordsRequest>,
+    ) -> Result<Response<ResponseStream<ConsumedRecords>>, Status> {
         let (caller, message) = (Caller::of(&request)?, request.get_ref());
         self.check_record_access(&caller, Operation::Read, &message.topic, message.partitions.iter().copied())?;
         if !message.group.is_empty() {

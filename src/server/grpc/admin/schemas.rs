@@ -2,7 +2,7 @@
 //!
 //! The requests carry the caller's identity, so the registry checks the ACLs.
 
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use super::registry_client::{RegistryClient, subject_path, version_path};
 use crate::coordinator::registry::{
     CompatibilityMessage, SchemaMessage, SchemaReference, SummaryMessage, encode_path_segment,
 };
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::schemas_server::Schemas;
 use crate::rpc::admin::{
     self as proto, AlterCompatibilityRequest, CompatibilityLevel, DeleteSchemaRequest, DeletedSchema,
@@ -23,10 +24,10 @@ use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Schemas for AdminServices {
-    type ListStream = BoxStream<'static, Result<SubjectSummary, Status>>;
-    type ListVersionsStream = BoxStream<'static, Result<SchemaVersion, Status>>;
-
-    async fn list(&self, request: Request<ListSubjectsRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(
+        &self,
+        request: Request<ListSubjectsRequest>,
+    ) -> Result<Response<ResponseStream<SubjectSummary>>, Status> {
         let client = self.registry_client(Caller::of(&request)?)?;
         let first: Vec<SummaryMessage> = client.get("/subject-summaries").await?;
         // Further pages are fetched as the caller reads, so that a call does not hold all subjects in memory.
@@ -41,7 +42,7 @@ impl Schemas for AdminServices {
     async fn list_versions(
         &self,
         request: Request<ListVersionsRequest>,
-    ) -> Result<Response<Self::ListVersionsStream>, Status> {
+    ) -> Result<Response<ResponseStream<SchemaVersion>>, Status> {
         let (client, subject) = (self.registry_client(Caller::of(&request)?)?, request.into_inner().subject);
         let versions: Vec<i32> = client.get(&format!("{}/versions", subject_path(&subject)?)).await?;
         let results = stream::iter(versions).then(move |version| {

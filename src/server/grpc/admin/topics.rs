@@ -2,7 +2,6 @@
 //!
 //! A controller rejection becomes the closest gRPC status, with Kafka's error name and the controller's message.
 
-use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::min_isr;
@@ -20,6 +19,7 @@ use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::{ConfigScope, MIN_INSYNC_REPLICAS};
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::{Topic as MetadataTopic, check_name};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::topics_server::Topics;
 use crate::rpc::admin::{
     AddPartitionsRequest, AddedPartitions, CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic,
@@ -30,9 +30,10 @@ use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Topics for AdminServices {
-    type ListStream = BoxStream<'static, Result<TopicSummary, Status>>;
-
-    async fn list(&self, request: Request<ListTopicsRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(
+        &self,
+        request: Request<ListTopicsRequest>,
+    ) -> Result<Response<ResponseStream<TopicSummary>>, Status> {
         let (caller, with_internal) = (Caller::of(&request)?, request.into_inner().include_internal);
         let image = self.image()?;
         let select = move |image: &Image| -> Vec<TopicId> {

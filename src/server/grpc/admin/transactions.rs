@@ -2,7 +2,7 @@
 //!
 //! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`kafka.rs`).
 
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use jiff::Timestamp;
 use tonic::{Request, Response, Status};
 use tracing::info;
@@ -14,6 +14,7 @@ use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::broker::TRANSACTION_STATE;
 use crate::client::{ClientError, Coordinator, TransactionView, TxnStartOffsets};
 use crate::metadata::acls::{Operation, ResourceType};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::transactions_server::Transactions;
 use crate::rpc::admin::{
     AbortTransactionRequest, DescribeTransactionRequest, ListTransactionsRequest, TransactionDetails,
@@ -23,9 +24,10 @@ use crate::wire::Text;
 
 #[tonic::async_trait]
 impl Transactions for AdminServices {
-    type ListStream = BoxStream<'static, Result<TransactionSummary, Status>>;
-
-    async fn list(&self, request: Request<ListTransactionsRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(
+        &self,
+        request: Request<ListTransactionsRequest>,
+    ) -> Result<Response<ResponseStream<TransactionSummary>>, Status> {
         let transactions = self.run_session(request, list).await?;
         Ok(Response::new(stream::iter(transactions).map(Ok).boxed()))
     }

@@ -2,7 +2,6 @@
 //!
 //! The caller derives the credentials, so a node never sees the password and spends no time on key stretching.
 
-use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::AdminServices;
@@ -11,15 +10,14 @@ use crate::controller::{AlterUsers, Command, UserAlteration};
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::users_server::Users;
 use crate::rpc::admin::{ChangedUser, DeleteUserRequest, ListUsersRequest, ScramKeys, User, UserCredentials};
 use crate::server::admin_auth::Caller;
 
 #[tonic::async_trait]
 impl Users for AdminServices {
-    type ListStream = BoxStream<'static, Result<User, Status>>;
-
-    async fn list(&self, _: Request<ListUsersRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(&self, _: Request<ListUsersRequest>) -> Result<Response<ResponseStream<User>>, Status> {
         let select = |image: &Image| Vec::from_iter(image.users().names().map(|name| describe(image, name)));
         let users = self.read_on_worker(&self.image()?, select).await?;
         self.stream_from_worker(users.into_iter()).map(Response::new)

@@ -9,7 +9,7 @@ mod reset;
 #[cfg(test)]
 mod tests;
 
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use tonic::{Request, Response, Status};
 use tracing::info;
 
@@ -18,6 +18,7 @@ use super::session::{RelaySession, check_name_count, list_changes, log_outcome};
 use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::client::{Coordinator, GroupView};
 use crate::metadata::acls::{Operation, ResourceType};
+use crate::rpc::ResponseStream;
 use crate::rpc::admin::groups_server::Groups;
 use crate::rpc::admin::{
     DeleteGroupsRequest, DeletedGroup, DescribeGroupRequest, GroupDetails, GroupOffset, GroupReset, GroupSummary,
@@ -27,10 +28,10 @@ use lookup::{ensure_inactive, require_group};
 
 #[tonic::async_trait]
 impl Groups for AdminServices {
-    type ListStream = BoxStream<'static, Result<GroupSummary, Status>>;
-    type DeleteStream = BoxStream<'static, Result<DeletedGroup, Status>>;
-
-    async fn list(&self, request: Request<ListGroupsRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(
+        &self,
+        request: Request<ListGroupsRequest>,
+    ) -> Result<Response<ResponseStream<GroupSummary>>, Status> {
         let groups = self.run_session(request, lag::list).await?;
         Ok(Response::new(stream::iter(groups).map(Ok).boxed()))
     }
@@ -44,7 +45,10 @@ impl Groups for AdminServices {
         self.run_session(request, reset::run).await.map(Response::new)
     }
 
-    async fn delete(&self, request: Request<DeleteGroupsRequest>) -> Result<Response<Self::DeleteStream>, Status> {
+    async fn delete(
+        &self,
+        request: Request<DeleteGroupsRequest>,
+    ) -> Result<Response<ResponseStream<DeletedGroup>>, Status> {
         check_name_count(request.get_ref().groups.len(), "groups")?;
         let deleted = self.run_session(request, delete_groups).await?;
         Ok(Response::new(stream::iter(deleted).map(Ok).boxed()))
