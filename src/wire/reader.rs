@@ -219,21 +219,22 @@ impl Reader {
     #[inline]
     pub fn tagged_fields(
         &mut self,
-        known: impl FnMut(&mut Self, u32) -> Result<bool, DecodeError>,
+        mut known: impl FnMut(&mut Self, u32) -> Result<bool, DecodeError>,
     ) -> Result<TaggedFields, DecodeError> {
         if !self.flexible {
             return Ok(TaggedFields::default());
         }
         match self.unsigned_varint("tagged_fields")? {
             0 => Ok(TaggedFields::default()),
-            count => self.read_tagged_fields(count, known),
+            count => self.read_tagged_fields(count, &mut known),
         }
     }
 
+    /// Few structs on the wire have tagged fields, so this function is compiled once instead of once for each struct.
     fn read_tagged_fields(
         &mut self,
         count: u32,
-        mut known: impl FnMut(&mut Self, u32) -> Result<bool, DecodeError>,
+        known: &mut dyn FnMut(&mut Self, u32) -> Result<bool, DecodeError>,
     ) -> Result<TaggedFields, DecodeError> {
         const FIELD: &str = "tagged_fields";
         let mut unknown = Vec::new();

@@ -66,9 +66,12 @@ impl StructGen<'_> {
         let version = if self.depends_on_version() { "version" } else { "_version" };
         let used = if self.fields.is_empty() && !self.has_tags() { "_" } else { "" };
         emit(out, 0, &format!("\n{}", self.head));
+        // `#[inline]` defers compilation until a method is used. A broker never reads most responses, for example.
+        emit(out, 1, "#[inline]");
         emit(out, 1, &format!("fn read({version}: i16, {used}r: &mut Reader) -> Result<Self, DecodeError> {{"));
         self.print_read(out);
-        emit(out, 1, &format!("}}\n\n    fn write(&self, {version}: i16, {used}w: &mut Writer) {{"));
+        emit(out, 1, "}\n\n    #[inline]");
+        emit(out, 1, &format!("fn write(&self, {version}: i16, {used}w: &mut Writer) {{"));
         self.print_write(out);
         emit(out, 1, "}\n}");
     }
