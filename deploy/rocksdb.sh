@@ -85,16 +85,15 @@ rocksdb_plan() {
 }
 
 compile_rocksdb() {
-    local crate=$1 lz4=$2 directory=$3 flags=$4 parts=$5 jobs=$6
+    local crate=$1 lz4=$2 directory=$3 flags=$4 parts=$5 jobs=$6 niceness=$7
     rm -f "$directory"/*.{cc,o,part} # left by an interrupted build
     write_rocksdb_parts "$crate" "$directory" "$parts"
     echo "Compiling RocksDB (${directory##*/} variant; parts: $parts, jobs: $jobs). This takes minutes, but only once."
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
     flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB; gcc skips garbage collection below this heap size
-    # Cargo's last step uses only one processor. With `nice`, both builds finish at about the same time.
     # shellcheck disable=SC2016 # the inner shell expands them
     (cd "$directory" && printf '%s\n' *.cc |
-        flags=$flags nice -n 1 xargs -P "$jobs" -I{} \
+        flags=$flags with_progress "Compiling RocksDB" nice -n "$niceness" xargs -P "$jobs" -I{} \
             sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
         return 1
     (cd "$directory" && ar crs librocksdb.part ./*.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
@@ -107,16 +106,18 @@ cargo_settings() {
 
 build_rocksdb() {
     [ "$(uname -s)" = Linux ] && [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
-    local cargo_packages crate lz4 flags target root variant parts jobs run_cargo_concurrently
+    local cargo_packages crate lz4 flags target root variant niceness parts jobs run_cargo_concurrently
     flags=$(rocksdb_flags) || return 0
     cargo_packages=$(cargo metadata --format-version 1 --locked)
     crate=$(source_dir librocksdb-sys) lz4=$(source_dir lz4-sys)
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
     root=$target/rocksdb/$(basename "$crate")-$(echo "$flags $rocksdb_unused" | cksum | cut -d' ' -f1)
+    # Cargo compiles the dependencies on all processors, and then Dohle mostly on one. A lower priority moves RocksDB's
+    # work into that second phase. The optimised variant takes too long to fit into it, so it must get further before.
     if [ "${cargo_profile:-dev}" = dev ] && [ ! -e "$root/release/librocksdb.a" ]; then
-        variant=$root/debug flags+=" -Og"
+        variant=$root/debug flags+=" -Og" niceness=4
     else
-        variant=$root/release flags+=" -O2"
+        variant=$root/release flags+=" -O2" niceness=1
         local whole_mib=6000 quarter_mib=3400 # the optimiser needs more memory
     fi
     mkdir -p target/native "$root"
@@ -130,7 +131,7 @@ build_rocksdb() {
         read -r parts jobs run_cargo_concurrently <<<"$(rocksdb_plan "$(memory_mib)" "$(nproc)")"
         # Only the linker needs the library, so Cargo can compile the Rust code at the same time.
         if $run_cargo_concurrently; then build --lib --config "$root/cargo.toml" & fi
-        compile_rocksdb "$crate" "$lz4" "$variant" "$flags" "$parts" "$jobs" || rm -rf "$variant"
+        compile_rocksdb "$crate" "$lz4" "$variant" "$flags" "$parts" "$jobs" "$niceness" || rm -rf "$variant"
         wait
     fi
     if [ -e "$variant/librocksdb.a" ]; then

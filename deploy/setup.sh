@@ -11,6 +11,7 @@ if [ "${BASH_SOURCE[0]}" = "$0" ]; then
     cd "$(dirname "$0")/.."
 fi
 source deploy/packages.sh
+source deploy/progress.sh
 source deploy/rocksdb.sh
 
 cargo_profile=${cargo_profile:-dev}
@@ -22,9 +23,9 @@ packages+=(build-essential pkg-config libclang1-14 libclang-common-14-dev zlib1g
 # reuse this build. Optimised builds do not enable those features.
 build() {
     if [ "$cargo_profile" = dev ]; then
-        cargo build --examples "$@"
+        with_progress "Building Dohle" cargo build --examples "$@"
     else
-        cargo build --locked --profile "$cargo_profile" "$@"
+        with_progress "Building Dohle" cargo build --locked --profile "$cargo_profile" "$@"
     fi
 }
 
