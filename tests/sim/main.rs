@@ -3,7 +3,8 @@
 //! Each run gets its own process, because runs in the same process were seen to affect each other. Two runs of a seed
 //! must write byte-identical traces. A set of runs passes only if it meets its coverage requirements.
 //!
-//!     cargo test --test sim            Run 32 cluster seeds and some of each other suite (part of `cargo test`)
+//!     cargo test --test sim            Run a few seeds of each suite, and every scenario (part of `cargo test`)
+//!     cargo sim --all-faults           Run enough seeds of each suite to cover every kind of fault
 //!     cargo sim --seeds 1000           Run more seeds in an optimised build; the first ten run twice
 //!     cargo sim --once …, --twice …    Run every seed once, or every seed twice
 //!     cargo sim --from 7               Rerun one seed

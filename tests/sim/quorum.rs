@@ -52,6 +52,8 @@ const FAULTS_END: Duration = Duration::from_secs(30);
 /// lose the write.
 const WRITER_CRASH_PERCENT: u64 = 10;
 const WRITES_END: Duration = Duration::from_secs(40);
+/// A run with deliberate nondeterminism can be short, because the client already retries during the first election.
+const NONDETERMINISTIC_WRITES_END: Duration = Duration::from_secs(5);
 
 /// A deliberate source of nondeterminism, used to verify that the simulator notices when two runs of a seed differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -332,7 +334,8 @@ async fn run_client(cluster: Arc<Cluster>, defect: Option<Nondeterminism>) -> tu
     let mut number = 0;
     let mut connections: [Option<turmoil::net::TcpStream>; 3] = [None, None, None];
     let mut slot = 0;
-    while started.elapsed() < WRITES_END {
+    let writes_end = if defect.is_some() { NONDETERMINISTIC_WRITES_END } else { WRITES_END };
+    while started.elapsed() < writes_end {
         let response = timeout(Duration::from_millis(200), write(&mut connections[slot], NODES[slot], number)).await;
         match response {
             Ok(Ok(0)) => {

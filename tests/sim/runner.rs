@@ -123,8 +123,12 @@ impl Suite {
 
 pub fn main(arguments: &[String]) -> ExitCode {
     match Action::parse(arguments) {
-        Ok(Action::DefaultSets) => failure::report(&run_default_sets()),
-        Ok(Action::Seeds(set)) => failure::report(&set.run()),
+        Ok(Action::AllSuites(sets)) => {
+            let mut failures = run_sets(&sets);
+            failures.extend(check_nondeterminism_is_detected());
+            failure::report(&failures)
+        }
+        Ok(Action::Seeds(set)) => failure::report(&run_sets(&[set])),
         Ok(Action::Trace { suite, seed, mutant }) => {
             mutant.into_iter().for_each(plant_mutant);
             let trace = Trace::default();
@@ -147,8 +151,8 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 /// The action selected on the command line.
 enum Action {
-    /// Run a fixed number of seeds of every kind of simulation. This is what `cargo test` does.
-    DefaultSets,
+    /// Run fixed seeds of every kind of simulation. This is what `cargo test` does.
+    AllSuites(Vec<SeedSet>),
     Seeds(SeedSet),
     Trace {
         suite: Suite,
@@ -196,6 +200,7 @@ impl Action {
                 "--mutant" => mutant = Some(parse_mutant(value()?)?),
                 "--plant" => defect = Some(parse_defect(value()?)?),
                 "--trace-file" => trace = Some(PathBuf::from(value()?)),
+                "--all-faults" => return Ok(Self::AllSuites(sets_with_all_faults())),
                 "--list" => return Ok(Self::Nothing),
                 flag if flag.starts_with('-') => return Err(format!("unknown option {flag}")),
                 filter if "sim".contains(filter) => {}
@@ -212,8 +217,11 @@ impl Action {
                 from: from.unwrap_or(1),
                 max_seeds: count.unwrap_or(MAX_MUTANT_SEEDS),
             }),
-            (_, _, None, None) if arguments.is_empty() => Self::DefaultSets,
-            _ => Self::Seeds(SeedSet { suite, from: from.unwrap_or(1), count: count.unwrap_or(1), twice, mutant }),
+            (_, _, None, None) if arguments.is_empty() => Self::AllSuites(quick_sets()),
+            _ => {
+                let set = SeedSet::first(suite, count.unwrap_or(1), twice);
+                Self::Seeds(SeedSet { from: from.unwrap_or(1), mutant, ..set })
+            }
         })
     }
 }
@@ -289,52 +297,15 @@ struct SeedSet {
     /// The number of seeds that run twice, to check that both runs produce the same trace.
     twice: u64,
     mutant: Option<Mutant>,
+    /// Whether the seeds together must produce every kind of event that the suite requires.
+    must_cover_all: bool,
 }
 
 impl SeedSet {
     /// Creates a set of seeds that starts at seed 1 and runs without an injected bug.
     fn first(suite: Suite, count: u64, twice: u64) -> Self {
-        Self { suite, from: 1, count, twice, mutant: None }
-    }
-
-    /// Runs all seeds and returns the failures, ordered by seed.
-    fn run(self) -> Vec<Failure> {
-        let Self { suite, from, count, twice, .. } = self;
-        let started = Instant::now();
-        println!("sim: {suite:?}: running seeds {from} to {}, {} of them twice", from + count - 1, twice.min(count));
-        let next = AtomicU64::new(from);
-        let results = Mutex::new(BTreeMap::new());
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        thread::scope(|scope| {
-            for _ in 0..cores {
-                scope.spawn(|| {
-                    loop {
-                        let seed = next.fetch_add(1, Ordering::Relaxed);
-                        if seed >= from + count {
-                            return;
-                        }
-                        let (failure, stats) = self.run_seed(seed);
-                        if let Some(failure) = &failure {
-                            println!("sim: seed {seed} FAILED\n{}", failure.violations.trim_end());
-                        }
-                        let mut results = results.lock().expect("lock poisoned");
-                        results.insert(seed, (failure, stats));
-                        if results.len() % 20 == 0 {
-                            println!(
-                                "sim: finished {} of {count} seeds in {} s",
-                                results.len(),
-                                started.elapsed().as_secs()
-                            );
-                        }
-                    }
-                });
-            }
-        });
-        let results = results.into_inner().expect("lock poisoned");
-        let (failures, stats): (Vec<_>, Vec<_>) = results.into_values().unzip();
-        let failures: Vec<_> = failures.into_iter().flatten().chain(self.check_coverage(&stats)).collect();
-        println!("sim: {suite:?}: {} failed, {:.0} s", failures.len(), started.elapsed().as_secs_f64());
-        failures
+        // No single run produces every kind of event.
+        Self { suite, from: 1, count, twice, mutant: None, must_cover_all: count > 1 }
     }
 
     /// Runs one seed and returns its failure, if any, and its statistics.
@@ -366,18 +337,17 @@ impl SeedSet {
         [vec![self.suite.flag().to_owned(), seeds.to_owned()], mutant_arguments(self.mutant)].concat().join(" ")
     }
 
-    /// Prints the event counts summed over all runs, and fails if a required kind of event never occurred. Skips that
-    /// check if only one seed ran, because no single run produces every kind of event.
+    /// Prints the event counts summed over all runs, and fails if a required kind of event never occurred.
     fn check_coverage(self, stats: &[Stats]) -> Option<Failure> {
         let mut sums = Stats::new();
         for (name, count) in stats.iter().flatten() {
             *sums.entry(name.clone()).or_default() += count;
         }
         let totals: Vec<_> = sums.iter().map(|(name, count)| format!("{count} {name}")).collect();
-        println!("sim: {}", totals.join(", "));
+        println!("sim: {:?}: {}", self.suite, totals.join(", "));
         let is_missing = |name: &&&str| sums.get(**name).is_none_or(|count| *count == 0);
         let missing: Vec<_> = self.suite.coverage().required_in_set.iter().filter(is_missing).collect();
-        (self.count > 1 && !missing.is_empty()).then(|| {
+        (self.must_cover_all && !missing.is_empty()).then(|| {
             Failure::new(
                 format!("{:?} coverage", self.suite),
                 format!("no run had any {missing:?}; use more seeds"),
@@ -398,26 +368,87 @@ fn describe_difference(first: &[u8], second: &[u8]) -> String {
     )
 }
 
-/// Runs enough seeds of each kind of simulation to cover every kind of fault, and checks that seeds replay exactly.
-fn run_default_sets() -> Vec<Failure> {
+/// Returns a few seeds of each random suite, and every scripted scenario once. The longest runs come first, so that no
+/// core is idle at the end.
+fn quick_sets() -> Vec<SeedSet> {
     let sets = [
+        SeedSet::first(Suite::Queues, 1, 1),
+        SeedSet::first(Suite::Quorum, 1, 1),
+        SeedSet::first(Suite::Cluster, 2, 0),
+        SeedSet::first(Suite::Security, 2, 0),
+        SeedSet::first(Suite::Transactions, 1, 0),
+        SeedSet::first(Suite::Accidents, accidents::COUNT, 1),
+        SeedSet::first(Suite::Scale, 1, 0),
+        SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
+    ];
+    sets.map(|set| SeedSet { must_cover_all: false, ..set }).into()
+}
+
+/// Returns enough seeds of each suite to cover every kind of fault.
+fn sets_with_all_faults() -> Vec<SeedSet> {
+    vec![
         SeedSet::first(Suite::Cluster, 32, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
         SeedSet::first(Suite::Queues, 4, 1),
         SeedSet::first(Suite::Security, 2, 0),
         SeedSet::first(Suite::Quorum, 2, 2),
-        SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
         SeedSet::first(Suite::Accidents, 2 * accidents::COUNT, 1),
         SeedSet::first(Suite::Scale, 1, 0),
-    ];
-    let mut failures: Vec<_> = sets.into_iter().flat_map(SeedSet::run).collect();
-    for defect in
-        [Nondeterminism::HashOrder, Nondeterminism::RealClock].into_iter().filter(|defect| !is_detected(*defect))
-    {
-        let violation = "two runs wrote the same trace despite the injected nondeterminism".to_owned();
-        failures.push(Failure::new(format!("{defect:?}"), violation, String::new()));
+        SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
+    ]
+}
+
+/// Runs the seeds of all sets from one queue, with one process for each core. Returns the failures in the order of the
+/// sets and their seeds.
+fn run_sets(sets: &[SeedSet]) -> Vec<Failure> {
+    let seeds_of = |(index, set): (usize, &SeedSet)| (set.from..set.from + set.count).map(move |seed| (index, seed));
+    let queue = Mutex::new(sets.iter().enumerate().flat_map(seeds_of));
+    let take_next = || queue.lock().expect("lock poisoned").next();
+    let total: u64 = sets.iter().map(|set| set.count).sum();
+    let results = Mutex::new(BTreeMap::new());
+    let started = Instant::now();
+    println!("sim: running {total} seeds");
+    let run_queue = || {
+        while let Some((index, seed)) = take_next() {
+            let seed_started = Instant::now();
+            let (failure, stats) = sets[index].run_seed(seed);
+            let seconds = seed_started.elapsed().as_secs();
+            let outcome = failure.as_ref().map_or("passed".to_owned(), |it| {
+                format!(
+                    "FAILED
+{}",
+                    it.violations.trim_end()
+                )
+            });
+            let mut results = results.lock().expect("lock poisoned");
+            results.insert((index, seed), (failure, stats));
+            println!("sim: [{}/{total}] {:?} seed {seed} ({seconds} s) {outcome}", results.len(), sets[index].suite);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(run_queue);
+        }
+    });
+
+    let mut results = results.into_inner().expect("lock poisoned").into_values();
+    let mut failures = Vec::new();
+    for set in sets {
+        let (seed_failures, stats): (Vec<_>, Vec<_>) = results.by_ref().take(set.count as usize).unzip();
+        failures.extend(seed_failures.into_iter().flatten());
+        failures.extend(set.check_coverage(&stats));
     }
+    println!("sim: {} failed, {} s", failures.len(), started.elapsed().as_secs());
     failures
+}
+
+/// Checks that the comparison of two traces notices each deliberate source of nondeterminism.
+fn check_nondeterminism_is_detected() -> impl Iterator<Item = Failure> {
+    let defects = [Nondeterminism::HashOrder, Nondeterminism::RealClock];
+    defects.into_iter().filter(|defect| !is_detected(*defect)).map(|defect| {
+        let violation = "two runs wrote the same trace despite the injected nondeterminism".to_owned();
+        Failure::new(format!("{defect:?}"), violation, String::new())
+    })
 }
 
 /// Runs one seed twice with the deliberate nondeterminism `defect`, and returns whether the two event traces differ.
