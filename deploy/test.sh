@@ -1,68 +1,155 @@
 #!/usr/bin/env bash
 # Builds Dohle and runs its tests. The output ends with a summary that explains each failure.
 #
-#   deploy/test.sh            runs all tests; a missing test client is skipped, or is a failure if CI=true
-#   deploy/test.sh --quick    uses no client except librdkafka, no containers, and four simulator seeds
+#   deploy/test.sh                        Run the tests that need only the build's prerequisites and kcat.
+#   deploy/test.sh --ecosystem            Run the tests that need other programs, after installing those.
+#   deploy/test.sh --ecosystem FILTER     Run only one area, or the tests whose names contain the filter.
+#
+# The areas are java, python, go, node, all_languages, browser, prometheus, utilities and containers.
+#
+# A test that cannot run on this machine is skipped with a message. With CI=true, it fails.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source tests/runner.sh
 
-# Many integration tests mostly wait. tests/it/harness.rs sets lower limits for those that start clusters or JVMs.
-threads=--test-threads=$((2 * $(nproc)))
+# An integration test belongs to an area if it is in a module of that name. The containers have a script of their own.
+module_areas=(java python go node all_languages browser prometheus utilities)
 
-run_quick() {
-    source deploy/setup.sh
-    cargo build --bins --tests
-    run_tests tidy --test=tidy --quiet
-    run_tests unit --lib --quiet
-    run_tests integration --test=it "$threads" --skip clients:: --skip course_notes
-    run_tests librdkafka --test=it "$threads" clients::librdkafka:: \
-        nothing_acked_by_librdkafka_is_lost_while_every_node_is_killed
-    run_step simulator cargo test --test=sim -- --transactions --seeds 4 --once
-}
+# Most integration tests mainly wait. tests/it/harness.rs sets lower limits for those that start clusters or JVMs.
+threads=--test-threads=$((4 * $(nproc)))
 
-run_all() {
-    packages=(kcat default-jre-headless maven python3-venv) # unmodified clients: kcat, Kafka's tools, Python libraries
-    packages+=(curl iproute2)                               # for tests/clients/course-notes.sh
-    packages+=(chromium)                                    # for the web console's tests
-    command -v node >/dev/null || packages+=(nodejs npm)    # runs Playwright and kafkajs
-    command -v go >/dev/null || packages+=(golang-go) # builds grpcurl and the franz-go clients
-    if can_run_containers; then
-        packages+=(jq)
-        command -v dockerd >/dev/null || packages+=(docker.io)
-        command -v docker-compose >/dev/null || packages+=(docker-compose)
-    fi
-    source deploy/packages.sh
-    install_without_service prometheus # evaluates the dashboard's queries and the alert rules
-    source deploy/setup.sh
-    fetch_clients &
-    cargo build --bins --tests
-    wait
+run_core() {
+    local area skips=()
+    packages=(kcat)
+    build_tests
     run_tests tidy --test=tidy --quiet
     run_tests unit --lib --quiet
     run_step doc cargo test --doc
-    run_tests integration --test=it "$threads"
+    for area in "${module_areas[@]}"; do skips+=(--skip "::$area::"); done
+    TEST_ONLY_KCAT=1 run_tests integration --test=it "$threads" "${skips[@]}"
     run_step simulator cargo test --test=sim
-    if can_run_containers; then run_step containers deploy/test-containers.sh; fi
+}
+
+run_ecosystem() {
+    local filter=$1 area areas=() tests=()
+    packages=(kcat)
+    build_tests
+    mapfile -t tests < <(list_ecosystem_tests "$filter")
+    for area in "${module_areas[@]}"; do
+        if [[ ${tests[*]} = *::$area::* ]]; then areas+=("$area"); fi
+    done
+    if [[ $filter = "" || $filter = containers ]]; then
+        if can_run_containers; then areas+=(containers); else skip_step containers "they need Debian, and root or sudo"; fi
+    elif [ ${#tests[@]} -eq 0 ]; then
+        echo "error: no ecosystem test matches \"$filter\"" >&2
+        echo "hint: use a part of a test's name, or one of these areas: ${module_areas[*]} containers" >&2
+        exit 2
+    fi
+    install_areas "${areas[@]}"
+    if [ ${#tests[@]} -gt 0 ]; then run_tests ecosystem --test=it "$threads" --exact "${tests[@]}"; fi
+    if [[ ${areas[*]} = *containers* ]]; then run_containers; fi
+}
+
+build_tests() {
+    source deploy/setup.sh
+    with_progress "Building the tests" cargo build --bins --tests
+    step_times+=("build $SECONDS s")
+}
+
+list_ecosystem_tests() {
+    local filter=$1 any_area
+    any_area=$(IFS='|' && echo "${module_areas[*]}")
+    # The name of an area selects only that area. Otherwise `go` would also match words such as "golden".
+    if [[ $filter =~ ^($any_area|containers)$ ]]; then filter=::$filter::; fi
+    cargo test --quiet --test=it -- --list "$filter" | sed -En "/::($any_area)::/s/: test$//p"
 }
 
 can_run_containers() {
-    [ "$(id -u)" -eq 0 ] && command -v dpkg-query >/dev/null
+    command -v dpkg-query >/dev/null || return 1
+    [ "$(id -u)" -ne 0 ] || return 0
+    command -v sudo >/dev/null && confirm "The container tests start a private Docker daemon. Run them with sudo?"
 }
 
-# Errors are ignored here. The test that needs a client tries to install it again, and reports the error.
-fetch_clients() {
-    echo "Installing missing test clients in the background."
-    for client in kafka-tools python-client go-client confluent-go-suite grpcurl node-client browser; do
-        "tests/clients/$client.sh" fetch &>/dev/null || true
-    done
+run_containers() {
+    local sudo=()
+    # The variables let root find the programs and the cached clients of this user.
+    [ "$(id -u)" -eq 0 ] || sudo=(sudo --preserve-env env "PATH=$PATH:/usr/sbin:/sbin" "HOME=$HOME")
+    run_step containers "${sudo[@]}" deploy/test-containers.sh
 }
 
-case "$*" in
-    "") suite=run_all ;;
-    --quick) suite=run_quick ;;
-    *) echo "usage: deploy/test.sh [--quick]" >&2 && exit 2 ;;
-esac
-start_run "${CARGO_TARGET_DIR:-target}/test-logs"
-$suite
+# Installs the Debian packages and then the client libraries that the given areas need.
+install_areas() {
+    local area packages=() clients=() started=$SECONDS
+    for area in "$@"; do add_requirements "$area"; done
+    # shellcheck disable=SC2046 # package names contain no spaces
+    install_packages $(unique "${packages[@]}")
+    if [[ $* = *prometheus* ]]; then install_without_service prometheus; fi
+    # shellcheck disable=SC2046 # script names contain no spaces
+    with_progress "Installing the test clients" fetch_clients $(unique "${clients[@]}")
+    step_times+=("install $((SECONDS - started)) s")
+}
+
+# Adds an area's Debian packages to `packages`, and its scripts in tests/clients to `clients`.
+add_requirements() {
+    local language
+    case $1 in
+        java) packages+=(default-jre-headless maven curl iproute2) clients+=(kafka-tools) ;;
+        python) packages+=(python3-venv) clients+=(python-client) ;;
+        go)
+            command -v go >/dev/null || packages+=(golang-go)
+            clients+=(go-client confluent-go-suite grpcurl)
+            ;;
+        node)
+            command -v node >/dev/null || packages+=(nodejs npm)
+            clients+=(node-client)
+            ;;
+        all_languages) for language in java python go node; do add_requirements "$language"; done ;;
+        browser)
+            # The browser tests compare the console with the output of Kafka's tools.
+            for language in java node; do add_requirements "$language"; done
+            packages+=(chromium) clients+=(browser)
+            ;;
+        utilities) packages+=(curl iproute2 openssl) ;;
+        containers)
+            add_requirements java
+            packages+=(jq)
+            PATH=$PATH:/usr/sbin command -v dockerd >/dev/null || packages+=(docker.io)
+            command -v docker-compose >/dev/null || packages+=(docker-compose)
+            ;;
+    esac
+}
+
+unique() {
+    printf '%s\n' "$@" | sort -u
+}
+
+fetch_clients() (
+    for client in "$@"; do fetch_client "$client" & done
+    wait
+)
+
+# An error does not end the run. The test that needs the client tries to install it again, and reports the error.
+fetch_client() {
+    if "tests/clients/$1.sh" fetch &>"$log_dir/$1.log"; then
+        echo "The test client $1 is installed."
+    else
+        echo "warning: failed to install the test client $1; see $log_dir/$1.log" >&2
+    fi
+}
+
+usage() {
+    echo "usage: deploy/test.sh [--ecosystem [FILTER]]" >&2
+    echo "areas for FILTER: ${module_areas[*]} containers" >&2
+    exit 2
+}
+
+if [ $# -eq 0 ]; then
+    start_run "${CARGO_TARGET_DIR:-target}/test-logs/core"
+    run_core
+elif [[ $1 = --ecosystem && $# -le 2 && ${2:-} != -* ]]; then
+    start_run "${CARGO_TARGET_DIR:-target}/test-logs/ecosystem"
+    run_ecosystem "${2:-}"
+else
+    usage
+fi
 finish_run

@@ -4,9 +4,12 @@
 # with at most one panic and no crashed node. Every other failure is final. tests/it/harness.rs decides what is setup.
 # shellcheck shell=bash
 
+source deploy/progress.sh
+
 failures=()       # logs of final failures
 setup_failures=() # logs of failures to repeat
 flaky=()
+skipped=()
 step_times=()
 
 # Starts a run. The complete output of each step is kept in the given directory.
@@ -20,6 +23,16 @@ start_run() {
 # Runs a command that succeeds or fails as a whole.
 run_step() {
     run_logged "$@" || record_failure "$1" "$log_dir/$1.log" "${@:2}"
+}
+
+# Usage: skip_step NAME REASON
+# Records that a step cannot run on this machine. With CI=true, that is a failure.
+skip_step() {
+    if [ "${CI:-}" = true ]; then
+        echo "error: CI must run the step \"$1\", but $2" >&2
+        exit 1
+    fi
+    skipped+=("skipped $1: $2")
 }
 
 # Usage: run_tests NAME TARGET [TEST_ARGS...]
@@ -42,12 +55,18 @@ run_tests() {
 }
 
 run_logged() {
-    local name=$1 started=$SECONDS status
-    echo "== $name: ${*:2}"
-    "${@:2}" 2>&1 </dev/null | tee "$log_dir/$name.log"
-    status=${PIPESTATUS[0]}
+    local name=$1 started=$SECONDS status=0
+    echo "== $name"
+    with_progress "Running $name" copy_output "$log_dir/$name.log" "${@:2}" || status=$?
     step_times+=("$name $((SECONDS - started)) s")
+    mapfile -t -O ${#skipped[@]} skipped < <(grep -ao 'skipped [a-z0-9_]*::[a-z0-9_:]*: .*' "$log_dir/$name.log")
     return "$status"
+}
+
+# Usage: copy_output LOG COMMAND...
+copy_output() {
+    "${@:2}" 2>&1 </dev/null | tee "$1"
+    return "${PIPESTATUS[0]}"
 }
 
 # Prints the output of one failed test.
@@ -132,6 +151,7 @@ finish_run() {
     local log
     repeat_setup_failures
     printf '\n== Summary (%s)\n' "$(printf '%s\n' "${step_times[@]}" | paste -sd, | sed 's/,/, /g')"
+    [ ${#skipped[@]} -eq 0 ] || printf '%s\n' "${skipped[@]}"
     for log in "${failures[@]}"; do print_failure "$log"; done
     [ ${#flaky[@]} -eq 0 ] || printf '%s\n' "${flaky[@]}"
     if [ ${#failures[@]} -eq 0 ]; then

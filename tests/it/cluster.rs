@@ -15,12 +15,13 @@ use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness;
 use crate::health::json_at;
-use crate::process::{DOHLE, Server, http_get, poll_until};
+use crate::process::{DOHLE, Server, http_get, poll_until, send_signal};
 
 pub struct Cluster {
     /// The server program to run, if it is not the `dohle` binary under test.
@@ -155,10 +156,20 @@ impl Cluster {
         server.kill();
     }
 
+    /// Suspends a node with SIGSTOP. Its ports still accept connections, but it does not respond.
+    pub fn freeze(&self, id: usize) {
+        harness::record_fault();
+        send_signal(self.pid(id), Signal::STOP);
+    }
+
+    /// Lets a frozen node continue.
+    pub fn resume(&self, id: usize) {
+        send_signal(self.pid(id), Signal::CONT);
+    }
+
     /// Kills all nodes as in a power loss. Sends SIGSTOP to all of them first, so that no node sees another fail.
     pub fn kill_all(&mut self) {
-        let pids = (1..=self.nodes.len()).map(|id| self.pid(id).to_string());
-        assert!(Command::new("kill").arg("-STOP").args(pids).status().unwrap().success());
+        (1..=self.nodes.len()).for_each(|id| self.freeze(id));
         (1..=self.nodes.len()).for_each(|id| self.kill(id));
     }
 
@@ -186,7 +197,7 @@ impl Cluster {
     /// Stops a node with SIGTERM, and waits until it has exited cleanly.
     pub fn stop(&mut self, id: usize) {
         let mut server = self.node(id).server.take().expect("the node is not running");
-        let status = server.stop("-TERM");
+        let status = server.stop(Signal::TERM);
         let code = status.code();
         // A JVM exits with status 143 after SIGTERM. Dohle exits with 0.
         assert!(code == Some(0) || server_override().is_some() && code == Some(143), "node {id} stopped with {status}");

@@ -1,7 +1,5 @@
 //! Tests of `dohle explain cluster|node|topic|partition` on real nodes.
 
-use std::process::Command;
-
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::process::poll_until;
@@ -56,12 +54,10 @@ fn a_restored_topic_a_drained_node_and_frozen_nodes_are_explained() {
     wait_for(&cluster, 1, "explain partition orders-0", &format!("because node {drained} was drained by User:"));
 
     // A frozen process accepts connections, but never responds.
-    let freeze =
-        |id| assert!(Command::new("kill").args(["-STOP", &cluster.pid(id).to_string()]).status().unwrap().success());
-    freeze(3);
+    cluster.freeze(3);
     wait_for(&cluster, 1, "explain partition orders-0", "because node 3 was fenced (");
     wait_for(&cluster, 1, "status", "hint: run `dohle explain cluster`");
-    freeze(2);
+    cluster.freeze(2);
     let has_both = |(_, text): &(Option<i32>, String)| {
         text.contains("finds no active controller") && text.contains("node 3 has been fenced since ")
     };

@@ -1,7 +1,6 @@
 //! Tests that the metadata history outlives processes, controllers and the Raft log.
 
 use std::fs;
-use std::process::Command;
 
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
@@ -45,7 +44,7 @@ fn the_history_outlives_the_raft_log_all_processes_and_a_controller() {
     let count_files = || fs::read_dir(&directory).map_or(0, Iterator::count);
     poll_until("node 1 records again", count_files, |count| *count > 0);
 
-    assert!(Command::new("kill").args(["-STOP", &cluster.pid(4).to_string()]).status().unwrap().success());
+    cluster.freeze(4);
     wait_for_history(&cluster, 5, FIRST);
     cluster.kill(4);
 }

@@ -11,12 +11,13 @@ use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatReque
 use dohle::wire::{ErrorCode, Text};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::clients::tools::is_missing;
 use crate::cluster::{free_address, loopback_host};
 use crate::harness;
 use crate::process::{DOHLE, Server, TIMEOUT, eventually, with_timeout};
+use crate::programs::{is_missing, skip};
 
 /// A working directory with the links in `bin`, and a host on which port 9092 is free.
 struct Tutorial {
@@ -125,12 +126,6 @@ impl Tutorial {
     }
 }
 
-/// Reports why a test cannot run. Fails with `CI=true`, so that CI cannot pass without running the test.
-fn skip(reason: &str) {
-    assert!(!std::env::var("CI").is_ok_and(|value| value == "true"), "{reason}");
-    println!("skipped: {reason}");
-}
-
 /// Runs `course-notes.sh` with a network of its own, in which all default ports are free.
 fn run_course_notes(part: &str) {
     let flags = ["--user", "--map-root-user", "--mount", "--net", "--pid", "--kill-child", "--mount-proc"];
@@ -143,24 +138,6 @@ fn run_course_notes(part: &str) {
     let mut command = with_timeout("unshare");
     let output = command.args(flags).args([script, DOHLE, part]).current_dir(dir.path()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
-}
-
-#[test]
-fn course_notes_run_without_a_jvm() {
-    if !is_missing(&["ip", "kcat"]) {
-        run_course_notes("native");
-    }
-}
-
-/// The tests in this module are left out of quick test runs, like all tests that need Java.
-mod clients {
-    #[test]
-    fn course_notes_run_with_the_java_programs() {
-        if !super::is_missing(&["ip", "curl", "java", "mvn"]) {
-            crate::clients::tools::install_client("kafka-tools.sh");
-            super::run_course_notes("java");
-        }
-    }
 }
 
 fn install(directory: &Path) -> Output {
@@ -193,7 +170,7 @@ fn tutorial_commands_print_what_the_java_tools_print() {
         member_epoch = member_epoch.map(|epoch| tutorial.heartbeat(epoch));
     }
     run_commands_of_older_releases(&tutorial);
-    assert!(server.stop("-TERM").success());
+    assert!(server.stop(Signal::TERM).success());
 }
 
 /// Runs commands that Kafka 4 rejects, so that their output could not be recorded.
@@ -256,4 +233,27 @@ fn installing_the_links_never_replaces_another_file() {
     assert!(install(dir.path()).status.success());
     assert!(install(dir.path()).status.success(), "a second installation should keep the links");
     assert_eq!(script.canonicalize().unwrap(), Path::new(DOHLE).canonicalize().unwrap());
+}
+
+mod utilities {
+    use super::*;
+
+    #[test]
+    fn course_notes_run_without_a_jvm() {
+        if !is_missing(&["ip", "kcat"]) {
+            run_course_notes("native");
+        }
+    }
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn course_notes_run_with_the_java_programs() {
+        if !is_missing(&["ip", "curl", "java", "mvn"]) {
+            crate::clients::tools::install_client("kafka-tools.sh");
+            run_course_notes("java");
+        }
+    }
 }

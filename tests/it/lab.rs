@@ -10,11 +10,12 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::{self, print_log_line};
-use crate::process::{DOHLE, TIMEOUT, poll_until, with_timeout};
+use crate::process::{DOHLE, TIMEOUT, poll_until, send_signal, with_timeout};
 
 /// Runs a scenario to its end, and returns its report and exit code.
 fn lab(arguments: &[&str]) -> (Value, Option<i32>) {
@@ -88,8 +89,7 @@ fn a_lab_survives_a_rolling_restart_and_cleans_up_after_sighup() {
 
     // With one node cut off and another paused, no record can be read from their partitions.
     assert_eq!((lab.act("cut", 1), lab.act("pause", 2)), (200, 200));
-    let summary = lab
-        .finish(|lab| assert!(Command::new("kill").args(["-HUP", &lab.process_ids()[0]]).status().unwrap().success()));
+    let summary = lab.finish(|lab| send_signal(lab.process_ids()[0].parse().unwrap(), Signal::HUP));
     assert!(
         summary.contains("3 nodes, 2 failures, longest pause at least ") && summary.contains(" unverified."),
         "{summary}"

@@ -1,4 +1,6 @@
 //! Integration tests that use real nodes and real sockets. They are all compiled into this one binary.
+//!
+//! A test that needs an outside program other than kcat is in a module named after its area; see `programs.rs`.
 #![allow(clippy::disallowed_methods, reason = "tests run outside a node, and use the real clock, disk and network")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "tests print the reason for a skip or failure")]
 #![allow(clippy::unwrap_used, clippy::missing_assert_message, reason = "a failed test reports its line")]
@@ -27,6 +29,7 @@ mod kafka_tools;
 mod lab;
 mod mounts;
 mod process;
+mod programs;
 mod quorum;
 mod replication;
 mod runner;

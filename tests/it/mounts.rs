@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use crate::harness;
+use crate::programs::skip;
 
 /// The environment variable that tells a child test process that it may mount file systems.
 const MAY_MOUNT: &str = "TEST_MAY_MOUNT";
@@ -29,9 +30,7 @@ exec "$@""#;
 /// Runs the named tests in a child process whose temporary directory is on `tmpfs` or `overlay`.
 pub fn rerun_on(file_system: &str, tests: &[&str]) {
     let Some(flags) = UNSHARE_FLAGS.into_iter().find(|flags| can_mount(flags)) else {
-        let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
-        assert!(!is_ci, "CI needs `unshare --mount`, as root or with user namespaces allowed");
-        return println!("skipped: cannot mount file systems, either as root or in a user namespace");
+        return skip("`unshare` cannot mount file systems, either as root or in a user namespace");
     };
     harness::acquire_process_permit();
     let dir = TempDir::new().unwrap();

@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::harness::{self, ProcessLog};
@@ -94,6 +94,12 @@ pub fn with_timeout(program: &str) -> Command {
     command
 }
 
+/// Sends a signal to a process that the test started.
+pub fn send_signal(process_id: u32, signal: Signal) {
+    let process = Pid::from_raw(process_id.try_into().unwrap()).unwrap();
+    kill_process(process, signal).unwrap();
+}
+
 /// A server process, which may have exited, and its log.
 pub struct Server {
     name: String,
@@ -174,10 +180,9 @@ impl Server {
     }
 
     /// Sends `signal` to the process, and waits until it has exited.
-    pub fn stop(&mut self, signal: &str) -> ExitStatus {
+    pub fn stop(&mut self, signal: Signal) -> ExitStatus {
         harness::record_fault();
-        let id = self.process.id().to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
+        send_signal(self.id(), signal);
         assert!(self.log.wait_for_end(Instant::now() + TIMEOUT), "{} did not stop in time", self.name);
         self.process.wait().unwrap()
     }

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::process::{DOHLE, Server, http_get, poll_until};
+use crate::process::{DOHLE, Server, http_get, poll_until, send_signal};
 
 /// The most threads that an idle node may keep, apart from those whose number depends on the cores.
 const MAX_IDLE_THREADS: usize = 16;
@@ -24,7 +25,7 @@ fn start(data: &TempDir) -> Server {
 
 #[test]
 fn a_server_serves_probes_and_stops_cleanly_on_sigterm_and_sigint() {
-    for signal in ["-TERM", "-INT"] {
+    for signal in [Signal::TERM, Signal::INT] {
         let data = TempDir::new().unwrap();
         let mut server = start(&data);
         let started = server.wait_for_event("node.started");
@@ -32,7 +33,7 @@ fn a_server_serves_probes_and_stops_cleanly_on_sigterm_and_sigint() {
         assert_eq!(http_get(admin, "/livez").unwrap(), (200, serde_json::json!({"status": "alive"})));
         let ready = (200, serde_json::json!({"status": "ready"}));
         server.wait_until("the node is ready", || http_get(admin, "/readyz").unwrap() == ready);
-        assert_eq!(server.stop(signal).code(), Some(0), "{signal}");
+        assert_eq!(server.stop(signal).code(), Some(0), "{signal:?}");
         server.wait_for_event("node.stopped");
     }
 }
@@ -61,10 +62,10 @@ fn sighup_is_logged_and_does_not_stop_the_server() {
     let mut server = start(&data);
     server.wait_for_event("node.started");
     for _ in 0..2 {
-        assert!(Command::new("kill").args(["-HUP", &server.id().to_string()]).status().unwrap().success());
+        send_signal(server.id(), Signal::HUP);
         server.wait_for_event("process.sighup_ignored");
     }
-    assert_eq!(server.stop("-TERM").code(), Some(0));
+    assert_eq!(server.stop(Signal::TERM).code(), Some(0));
 }
 
 #[test]
@@ -192,7 +193,7 @@ fn a_recreated_container_takes_its_identity_from_the_volume() {
         let work = TempDir::new().unwrap();
         let mut server = Server::start("the server", &mut container_server(&work, &volume));
         clusters.push(server.wait_for_event("node.started")["cluster"].clone());
-        server.stop("-TERM");
+        server.stop(Signal::TERM);
         assert_eq!(std::fs::read_dir(work.path()).unwrap().count(), 0, "the working directory should stay empty");
     }
     assert_eq!(clusters[0], clusters[1]);

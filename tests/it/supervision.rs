@@ -3,6 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::cluster::free_address;
@@ -37,7 +38,7 @@ fn the_service_manager_is_notified_of_readiness_and_shutdown() {
     for marker in ["Transitioning from RECOVERY to RUNNING", "Kafka Server started"] {
         assert!(ready.as_str().unwrap().contains(marker), "{ready}");
     }
-    server.stop("-TERM");
+    server.stop(Signal::TERM);
     assert_eq!(receive_state(&socket), "STOPPING=1");
     assert_eq!(health().status.code(), Some(3));
 }

@@ -171,7 +171,7 @@ fn a_frozen_broker_leaves_only_its_own_figures_unknown() {
     let before = poll_until("both leaders report", partitions, |it| column(it, "end_offset") == json!([0, 0]));
     assert_eq!(json(&cluster, 1, &format!("config get node.id --node {other}"))[0]["value"], other.to_string());
 
-    assert!(Command::new("kill").args(["-STOP", &cluster.pid(other).to_string()]).status().unwrap().success());
+    cluster.freeze(other);
     let expected = before.as_array().unwrap().iter().map(|it| if it["leader"] == 1 { json!(0) } else { Value::Null });
     let expected: Value = expected.collect();
     assert_ne!(expected, json!([0, 0]), "the frozen broker should lead a partition");

@@ -6,43 +6,15 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::tools::{install_client, is_missing};
+use super::tools::install_client;
 use crate::cluster::{Cluster, free_address};
 use crate::harness;
 use crate::process::{Server, http_get, http_put, poll_until, wait_for_count};
-
-/// One worker copies a file to a topic, and the topic to another file. A second worker then joins and shares these
-/// tasks. When the first worker stops, the second must take over both.
-#[test]
-fn connect_workers_copy_a_file_and_fail_over() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let cluster = Cluster::start(1, &[]);
-    let dir = TempDir::new().unwrap();
-    let (source, sink) = (dir.path().join("source.txt"), dir.path().join("sink.txt"));
-    write_lines(&source, 0..100);
-
-    let mut first = ConnectWorker::start(&cluster, dir.path(), &[]);
-    let (source_config, sink_config) =
-        (json!({ "file": source, "topic": "copied" }), json!({ "file": sink, "topics": "copied" }));
-    first.configure("source", "FileStreamSource", &source_config);
-    first.configure("sink", "FileStreamSink", &sink_config);
-    assert_copied(&source, &sink);
-
-    let second = ConnectWorker::start(&cluster, dir.path(), &[]);
-    let workers = || ["source", "sink"].map(|name| second.status(name)["tasks"][0]["worker_id"].take());
-    poll_until("the second worker runs a task", workers, |workers| workers.iter().any(|it| *it == second.address));
-    write_lines(&source, 100..200);
-    assert_copied(&source, &sink);
-
-    first.process.stop("-TERM");
-    write_lines(&source, 200..300);
-    assert_copied(&source, &sink);
-}
+use crate::programs::is_missing;
 
 fn write_lines(path: &Path, numbers: std::ops::Range<u32>) {
     let mut file = OpenOptions::new().create(true).append(true).open(path).unwrap();
@@ -104,4 +76,38 @@ fn assert_copied(source: &Path, sink: &Path) {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
     wait_for_count("all bytes are in the sink", read(source).len(), || read(sink).len());
     assert_eq!(read(sink), read(source));
+}
+
+mod java {
+    use super::*;
+
+    /// One worker copies a file to a topic, and the topic to another file. A second worker then joins and shares these
+    /// tasks. When the first worker stops, the second must take over both.
+    #[test]
+    fn connect_workers_copy_a_file_and_fail_over() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let cluster = Cluster::start(1, &[]);
+        let dir = TempDir::new().unwrap();
+        let (source, sink) = (dir.path().join("source.txt"), dir.path().join("sink.txt"));
+        write_lines(&source, 0..100);
+
+        let mut first = ConnectWorker::start(&cluster, dir.path(), &[]);
+        let (source_config, sink_config) =
+            (json!({ "file": source, "topic": "copied" }), json!({ "file": sink, "topics": "copied" }));
+        first.configure("source", "FileStreamSource", &source_config);
+        first.configure("sink", "FileStreamSink", &sink_config);
+        assert_copied(&source, &sink);
+
+        let second = ConnectWorker::start(&cluster, dir.path(), &[]);
+        let workers = || ["source", "sink"].map(|name| second.status(name)["tasks"][0]["worker_id"].take());
+        poll_until("the second worker runs a task", workers, |workers| workers.iter().any(|it| *it == second.address));
+        write_lines(&source, 100..200);
+        assert_copied(&source, &sink);
+
+        first.process.stop(Signal::TERM);
+        write_lines(&source, 200..300);
+        assert_copied(&source, &sink);
+    }
 }

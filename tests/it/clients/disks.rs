@@ -13,13 +13,14 @@ use serde_json::Value;
 
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, leader_count, verify_load, wait_for_full_isr};
 use super::load::Load;
-use super::tools::{is_missing, run_tool};
+use super::tools::run_tool;
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::mounts;
 use crate::process::{DOHLE, poll_until};
+use crate::programs::is_missing;
 
 /// The size of the file system that the tests fill up. The node's metadata uses part of it.
 const DISK_MIB: usize = 200;
@@ -143,27 +144,6 @@ fn replicas_move_between_disks_under_load() {
 }
 
 #[test]
-fn kafka_reassign_partitions_moves_a_replica_between_disks() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let mut cluster = Cluster::start(1, &[TWO_DISKS]);
-    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
-    let [target, plan] = ["second", "plan.json"].map(|name| cluster.data_directory(1).join(name));
-    let partition = serde_json::json!({ "topic": TOPIC, "partition": 0, "replicas": [1], "log_dirs": [target] });
-    std::fs::write(&plan, serde_json::json!({ "version": 1, "partitions": [partition] }).to_string()).unwrap();
-    let bootstrap = cluster.bootstrap();
-    let tool = |action| {
-        let arguments = [action, "--reassignment-json-file", plan.to_str().unwrap()];
-        run_tool("kafka-reassign-partitions", &bootstrap, &arguments, "").output
-    };
-    tool("--execute");
-    cluster.wait_for_event(1, "log_move.completed");
-    let verified = tool("--verify");
-    assert!(verified.contains("completed successfully") && partitions_in(&target) == [0], "{verified}");
-}
-
-#[test]
 fn node_with_a_full_disk_hands_off_leadership_until_space_is_freed() {
     if !mounts::enter_namespace("clients::disks::node_with_a_full_disk_hands_off_leadership_until_space_is_freed") {
         return;
@@ -257,4 +237,29 @@ fn wait_for_offline(cluster: &mut Cluster, offline: &[i32]) {
         let topic: Value = serde_json::from_slice(&output.stdout).unwrap();
         topic["partitions"].as_array().unwrap().iter().all(is_expected)
     });
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn kafka_reassign_partitions_moves_a_replica_between_disks() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let mut cluster = Cluster::start(1, &[TWO_DISKS]);
+        create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+        let [target, plan] = ["second", "plan.json"].map(|name| cluster.data_directory(1).join(name));
+        let partition = serde_json::json!({ "topic": TOPIC, "partition": 0, "replicas": [1], "log_dirs": [target] });
+        std::fs::write(&plan, serde_json::json!({ "version": 1, "partitions": [partition] }).to_string()).unwrap();
+        let bootstrap = cluster.bootstrap();
+        let tool = |action| {
+            let arguments = [action, "--reassignment-json-file", plan.to_str().unwrap()];
+            run_tool("kafka-reassign-partitions", &bootstrap, &arguments, "").output
+        };
+        tool("--execute");
+        cluster.wait_for_event(1, "log_move.completed");
+        let verified = tool("--verify");
+        assert!(verified.contains("completed successfully") && partitions_in(&target) == [0], "{verified}");
+    }
 }

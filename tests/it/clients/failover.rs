@@ -2,8 +2,8 @@
 //! moved.
 //!
 //! `DOHLE_KILLS=60 cargo test --test it nothing_acked_by_librdkafka -- --nocapture` runs 60 kills with longer pauses.
-//! `DOHLE_SEED` replays the order and timing of the kills. Afterwards, `kafka-dump-log` is used to check that all
-//! replicas hold the same batches.
+//! `DOHLE_SEED` replays the order and timing of the kills. Afterwards, all replicas must hold the same batches. The
+//! tests that have Java also check this with `kafka-dump-log`.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -12,19 +12,21 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use dohle::base::rng::Rng;
+use dohle::record::Batch;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::BorrowedMessage;
 
 use super::checker::{Record, find_violations};
-use super::languages::lacks_toolchain;
 use super::load::{Load, StopFlag};
-use super::tools::{client_path, dump_log, files, install_client, is_missing};
+use super::tools::{client_path, dump_log, files, install_client};
 use super::{consumer, count_records, create_topic, observer, to_record};
 use crate::cluster::Cluster;
 use crate::process::wait_for_count;
+use crate::programs::is_missing;
 
 pub(super) const NODES: usize = 3;
 pub(super) const PARTITIONS: i32 = 12;
@@ -48,34 +50,8 @@ fn nothing_acked_by_librdkafka_is_lost_while_every_node_is_killed() {
 }
 
 #[test]
-fn nothing_acked_by_the_java_client_is_lost_while_every_node_is_killed() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    run_failover(Cluster::kill, java_load);
-}
-
-#[test]
-fn nothing_acked_by_franz_go_is_lost_while_every_node_is_killed() {
-    if lacks_toolchain(&["go"]) {
-        return;
-    }
-    let mut program = Command::new(install_client("go-client.sh"));
-    program.arg("load");
-    run_failover(Cluster::kill, |cluster| Load::external(&mut program, &cluster.bootstrap()));
-}
-
-#[test]
 fn nothing_acked_by_librdkafka_is_lost_while_every_node_is_stopped() {
     run_failover(Cluster::stop, |cluster| Load::librdkafka(&cluster.client()));
-}
-
-#[test]
-fn nothing_acked_by_the_java_client_is_lost_while_every_node_is_stopped() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    run_failover(Cluster::stop, java_load);
 }
 
 pub(super) fn java_load(cluster: &Cluster) -> Load {
@@ -83,8 +59,9 @@ pub(super) fn java_load(cluster: &Cluster) -> Load {
     Load::external(program.arg(client_path("java/Load.java")), &cluster.bootstrap())
 }
 
-/// Shuts down each node in turn under load, then checks the acked records against the consumed records.
-fn run_failover(shut_down: fn(&mut Cluster, usize), producer: impl FnOnce(&Cluster) -> Load) {
+/// Shuts down each node in turn under load, then checks the acked records against the consumed records. Returns
+/// the cluster with all its nodes down.
+fn run_failover(shut_down: fn(&mut Cluster, usize), producer: impl FnOnce(&Cluster) -> Load) -> Cluster {
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
     let client = cluster.client();
     let settings = [("min.insync.replicas", "2"), ("segment.bytes", SEGMENT_BYTES)];
@@ -117,6 +94,7 @@ fn run_failover(shut_down: fn(&mut Cluster, usize), producer: impl FnOnce(&Clust
     verify_load(load, reader, &client);
     (1..=NODES).for_each(|id| cluster.kill(id));
     assert_replicas_match(&cluster);
+    cluster
 }
 
 /// Returns the number of node shutdowns to perform.
@@ -181,11 +159,34 @@ fn pick_victims(rng: &mut Rng) -> Vec<usize> {
     victims
 }
 
-/// Asserts that `kafka-dump-log` finds the same valid batches in every replica of each partition.
+/// Asserts that all replicas of each partition hold the same bytes, and that these are valid batches.
 fn assert_replicas_match(cluster: &Cluster) {
-    if is_missing(&["java", "mvn"]) {
-        return;
+    for partition in 0..PARTITIONS {
+        // The segments are joined, because replicas roll them independently.
+        let read_log = |id| {
+            let segments = segment_files(cluster, id, partition).into_iter().map(|path| std::fs::read(path).unwrap());
+            Bytes::from(segments.collect::<Vec<_>>().concat())
+        };
+        let mut first = read_log(1);
+        assert!(!first.is_empty(), "partition {partition} should contain batches");
+        for id in 2..=NODES {
+            assert!(first == read_log(id), "node 1 and node {id} hold different batches of partition {partition}");
+        }
+        while !first.is_empty() {
+            Batch::split_from(&mut first).unwrap().verify().unwrap();
+        }
     }
+}
+
+/// Returns the paths of a replica's segments, in the order of their offsets.
+fn segment_files(cluster: &Cluster, id: usize, partition: i32) -> Vec<String> {
+    let mut paths = files(&cluster.partition_dir(id, &format!("{TOPIC}-{partition}")));
+    paths.retain(|path| path.ends_with(".log"));
+    paths
+}
+
+/// Asserts that `kafka-dump-log` finds the same valid batches in every replica of each partition.
+fn assert_dumps_match(cluster: &Cluster) {
     let first = dump_batches(cluster, 1);
     assert_eq!(first.len(), PARTITIONS as usize, "every partition should contain batches");
     for id in 2..=NODES {
@@ -196,8 +197,7 @@ fn assert_replicas_match(cluster: &Cluster) {
 /// Returns a node's batches by partition, as printed by `kafka-dump-log`. File positions are removed, because replicas
 /// roll their segments independently.
 fn dump_batches(cluster: &Cluster, id: usize) -> BTreeMap<String, Vec<String>> {
-    let dirs = (0..PARTITIONS).map(|partition| cluster.partition_dir(id, &format!("{TOPIC}-{partition}")));
-    let logs: Vec<_> = dirs.flat_map(|dir| files(&dir)).filter(|file| file.ends_with(".log")).collect();
+    let logs: Vec<_> = (0..PARTITIONS).flat_map(|partition| segment_files(cluster, id, partition)).collect();
     let dump = dump_log(&["--deep-iteration", "--files", &logs.join(",")]);
     assert!(!dump.contains("isvalid: false"), "{dump}");
     let mut found = BTreeMap::<String, Vec<String>>::new();
@@ -285,4 +285,38 @@ pub(super) fn is_retriable(error: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator, WaitingForCoordinator};
     is_transient(error)
         || matches!(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress | WaitingForCoordinator)
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn nothing_acked_by_the_java_client_is_lost_while_every_node_is_killed() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        assert_dumps_match(&run_failover(Cluster::kill, java_load));
+    }
+
+    #[test]
+    fn nothing_acked_by_the_java_client_is_lost_while_every_node_is_stopped() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        assert_dumps_match(&run_failover(Cluster::stop, java_load));
+    }
+}
+
+mod go {
+    use super::*;
+
+    #[test]
+    fn nothing_acked_by_franz_go_is_lost_while_every_node_is_killed() {
+        if is_missing(&["go"]) {
+            return;
+        }
+        let mut program = Command::new(install_client("go-client.sh"));
+        program.arg("load");
+        run_failover(Cluster::kill, |cluster| Load::external(&mut program, &cluster.bootstrap()));
+    }
 }

@@ -7,35 +7,11 @@ use regex::Regex;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::languages::lacks_toolchain;
-use super::tools::{client_path, is_missing, run};
+use super::tools::{client_path, run};
 use crate::cluster::Cluster;
 use crate::harness;
 use crate::process::{DOHLE, with_timeout};
-
-#[test]
-fn first_java_program_works() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    check_program("Java");
-}
-
-#[test]
-fn first_python_program_works() {
-    if is_missing(&["python3"]) {
-        return;
-    }
-    check_program("Python");
-}
-
-#[test]
-fn first_go_program_works() {
-    if lacks_toolchain(&["go"]) {
-        return;
-    }
-    check_program("Go");
-}
+use crate::programs::is_missing;
 
 /// Follows the page's instructions for one language. Only the address of the node differs from the page.
 fn check_program(language: &str) {
@@ -88,4 +64,40 @@ fn save_files(section: &str, directory: &Path) {
 fn run_dohle(cluster: &Cluster, command_line: &str) -> String {
     let arguments = command_line.strip_prefix("dohle ").unwrap().split_whitespace();
     run(with_timeout(DOHLE).env("DOHLE_ADMIN", cluster.admin(1)).args(arguments), "").output
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn first_java_program_works() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        check_program("Java");
+    }
+}
+
+mod python {
+    use super::*;
+
+    #[test]
+    fn first_python_program_works() {
+        if is_missing(&["python3"]) {
+            return;
+        }
+        check_program("Python");
+    }
+}
+
+mod go {
+    use super::*;
+
+    #[test]
+    fn first_go_program_works() {
+        if is_missing(&["go"]) {
+            return;
+        }
+        check_program("Go");
+    }
 }

@@ -2,11 +2,12 @@
 
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
 use super::load::Load;
-use super::tools::{is_missing, run_tool};
+use super::tools::run_tool;
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::{http_text, wait_for_count};
+use crate::programs::is_missing;
 
 /// Starts a cluster in which node N is alone in `rack-N`.
 fn start() -> Cluster {
@@ -45,18 +46,22 @@ fn librdkafka_reads_from_its_rack_and_survives_the_loss_of_that_follower() {
     verify_load(load, reader, &cluster.client());
 }
 
-#[test]
-fn java_consumer_reads_from_its_rack() {
-    if is_missing(&["java", "mvn"]) {
-        return;
+mod java {
+    use super::*;
+
+    #[test]
+    fn java_consumer_reads_from_its_rack() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let cluster = start();
+        let mut wire = WireClient::connect(cluster.kafka(1));
+        create(&mut wire, vec![topic_on(TOPIC, &[1, 2, 3])], false);
+        let id = wire.topic_id(TOPIC);
+        wire.produce(id, 0, b"nearby");
+        let arguments = format!("--topic {TOPIC} --partition 0 --offset 0 --max-messages 1 --command-property");
+        let arguments = Vec::from_iter(arguments.split(' ').chain(["client.rack=rack-3"]));
+        assert_eq!(run_tool("kafka-console-consumer", &cluster.bootstrap(), &arguments, "").output, "nearby\n");
+        assert!(follower_bytes(&cluster, 3) > 0);
     }
-    let cluster = start();
-    let mut wire = WireClient::connect(cluster.kafka(1));
-    create(&mut wire, vec![topic_on(TOPIC, &[1, 2, 3])], false);
-    let id = wire.topic_id(TOPIC);
-    wire.produce(id, 0, b"nearby");
-    let arguments = format!("--topic {TOPIC} --partition 0 --offset 0 --max-messages 1 --command-property");
-    let arguments = Vec::from_iter(arguments.split(' ').chain(["client.rack=rack-3"]));
-    assert_eq!(run_tool("kafka-console-consumer", &cluster.bootstrap(), &arguments, "").output, "nearby\n");
-    assert!(follower_bytes(&cluster, 3) > 0);
 }

@@ -20,12 +20,12 @@ use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
 use super::checker::Record;
 use super::failover::{NODES, PARTITIONS, TOPIC, is_retriable, kill_count, leader_count, summarize, wait_for_full_isr};
 use super::load::{ClientProgram, Load, StopFlag};
-use super::tools::{client_path, install_client, is_missing};
+use super::tools::{client_path, install_client};
 use super::{consumer, count_records, create_topic, observer, partitions, to_record};
 use crate::cluster::Cluster;
-use crate::harness;
 use crate::kafka_api::coordinators::group_coordinator;
 use crate::process::{TIMEOUT, eventually, wait_for_count};
+use crate::programs::is_missing;
 
 const MEMBERS: usize = 3;
 
@@ -36,42 +36,28 @@ const ADVANCE: usize = 11;
 const ACKS_PER_KILL: usize = 500;
 
 #[test]
-fn groups_keep_consuming_while_every_node_is_killed() {
-    harness::acquire_jvm_permit();
+fn group_keeps_consuming_while_every_node_is_killed() {
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
-    consume_through_failover(&mut cluster, Cluster::kill, "range");
+    consume_through_failover(&mut cluster, Cluster::kill, |client| vec![TestGroup::librdkafka(client, "range")]);
 }
 
-/// Consumer group members must receive only retriable errors while nodes shut down gracefully. Run this test on an idle
-/// machine with `DOHLE_KILLS=3 cargo test --test it groups_get_only`, because some clients time out when other tests
-/// run at the same time.
-#[test]
-fn groups_get_only_retriable_errors_while_every_node_is_stopped() {
-    if std::env::var("DOHLE_KILLS").is_err() {
-        return println!("skipped: set DOHLE_KILLS to the number of nodes to stop");
-    }
-    harness::acquire_jvm_permit();
-    let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
-    assert_eq!(consume_through_failover(&mut cluster, Cluster::stop, "cooperative-sticky"), [""; 0]);
-    // librdkafka may retry a commit after later ones, so that a few records are processed again.
-    let (librdkafka, java): (Vec<_>, Vec<_>) =
-        commit_regressions(&cluster.client()).into_iter().partition(|it| it.starts_with("readers in "));
-    println!("commit regressions in the librdkafka group: {librdkafka:?}");
-    assert_eq!(java, [""; 0]);
+/// Starts one group of Java consumers for each rebalance protocol.
+fn start_java_groups(client: &ClientConfig) -> Vec<TestGroup> {
+    ["classic", "consumer"].map(|protocol| TestGroup::java(client, protocol)).into()
 }
 
-/// Shuts down each node in turn while groups consume: one librdkafka group, and one Java group per rebalance protocol.
-/// Returns the non-retriable errors that the members received.
-fn consume_through_failover(cluster: &mut Cluster, shut_down: fn(&mut Cluster, usize), assignor: &str) -> Vec<String> {
+/// Shuts down each node in turn while groups consume. Returns the non-retriable errors that the members received.
+fn consume_through_failover(
+    cluster: &mut Cluster,
+    shut_down: fn(&mut Cluster, usize),
+    start_groups: fn(&ClientConfig) -> Vec<TestGroup>,
+) -> Vec<String> {
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     let observer = observer(&client);
     wait_for_full_isr(&observer);
 
-    let mut groups = vec![TestGroup::librdkafka(&client, assignor)];
-    if !is_missing(&["java", "mvn"]) {
-        groups.extend(["classic", "consumer"].map(|protocol| TestGroup::java(&client, protocol)));
-    }
+    let groups = start_groups(&client);
     let mut gaps = vec![Vec::new(); groups.len()];
     let load = Load::librdkafka(&client);
     let active_members = || groups.iter().map(TestGroup::active_members).sum();
@@ -278,4 +264,42 @@ fn commit_regressions(client: &ClientConfig) -> Vec<String> {
     }
     assert!(!committed.is_empty(), "__consumer_offsets contains no commits");
     regressions
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn groups_keep_consuming_while_every_node_is_killed() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
+        consume_through_failover(&mut cluster, Cluster::kill, start_java_groups);
+    }
+
+    /// Consumer group members must receive only retriable errors while nodes shut down gracefully. Run this test on an idle
+    /// machine with `DOHLE_KILLS=3 cargo test --test it groups_get_only`, because some clients time out when other tests
+    /// run at the same time.
+    #[test]
+    fn groups_get_only_retriable_errors_while_every_node_is_stopped() {
+        if std::env::var("DOHLE_KILLS").is_err() {
+            return println!("skipped: set DOHLE_KILLS to the number of nodes to stop");
+        }
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
+        let start_groups = |client: &ClientConfig| {
+            let mut groups = vec![TestGroup::librdkafka(client, "cooperative-sticky")];
+            groups.extend(start_java_groups(client));
+            groups
+        };
+        assert_eq!(consume_through_failover(&mut cluster, Cluster::stop, start_groups), [""; 0]);
+        // librdkafka may retry a commit after later ones, so that a few records are processed again.
+        let (librdkafka, java): (Vec<_>, Vec<_>) =
+            commit_regressions(&cluster.client()).into_iter().partition(|it| it.starts_with("readers in "));
+        println!("commit regressions in the librdkafka group: {librdkafka:?}");
+        assert_eq!(java, [""; 0]);
+    }
 }

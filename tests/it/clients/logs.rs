@@ -6,37 +6,13 @@ use std::io::Write;
 use tempfile::NamedTempFile;
 
 use super::create_topic;
-use super::tools::{dump_compacted_log, dump_log, files, is_missing, run, run_tool};
+use super::tools::{dump_compacted_log, dump_log, files, run, run_tool};
 use crate::cluster::Cluster;
 use crate::process::with_timeout;
+use crate::programs::is_missing;
 
 const RECORDS: usize = 30_000;
 const KEYS: usize = 300;
-
-#[test]
-fn kafka_tools_verify_deletion_retention_and_compaction() {
-    if is_missing(&["java", "mvn", "kcat"]) {
-        return;
-    }
-    let mut cluster = Cluster::start(1, &["log.retention.check.interval.ms=100", "log.cleaner.backoff.ms=100"]);
-    check_delete_records(&mut cluster);
-    check_size_retention(&mut cluster);
-    let keys = check_compaction(&mut cluster);
-    cluster.kill(1);
-    cluster.restart(1);
-    assert_eq!(latest_values(&cluster, "keyed"), keys, "after kill -9");
-    assert_eq!(offsets(&cluster, "asked", "-2"), "asked:0:1234\n");
-    cluster.stop(1);
-    let [deleted, large, _] = ["asked", "large", "keyed"].map(|topic| verify_files(&cluster, topic));
-    assert!(
-        deleted.contains("compresscodec: zstd") && !deleted.contains("compresscodec: none"),
-        "the leader should have compressed the batches"
-    );
-    assert!(
-        large.contains("LogAppendTime: ") && !large.contains("CreateTime: "),
-        "the leader should have set the timestamps"
-    );
-}
 
 /// Generates `key:value` lines of about 100 bytes each, with similar contents. `records` is the number of lines.
 fn lines(records: usize) -> String {
@@ -161,4 +137,33 @@ fn verify_files(cluster: &Cluster, topic: &str) -> String {
     assert_eq!(checked.iter().sum::<usize>(), indexes.len(), "{report}");
     dump_log(&["--files", &[indexes, with_suffix(".snapshot")].concat().join(",")]);
     dump
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn kafka_tools_verify_deletion_retention_and_compaction() {
+        if is_missing(&["java", "mvn", "kcat"]) {
+            return;
+        }
+        let mut cluster = Cluster::start(1, &["log.retention.check.interval.ms=100", "log.cleaner.backoff.ms=100"]);
+        check_delete_records(&mut cluster);
+        check_size_retention(&mut cluster);
+        let keys = check_compaction(&mut cluster);
+        cluster.kill(1);
+        cluster.restart(1);
+        assert_eq!(latest_values(&cluster, "keyed"), keys, "after kill -9");
+        assert_eq!(offsets(&cluster, "asked", "-2"), "asked:0:1234\n");
+        cluster.stop(1);
+        let [deleted, large, _] = ["asked", "large", "keyed"].map(|topic| verify_files(&cluster, topic));
+        assert!(
+            deleted.contains("compresscodec: zstd") && !deleted.contains("compresscodec: none"),
+            "the leader should have compressed the batches"
+        );
+        assert!(
+            large.contains("LogAppendTime: ") && !large.contains("CreateTime: "),
+            "the leader should have set the timestamps"
+        );
+    }
 }

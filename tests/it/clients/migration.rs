@@ -13,12 +13,13 @@ use tempfile::TempDir;
 
 use super::connect::ConnectWorker;
 use super::failover::next_record;
-use super::tools::{client_path, install_client, is_missing};
+use super::tools::{client_path, install_client};
 use super::transactions::{payload_counts, produce_numbers};
 use super::{create_topic, partitions, try_count};
 use crate::cluster::Cluster;
 use crate::health::json_at;
 use crate::process::{TIMEOUT, eventually, wait_for_count};
+use crate::programs::is_missing;
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "readers";
@@ -31,55 +32,6 @@ const LATE_RECORDS: usize = 100;
 /// Worker settings that enable transactions and detect a dead worker quickly.
 const WORKER_SETTINGS: &[&str] =
     &["exactly.once.source.support=enabled", "session.timeout.ms=6000", "heartbeat.interval.ms=2000"];
-
-#[test]
-fn mirror_maker_migrates_a_topic_and_its_group_exactly_once() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    install_client("kafka-tools.sh");
-    let old = Cluster::start_program(client_path("kafka-server.sh"));
-    create_topic(&old.client(), TOPIC, (2, 1), &[]);
-    produce_numbers(&old.client(), TOPIC, 0..RECORDS);
-    let mut new = Cluster::start(3, &["default.replication.factor=3", "min.insync.replicas=2"]);
-    let dir = TempDir::new().unwrap();
-    let mut worker = ConnectWorker::start(&new, dir.path(), WORKER_SETTINGS);
-    worker.configure("topics", "MirrorSourceConnector", &source_settings(&old, &new));
-    let observer = member(&new.client());
-    for id in 1..=3 {
-        wait_for_progress(&observer);
-        new.kill(id);
-        if id == 2 {
-            // Kill the old worker before starting the new one. Connect fails a task permanently if the group leader
-            // dies while another worker forwards a fencing request to it.
-            worker.process.kill();
-            worker = ConnectWorker::start(&new, dir.path(), WORKER_SETTINGS);
-        }
-        new.restart(id);
-    }
-    let arrived = || payload_counts(&new.client(), TOPIC, "read_committed");
-    wait_for_count("every record is mirrored", RECORDS, || arrived().len());
-    assert_eq!(arrived().into_values().sum::<usize>(), RECORDS, "each record should be mirrored exactly once");
-
-    commit_end_offsets(&member(&old.client()));
-    worker.configure("groups", "MirrorCheckpointConnector", &checkpoint_settings(&old, &new));
-    worker.process.wait_until("the group's offsets are mirrored", || is_caught_up(&observer) == Ok(true));
-    produce_numbers(&old.client(), TOPIC, RECORDS..RECORDS + LATE_RECORDS);
-    let observer = member(&new.client()); // a migrated application starts with a new consumer
-    observer.subscribe(&[TOPIC]).unwrap();
-    let mut read = Vec::new();
-    eventually("the group resumes consuming", || {
-        read.extend(std::iter::from_fn(|| poll_number(&observer)));
-        let diagnostics =
-            || (read.len(), end_offsets(&observer), worker.status("topics"), json_at(new.admin(1), "transaction list"));
-        if read.len() >= LATE_RECORDS { Ok(()) } else { Err(format!("{:?}", diagnostics())) }
-    });
-    read.sort_unstable();
-    assert!(
-        read.into_iter().eq(RECORDS..RECORDS + LATE_RECORDS),
-        "the group should resume at its offsets from the old cluster"
-    );
-}
 
 /// Waits until MirrorMaker has copied `RECORDS_PER_KILL` more records to the target cluster, or has copied all records.
 fn wait_for_progress(observer: &BaseConsumer) {
@@ -169,4 +121,58 @@ fn is_caught_up(member: &BaseConsumer) -> KafkaResult<bool> {
 fn poll_number(member: &BaseConsumer) -> Option<usize> {
     let record = next_record(member, Duration::from_millis(100))?;
     Some(std::str::from_utf8(record.payload().unwrap()).unwrap().parse().unwrap())
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn mirror_maker_migrates_a_topic_and_its_group_exactly_once() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        install_client("kafka-tools.sh");
+        let old = Cluster::start_program(client_path("kafka-server.sh"));
+        create_topic(&old.client(), TOPIC, (2, 1), &[]);
+        produce_numbers(&old.client(), TOPIC, 0..RECORDS);
+        let mut new = Cluster::start(3, &["default.replication.factor=3", "min.insync.replicas=2"]);
+        let dir = TempDir::new().unwrap();
+        let mut worker = ConnectWorker::start(&new, dir.path(), WORKER_SETTINGS);
+        worker.configure("topics", "MirrorSourceConnector", &source_settings(&old, &new));
+        let observer = member(&new.client());
+        for id in 1..=3 {
+            wait_for_progress(&observer);
+            new.kill(id);
+            if id == 2 {
+                // Kill the old worker before starting the new one. Connect fails a task permanently if the group leader
+                // dies while another worker forwards a fencing request to it.
+                worker.process.kill();
+                worker = ConnectWorker::start(&new, dir.path(), WORKER_SETTINGS);
+            }
+            new.restart(id);
+        }
+        let arrived = || payload_counts(&new.client(), TOPIC, "read_committed");
+        wait_for_count("every record is mirrored", RECORDS, || arrived().len());
+        assert_eq!(arrived().into_values().sum::<usize>(), RECORDS, "each record should be mirrored exactly once");
+
+        commit_end_offsets(&member(&old.client()));
+        worker.configure("groups", "MirrorCheckpointConnector", &checkpoint_settings(&old, &new));
+        worker.process.wait_until("the group's offsets are mirrored", || is_caught_up(&observer) == Ok(true));
+        produce_numbers(&old.client(), TOPIC, RECORDS..RECORDS + LATE_RECORDS);
+        let observer = member(&new.client()); // a migrated application starts with a new consumer
+        observer.subscribe(&[TOPIC]).unwrap();
+        let mut read = Vec::new();
+        eventually("the group resumes consuming", || {
+            read.extend(std::iter::from_fn(|| poll_number(&observer)));
+            let diagnostics = || {
+                (read.len(), end_offsets(&observer), worker.status("topics"), json_at(new.admin(1), "transaction list"))
+            };
+            if read.len() >= LATE_RECORDS { Ok(()) } else { Err(format!("{:?}", diagnostics())) }
+        });
+        read.sort_unstable();
+        assert!(
+            read.into_iter().eq(RECORDS..RECORDS + LATE_RECORDS),
+            "the group should resume at its offsets from the old cluster"
+        );
+    }
 }

@@ -16,13 +16,14 @@ use serde_json::{Value, json};
 
 use super::failover::{PARTITIONS, Reader, TOPIC, java_load, leader_count, verify_load};
 use super::load::Load;
-use super::tools::{is_missing, run_tool};
+use super::tools::run_tool;
 use super::transactions::{payload_counts, produce_numbers};
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{WireClient, create, topic, topic_on};
 use crate::process::{DOHLE, http_text, poll_until, wait_for_count};
+use crate::programs::is_missing;
 
 const NODES: usize = 4;
 
@@ -62,13 +63,6 @@ fn partitions_move_from_node_to_node_under_load() {
 #[test]
 fn all_nodes_are_replaced_under_librdkafka_load() {
     replace_all_nodes(|cluster| Load::librdkafka(&cluster.client()));
-}
-
-#[test]
-fn all_nodes_are_replaced_under_java_client_load() {
-    if !is_missing(&["java", "mvn"]) {
-        replace_all_nodes(java_load);
-    }
 }
 
 fn replace_all_nodes(producer: fn(&Cluster) -> Load) {
@@ -285,44 +279,55 @@ fn internal_topics_gain_replicas_as_brokers_become_available() {
     assert_eq!(replicas(&cluster), 3);
 }
 
-#[test]
-fn kafka_reassign_partitions_moves_and_cancels() {
-    if is_missing(&["java", "mvn"]) {
-        return;
+mod java {
+    use super::*;
+
+    #[test]
+    fn all_nodes_are_replaced_under_java_client_load() {
+        if !is_missing(&["java", "mvn"]) {
+            replace_all_nodes(java_load);
+        }
     }
-    let mut cluster = Cluster::start(NODES, &[]);
-    let bootstrap = cluster.kafka(3).to_owned();
-    create_topic(&cluster.client(), "moved", (4, 2), &[]);
-    let dir = tempfile::tempdir().unwrap();
-    let file = |name: &str, content: &Value| {
-        let path = dir.path().join(name);
-        std::fs::write(&path, content.to_string()).unwrap();
-        path.to_str().unwrap().to_owned()
-    };
-    let run = |arguments: &[&str]| run_tool("kafka-reassign-partitions", &bootstrap, arguments, "").output;
 
-    let topics = file("topics", &json!({"version": 1, "topics": [{"topic": "moved"}]}));
-    let generated = run(&["--generate", "--topics-to-move-json-file", &topics, "--broker-list", "3,4"]);
-    let proposed = generated.lines().last().unwrap();
-    let plan = file("plan", &serde_json::from_str(proposed).unwrap());
-    let plan_args = ["--reassignment-json-file", &plan];
-    let executed = run(&[&["--execute", "--throttle", "50000000"], &plan_args[..]].concat());
-    assert!(executed.contains("Successfully started partition reassignments"), "{executed}");
-    let verify = || run(&[&["--verify"], &plan_args[..]].concat());
-    let verified =
-        poll_until("all partitions have moved", verify, |output| output.matches("is completed.").count() == 4);
-    assert!(verified.contains("Clearing topic-level throttles on topic moved"), "{verified}");
-    assert_eq!(run(&["--list"]).trim(), "No partition reassignments found.");
-    let described = run_tool("kafka-topics", &cluster.bootstrap(), &["--describe", "--topic", "moved"], "").output;
-    let on_new_nodes = |line: &&str| line.contains("Replicas: 3,4") || line.contains("Replicas: 4,3");
-    assert_eq!(described.lines().filter(on_new_nodes).count(), 4, "{described}");
+    #[test]
+    fn kafka_reassign_partitions_moves_and_cancels() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let mut cluster = Cluster::start(NODES, &[]);
+        let bootstrap = cluster.kafka(3).to_owned();
+        create_topic(&cluster.client(), "moved", (4, 2), &[]);
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str, content: &Value| {
+            let path = dir.path().join(name);
+            std::fs::write(&path, content.to_string()).unwrap();
+            path.to_str().unwrap().to_owned()
+        };
+        let run = |arguments: &[&str]| run_tool("kafka-reassign-partitions", &bootstrap, arguments, "").output;
 
-    cluster.stop(1);
-    let mut wire = WireClient::connect(&bootstrap);
-    reassign(&mut wire, "moved", vec![vec![1, 3]]);
-    let cancelled = run(&[&["--cancel", "--preserve-throttles"], &plan_args[..]].concat());
-    assert!(cancelled.contains("Successfully cancelled partition reassignment for: moved-0"), "{cancelled}");
-    cluster.wait_until("the partition keeps its replicas", || {
-        matches!(wire.partition("moved").replica_nodes[..], [3, 4] | [4, 3])
-    });
+        let topics = file("topics", &json!({"version": 1, "topics": [{"topic": "moved"}]}));
+        let generated = run(&["--generate", "--topics-to-move-json-file", &topics, "--broker-list", "3,4"]);
+        let proposed = generated.lines().last().unwrap();
+        let plan = file("plan", &serde_json::from_str(proposed).unwrap());
+        let plan_args = ["--reassignment-json-file", &plan];
+        let executed = run(&[&["--execute", "--throttle", "50000000"], &plan_args[..]].concat());
+        assert!(executed.contains("Successfully started partition reassignments"), "{executed}");
+        let verify = || run(&[&["--verify"], &plan_args[..]].concat());
+        let verified =
+            poll_until("all partitions have moved", verify, |output| output.matches("is completed.").count() == 4);
+        assert!(verified.contains("Clearing topic-level throttles on topic moved"), "{verified}");
+        assert_eq!(run(&["--list"]).trim(), "No partition reassignments found.");
+        let described = run_tool("kafka-topics", &cluster.bootstrap(), &["--describe", "--topic", "moved"], "").output;
+        let on_new_nodes = |line: &&str| line.contains("Replicas: 3,4") || line.contains("Replicas: 4,3");
+        assert_eq!(described.lines().filter(on_new_nodes).count(), 4, "{described}");
+
+        cluster.stop(1);
+        let mut wire = WireClient::connect(&bootstrap);
+        reassign(&mut wire, "moved", vec![vec![1, 3]]);
+        let cancelled = run(&[&["--cancel", "--preserve-throttles"], &plan_args[..]].concat());
+        assert!(cancelled.contains("Successfully cancelled partition reassignment for: moved-0"), "{cancelled}");
+        cluster.wait_until("the partition keeps its replicas", || {
+            matches!(wire.partition("moved").replica_nodes[..], [3, 4] | [4, 3])
+        });
+    }
 }

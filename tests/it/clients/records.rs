@@ -7,9 +7,9 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 
 use super::create_topic;
-use super::tools::is_missing;
 use crate::cluster::Cluster;
 use crate::process::{TIMEOUT, poll_until};
+use crate::programs::is_missing;
 use crate::security::commands::{Outcome, shell};
 
 /// Runs a script in which `$K` is kcat, `$P` the console producer and `$C` the console consumer.

@@ -7,11 +7,11 @@ use std::process::{Command, Output, Stdio};
 use rcgen::SanType;
 use tempfile::TempDir;
 
-use super::languages::lacks_toolchain;
-use super::tools::{install_client, is_missing, run};
+use super::tools::{install_client, run};
 use crate::cluster::{free_address, loopback_host};
 use crate::harness;
 use crate::process::{DOHLE, Server, http_get, with_timeout};
+use crate::programs::is_missing;
 use crate::security::certificates::TestCa;
 
 const PASSWORD: &str = "correct-horse-battery";
@@ -170,90 +170,133 @@ fn expect_failure(command: &mut Command, error: &str) {
 }
 
 #[test]
-fn clients_work_over_every_protocol_and_fail_with_a_wrong_password() {
-    let has_java = !is_missing(&["java", "mvn"]);
+fn kcat_works_over_every_protocol_and_fails_with_a_wrong_password() {
+    if is_missing(&["kcat"]) {
+        return;
+    }
     let node = Node::with_three_listeners();
-    std::thread::scope(|scope| {
-        if has_java {
-            scope.spawn(|| {
-                node.check_client("java", "SaslAuthenticationException", |login, it| node.java_commands(login, it));
-            });
-        }
-        if !is_missing(&["kcat"]) {
-            node.check_client("kcat", "SASL authentication error", |login, topic| node.kcat_commands(login, topic));
-        }
-        if !is_missing(&["python3"]) {
-            node.check_program("librdkafka", "_AUTHENTICATION", "python-client.sh", "confluent_kafka_secure.py");
-            node.check_program("python", "SaslAuthenticationFailed", "python-client.sh", "kafka_python_secure.py");
-        }
-        if !lacks_toolchain(&["go"]) {
-            node.check_program("go", "SASL_AUTHENTICATION_FAILED", "go-client.sh", "secure");
-        }
-        if !lacks_toolchain(&["node", "npm"]) {
-            node.check_program("kafkajs", "KafkaJSSASLAuthenticationError", "node-client.sh", "kafkajs_secure.js");
-        }
-    });
+    node.check_client("kcat", "SASL authentication error", |login, topic| node.kcat_commands(login, topic));
 }
 
-#[test]
-fn openssl_verifies_the_generated_certificate_of_a_secure_node() {
-    if is_missing(&["openssl"]) {
-        return;
+mod utilities {
+    use super::*;
+
+    #[test]
+    fn openssl_verifies_the_generated_certificate_of_a_secure_node() {
+        if is_missing(&["openssl"]) {
+            return;
+        }
+        let node = Node::start(TempDir::new().unwrap(), &["PLAINTEXT"], &["--secure".to_owned()]);
+        let connect = |address: &str, options: &str| {
+            let mut command = with_timeout("openssl");
+            command.args(["s_client", "-brief", "-verify_return_error", "-x509_strict", "-connect", address]);
+            command.args(["-CAfile", &node.path("data/ca.pem")]).args(options.split(' '));
+            command
+        };
+        let (kafka, host) = (node.address("PLAINTEXT"), loopback_host());
+        for (address, option, version) in
+            [(kafka, "-tls1_3", "TLSv1.3"), (kafka, "-tls1_2", "TLSv1.2"), (&node.admin, "-tls1_3", "TLSv1.3")]
+        {
+            let summary = run(&mut connect(address, &format!("{option} -verify_ip {host}")), "").errors;
+            assert!(summary.contains(&format!("Protocol version: {version}\n")), "{summary}");
+            assert!(summary.contains("Verification: OK"), "{summary}");
+        }
+        expect_failure(&mut connect(kafka, "-verify_hostname other.example"), "hostname mismatch");
+        expect_failure(&mut connect(kafka, "-tls1_1 -cipher DEFAULT@SECLEVEL=0"), "SSL alert number");
     }
-    let node = Node::start(TempDir::new().unwrap(), &["PLAINTEXT"], &["--secure".to_owned()]);
-    let connect = |address: &str, options: &str| {
-        let mut command = with_timeout("openssl");
-        command.args(["s_client", "-brief", "-verify_return_error", "-x509_strict", "-connect", address]);
-        command.args(["-CAfile", &node.path("data/ca.pem")]).args(options.split(' '));
-        command
-    };
-    let (kafka, host) = (node.address("PLAINTEXT"), loopback_host());
-    for (address, option, version) in
-        [(kafka, "-tls1_3", "TLSv1.3"), (kafka, "-tls1_2", "TLSv1.2"), (&node.admin, "-tls1_3", "TLSv1.3")]
-    {
-        let summary = run(&mut connect(address, &format!("{option} -verify_ip {host}")), "").errors;
-        assert!(summary.contains(&format!("Protocol version: {version}\n")), "{summary}");
-        assert!(summary.contains("Verification: OK"), "{summary}");
-    }
-    expect_failure(&mut connect(kafka, "-verify_hostname other.example"), "hostname mismatch");
-    expect_failure(&mut connect(kafka, "-tls1_1 -cipher DEFAULT@SECLEVEL=0"), "SSL alert number");
 }
 
-#[test]
-fn kafka_tools_manage_a_secure_node_with_its_generated_client_properties() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let node = Node::start(TempDir::new().unwrap(), &["PLAINTEXT"], &["--secure".to_owned()]);
-    let (bootstrap, admin) = (node.address("PLAINTEXT"), node.path("data/client.properties"));
-    let tool = |config: &str, line: &str, input: &str| run(&mut java_tool(bootstrap, config, line), input).output;
-    let alice = "kafka-configs --entity-type users --entity-name alice";
-    tool(&admin, &format!("{alice} --alter --add-config SCRAM-SHA-512=[iterations=8192,password={PASSWORD}]"), "");
-    tool(&admin, &format!("{alice} --alter --add-config producer_byte_rate=1048576"), "");
-    // The expected lines are those of Apache Kafka 4.3.1. The tools print them in no fixed order.
-    let expect_lines = |line: &str, expected: &[&str]| {
-        let output = tool(&admin, line, "");
-        let mut lines: Vec<_> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-        lines.sort_unstable();
-        assert_eq!(lines, expected, "{line}");
-    };
-    let quota = "Quota configs for user-principal 'alice' are producer_byte_rate=1048576.0";
-    let credential = "SCRAM credential configs for user-principal 'alice' are SCRAM-SHA-512=iterations=8192";
-    expect_lines(&format!("{alice} --describe"), &[quota, credential]);
-    tool(&admin, "kafka-acls --add --allow-principal User:alice --producer --topic orders", "");
-    tool(&admin, "kafka-acls --remove --force --allow-principal User:alice --operation Describe --topic orders", "");
-    let acls = [
-        "(principal=User:alice, host=*, operation=CREATE, permissionType=ALLOW)",
-        "(principal=User:alice, host=*, operation=WRITE, permissionType=ALLOW)",
-        "Current ACLs for resource `ResourcePattern(resourceType=TOPIC, name=orders, patternType=LITERAL)`:",
-    ];
-    expect_lines("kafka-acls --list", &acls);
+mod java {
+    use super::*;
 
-    // A later line overrides an earlier one, so alice keeps the generated trust store.
-    let alice = format!("{}\n{}\n", std::fs::read_to_string(&admin).unwrap(), java_login(LOGINS[2]));
-    let alice = node.write("alice.properties", &alice);
-    tool(&alice, "kafka-console-producer --topic orders", "first order\n");
-    let consume = "kafka-console-consumer --topic orders --partition 0 --offset earliest --max-messages 1";
-    assert_eq!(tool(&admin, consume, ""), "first order\n");
-    expect_failure(&mut java_tool(bootstrap, &alice, consume), "TopicAuthorizationException");
+    #[test]
+    fn console_clients_work_over_every_protocol_and_fail_with_a_wrong_password() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let node = Node::with_three_listeners();
+        node.check_client("java", "SaslAuthenticationException", |login, topic| node.java_commands(login, topic));
+    }
+
+    #[test]
+    fn kafka_tools_manage_a_secure_node_with_its_generated_client_properties() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let node = Node::start(TempDir::new().unwrap(), &["PLAINTEXT"], &["--secure".to_owned()]);
+        let (bootstrap, admin) = (node.address("PLAINTEXT"), node.path("data/client.properties"));
+        let tool = |config: &str, line: &str, input: &str| run(&mut java_tool(bootstrap, config, line), input).output;
+        let alice = "kafka-configs --entity-type users --entity-name alice";
+        tool(&admin, &format!("{alice} --alter --add-config SCRAM-SHA-512=[iterations=8192,password={PASSWORD}]"), "");
+        tool(&admin, &format!("{alice} --alter --add-config producer_byte_rate=1048576"), "");
+        // The expected lines are those of Apache Kafka 4.3.1. The tools print them in no fixed order.
+        let expect_lines = |line: &str, expected: &[&str]| {
+            let output = tool(&admin, line, "");
+            let mut lines: Vec<_> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+            lines.sort_unstable();
+            assert_eq!(lines, expected, "{line}");
+        };
+        let quota = "Quota configs for user-principal 'alice' are producer_byte_rate=1048576.0";
+        let credential = "SCRAM credential configs for user-principal 'alice' are SCRAM-SHA-512=iterations=8192";
+        expect_lines(&format!("{alice} --describe"), &[quota, credential]);
+        tool(&admin, "kafka-acls --add --allow-principal User:alice --producer --topic orders", "");
+        tool(
+            &admin,
+            "kafka-acls --remove --force --allow-principal User:alice --operation Describe --topic orders",
+            "",
+        );
+        let acls = [
+            "(principal=User:alice, host=*, operation=CREATE, permissionType=ALLOW)",
+            "(principal=User:alice, host=*, operation=WRITE, permissionType=ALLOW)",
+            "Current ACLs for resource `ResourcePattern(resourceType=TOPIC, name=orders, patternType=LITERAL)`:",
+        ];
+        expect_lines("kafka-acls --list", &acls);
+
+        // A later line overrides an earlier one, so alice keeps the generated trust store.
+        let alice = format!("{}\n{}\n", std::fs::read_to_string(&admin).unwrap(), java_login(LOGINS[2]));
+        let alice = node.write("alice.properties", &alice);
+        tool(&alice, "kafka-console-producer --topic orders", "first order\n");
+        let consume = "kafka-console-consumer --topic orders --partition 0 --offset earliest --max-messages 1";
+        assert_eq!(tool(&admin, consume, ""), "first order\n");
+        expect_failure(&mut java_tool(bootstrap, &alice, consume), "TopicAuthorizationException");
+    }
+}
+
+mod python {
+    use super::*;
+
+    #[test]
+    fn clients_work_over_every_protocol_and_fail_with_a_wrong_password() {
+        if is_missing(&["python3"]) {
+            return;
+        }
+        let node = Node::with_three_listeners();
+        node.check_program("librdkafka", "_AUTHENTICATION", "python-client.sh", "confluent_kafka_secure.py");
+        node.check_program("python", "SaslAuthenticationFailed", "python-client.sh", "kafka_python_secure.py");
+    }
+}
+
+mod go {
+    use super::*;
+
+    #[test]
+    fn franz_go_works_over_every_protocol_and_fails_with_a_wrong_password() {
+        if is_missing(&["go"]) {
+            return;
+        }
+        Node::with_three_listeners().check_program("go", "SASL_AUTHENTICATION_FAILED", "go-client.sh", "secure");
+    }
+}
+
+mod node {
+    use super::*;
+
+    #[test]
+    fn kafkajs_works_over_every_protocol_and_fails_with_a_wrong_password() {
+        if is_missing(&["node", "npm"]) {
+            return;
+        }
+        let node = Node::with_three_listeners();
+        node.check_program("kafkajs", "KafkaJSSASLAuthenticationError", "node-client.sh", "kafkajs_secure.js");
+    }
 }

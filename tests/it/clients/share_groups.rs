@@ -5,76 +5,14 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use super::failover::{NODES, PARTITIONS, TOPIC, wait_for_full_isr};
-use super::languages::lacks_toolchain;
 use super::load::{ClientProgram, Load};
-use super::tools::{client_path, install_client, is_missing, run, run_tool};
+use super::tools::{client_path, install_client, run, run_tool};
 use super::{create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::kafka_api::{WireClient, start_offset_and_lag};
 use crate::process::{poll_until, wait_for_count, with_timeout};
-
-#[test]
-fn kafka_tools_consume_reset_and_delete_a_share_group() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let mut cluster = Cluster::start(1, &[]);
-    let bootstrap = cluster.bootstrap();
-    let tool = |name, arguments: &str| run_tool(name, &bootstrap, &Vec::from_iter(arguments.split(' ')), "").output;
-    let groups = |arguments: &str| tool("kafka-share-groups", &format!("--group workers {arguments}"));
-    let consume = || tool("kafka-console-share-consumer", "--group workers --topic jobs --max-messages 100");
-    create_topic(&cluster.client(), "jobs", (1, 1), &[]);
-    let lines: String = (0..100).map(|number| format!("job {number}\n")).collect();
-    run_tool("kafka-console-producer", &bootstrap, &["--topic", "jobs"], &lines);
-
-    tool("kafka-configs", "--alter --group workers --add-config share.auto.offset.reset=earliest");
-    assert_eq!(consume(), lines);
-    cluster.kill(1);
-    cluster.restart(1);
-    let words = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert_eq!(start_offset_and_lag(&bootstrap, "workers", "jobs"), (100, 0));
-    assert_eq!(words(groups("--describe")), "GROUP TOPIC PARTITION START-OFFSET LAG workers jobs 0 100 0");
-    assert_eq!(words(tool("kafka-groups", "--list")), "GROUP TYPE PROTOCOL workers Share share");
-
-    groups("--topic jobs --reset-offsets --to-earliest --execute");
-    assert_eq!(consume(), lines);
-    groups("--delete");
-    assert_eq!(tool("kafka-share-groups", "--list").trim(), "");
-    assert_eq!(start_offset_and_lag(&bootstrap, "workers", "jobs"), (-1, -1));
-}
-
-#[test]
-fn dead_letters_are_the_same_as_in_kafka() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let cluster = Cluster::start(1, &["share.coordinator.state.topic.num.partitions=1"]);
-    let mut command = with_timeout(&install_client("kafka-tools.sh"));
-    let output = run(command.args([client_path("java/DeadLetters.java"), cluster.bootstrap()]), "").output;
-    assert_eq!(output, include_str!("../../clients/java/dead_letters.txt"));
-}
-
-#[test]
-fn java_members_finish_every_record_once_while_each_broker_is_killed() {
-    if !is_missing(&["java", "mvn"]) {
-        kill_each_broker("kafka-tools.sh", &client_path("java/Queue.java"));
-    }
-}
-
-#[test]
-fn librdkafka_members_finish_every_record_once_while_each_broker_is_killed() {
-    if !is_missing(&["python3"]) {
-        kill_each_broker("python-client.sh", "confluent_kafka_queue.py");
-    }
-}
-
-#[test]
-fn franz_go_members_finish_every_record_once_while_each_broker_is_killed() {
-    if !lacks_toolchain(&["go"]) {
-        kill_each_broker("go-client.sh", "queue");
-    }
-}
+use crate::programs::is_missing;
 
 /// Runs three members of a share group under load. A record that is delivered again after its acceptance was confirmed
 /// would be confirmed twice.
@@ -140,4 +78,78 @@ fn dohle_commands_consume_explain_and_reset_a_share_group() {
     run("topic consume jobs --group readers");
     let (code, output) = dohle(&cluster, 1, "topic consume jobs --share-group readers");
     assert!(code != Some(0) && output.contains("not a share group"), "{output}");
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn kafka_tools_consume_reset_and_delete_a_share_group() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let mut cluster = Cluster::start(1, &[]);
+        let bootstrap = cluster.bootstrap();
+        let tool = |name, arguments: &str| run_tool(name, &bootstrap, &Vec::from_iter(arguments.split(' ')), "").output;
+        let groups = |arguments: &str| tool("kafka-share-groups", &format!("--group workers {arguments}"));
+        let consume = || tool("kafka-console-share-consumer", "--group workers --topic jobs --max-messages 100");
+        create_topic(&cluster.client(), "jobs", (1, 1), &[]);
+        let lines: String = (0..100).map(|number| format!("job {number}\n")).collect();
+        run_tool("kafka-console-producer", &bootstrap, &["--topic", "jobs"], &lines);
+
+        tool("kafka-configs", "--alter --group workers --add-config share.auto.offset.reset=earliest");
+        assert_eq!(consume(), lines);
+        cluster.kill(1);
+        cluster.restart(1);
+        let words = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!(start_offset_and_lag(&bootstrap, "workers", "jobs"), (100, 0));
+        assert_eq!(words(groups("--describe")), "GROUP TOPIC PARTITION START-OFFSET LAG workers jobs 0 100 0");
+        assert_eq!(words(tool("kafka-groups", "--list")), "GROUP TYPE PROTOCOL workers Share share");
+
+        groups("--topic jobs --reset-offsets --to-earliest --execute");
+        assert_eq!(consume(), lines);
+        groups("--delete");
+        assert_eq!(tool("kafka-share-groups", "--list").trim(), "");
+        assert_eq!(start_offset_and_lag(&bootstrap, "workers", "jobs"), (-1, -1));
+    }
+
+    #[test]
+    fn dead_letters_are_the_same_as_in_kafka() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let cluster = Cluster::start(1, &["share.coordinator.state.topic.num.partitions=1"]);
+        let mut command = with_timeout(&install_client("kafka-tools.sh"));
+        let output = run(command.args([client_path("java/DeadLetters.java"), cluster.bootstrap()]), "").output;
+        assert_eq!(output, include_str!("../../clients/java/dead_letters.txt"));
+    }
+
+    #[test]
+    fn java_members_finish_every_record_once_while_each_broker_is_killed() {
+        if !is_missing(&["java", "mvn"]) {
+            kill_each_broker("kafka-tools.sh", &client_path("java/Queue.java"));
+        }
+    }
+}
+
+mod python {
+    use super::*;
+
+    #[test]
+    fn librdkafka_members_finish_every_record_once_while_each_broker_is_killed() {
+        if !is_missing(&["python3"]) {
+            kill_each_broker("python-client.sh", "confluent_kafka_queue.py");
+        }
+    }
+}
+
+mod go {
+    use super::*;
+
+    #[test]
+    fn franz_go_members_finish_every_record_once_while_each_broker_is_killed() {
+        if !is_missing(&["go"]) {
+            kill_each_broker("go-client.sh", "queue");
+        }
+    }
 }

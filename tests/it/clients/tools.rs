@@ -1,7 +1,4 @@
 //! Tests with Kafka's command-line tools and kcat against one node, and helpers for running external programs.
-//!
-//! A test is skipped if a program that it needs (java, mvn, kcat) is missing. With `CI=true` it fails instead, so that
-//! CI cannot pass without running it.
 
 use std::io::Write;
 use std::path::Path;
@@ -14,25 +11,12 @@ use super::create_topic;
 use crate::cluster::Cluster;
 use crate::harness::{self, print_log_line};
 use crate::process::{poll_until, with_timeout};
+use crate::programs::is_missing;
 
 /// The output of a program that exited successfully.
 pub struct ToolOutput {
     pub output: String,
     pub errors: String,
-}
-
-#[test]
-fn kafka_tools_manage_topics_records_and_groups() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let mut cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
-    check_create_and_delete_topic(&cluster);
-    check_console_clients(&cluster);
-    check_verifiable_producer(&cluster);
-    check_consumer_groups(&cluster);
-    cluster.stop(1);
-    check_log_files(&cluster);
 }
 
 fn check_create_and_delete_topic(cluster: &Cluster) {
@@ -114,22 +98,6 @@ fn check_consumer_groups(cluster: &Cluster) {
         let deleted = groups(&["--delete"]);
         assert!(deleted.contains("was successful"), "{deleted}");
     }
-}
-
-#[test]
-fn kafka_admin_tools_work() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let cluster = Cluster::start(1, &[]);
-    create_topic(&cluster.client(), "tended", (1, 1), &[]);
-    check_alter_topic(&cluster);
-    check_broker_configs(&cluster);
-    check_log_level(&cluster);
-    check_group_configs(&cluster);
-    check_describe_quorum(&cluster);
-    check_feature_levels(&cluster);
-    check_producer_perf_test(&cluster);
 }
 
 fn check_alter_topic(cluster: &Cluster) {
@@ -295,45 +263,6 @@ fn kcat_lists_produces_and_consumes() {
     assert_eq!(last, "999 key 999=value 999\n");
 }
 
-#[test]
-fn grpcurl_discovers_and_calls_the_admin_services() {
-    if is_missing(&["go"]) {
-        return;
-    }
-    let cluster = Cluster::start(1, &[]);
-    let grpcurl = |arguments: &[&str]| {
-        run(with_timeout(&install_client("grpcurl.sh")).arg("-plaintext").args(arguments), "").output
-    };
-    let services = grpcurl(&[cluster.admin(1), "list"]);
-    assert!(services.contains("dohle.admin.v1.Topics\n"), "{services}");
-    let described = grpcurl(&[cluster.admin(1), "describe", "dohle.admin.v1.Topics.Create"]);
-    assert!(described.contains("rpc Create ( .dohle.admin.v1.CreateTopicRequest )"), "{described}");
-    let topic = r#"{"name": "by-grpc", "partitions": 3, "replication_factor": 1}"#;
-    grpcurl(&["-d", topic, cluster.admin(1), "dohle.admin.v1.Topics/Create"]);
-    let found = grpcurl(&["-d", r#"{"name": "by-grpc"}"#, cluster.admin(1), "dohle.admin.v1.Topics/Describe"]);
-    let found: Value = serde_json::from_str(&found).unwrap();
-    assert_eq!(found["partitions"].as_array().map(Vec::len), Some(3), "{found}");
-}
-
-/// Returns whether to skip the test because one of `programs` is not installed. Panics instead if `CI=true`. If the
-/// test needs Java, also waits until the limit on concurrent JVM tests allows it to run.
-pub fn is_missing(programs: &[&str]) -> bool {
-    let missing: Vec<_> = programs.iter().filter(|program| !on_path(program)).collect();
-    let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
-    assert!(missing.is_empty() || !is_ci, "CI needs {missing:?}; deploy/test.sh installs them");
-    if !missing.is_empty() {
-        println!("skipped: {missing:?} not installed; deploy/test.sh installs them");
-    } else if programs.contains(&"java") {
-        harness::acquire_jvm_permit();
-    }
-    !missing.is_empty()
-}
-
-pub(super) fn on_path(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
-}
-
 /// Runs one of Kafka's tools against the cluster at `bootstrap`.
 pub(super) fn run_tool(program: &str, bootstrap: &str, arguments: &[&str], input: &str) -> ToolOutput {
     run(kafka_tools().args([program, "--bootstrap-server", bootstrap]).args(arguments), input)
@@ -370,4 +299,62 @@ pub fn run(command: &mut Command, input: &str) -> ToolOutput {
         panic!("{command:?} exited with {status}");
     }
     ToolOutput { output, errors }
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn kafka_tools_manage_topics_records_and_groups() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let mut cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
+        check_create_and_delete_topic(&cluster);
+        check_console_clients(&cluster);
+        check_verifiable_producer(&cluster);
+        check_consumer_groups(&cluster);
+        cluster.stop(1);
+        check_log_files(&cluster);
+    }
+
+    #[test]
+    fn kafka_admin_tools_work() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let cluster = Cluster::start(1, &[]);
+        create_topic(&cluster.client(), "tended", (1, 1), &[]);
+        check_alter_topic(&cluster);
+        check_broker_configs(&cluster);
+        check_log_level(&cluster);
+        check_group_configs(&cluster);
+        check_describe_quorum(&cluster);
+        check_feature_levels(&cluster);
+        check_producer_perf_test(&cluster);
+    }
+}
+
+mod go {
+    use super::*;
+
+    #[test]
+    fn grpcurl_discovers_and_calls_the_admin_services() {
+        if is_missing(&["go"]) {
+            return;
+        }
+        let cluster = Cluster::start(1, &[]);
+        let grpcurl = |arguments: &[&str]| {
+            run(with_timeout(&install_client("grpcurl.sh")).arg("-plaintext").args(arguments), "").output
+        };
+        let services = grpcurl(&[cluster.admin(1), "list"]);
+        assert!(services.contains("dohle.admin.v1.Topics\n"), "{services}");
+        let described = grpcurl(&[cluster.admin(1), "describe", "dohle.admin.v1.Topics.Create"]);
+        assert!(described.contains("rpc Create ( .dohle.admin.v1.CreateTopicRequest )"), "{described}");
+        let topic = r#"{"name": "by-grpc", "partitions": 3, "replication_factor": 1}"#;
+        grpcurl(&["-d", topic, cluster.admin(1), "dohle.admin.v1.Topics/Create"]);
+        let found = grpcurl(&["-d", r#"{"name": "by-grpc"}"#, cluster.admin(1), "dohle.admin.v1.Topics/Describe"]);
+        let found: Value = serde_json::from_str(&found).unwrap();
+        assert_eq!(found["partitions"].as_array().map(Vec::len), Some(3), "{found}");
+    }
 }

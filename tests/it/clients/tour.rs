@@ -7,10 +7,10 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::tools::is_missing;
 use crate::cluster::loopback_host;
 use crate::harness::{self, print_log_line};
 use crate::process::{DOHLE, with_timeout};
+use crate::programs::is_missing;
 
 /// Shell code that runs before the commands of a documentation page. It makes the script stop at the first failure. On
 /// exit, it kills the remaining nodes and copies their logs to stderr.
@@ -36,7 +36,7 @@ fn getting_started_reads_all_records_and_resumes_its_group_after_the_kill() {
 /// `localhost:9xxx` becomes port `<port_prefix>xxx` on this process's own loopback address. These ports are free if
 /// each page has a different prefix below 20, because other tests allocate ports from 20,000.
 fn run_page(page: &str, port_prefix: u8, counts: &[usize]) {
-    if is_missing(&["kcat", "bash"]) {
+    if is_missing(&["kcat"]) {
         return;
     }
     harness::acquire_process_permit();

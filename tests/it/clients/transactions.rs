@@ -17,12 +17,13 @@ use serde_json::json;
 
 use super::failover::{is_retriable, is_transient};
 use super::load::StopFlag;
-use super::tools::{is_missing, run_tool};
+use super::tools::run_tool;
 use super::{create_topic, flush, partitions};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::kafka_api::coordinators::{TRANSACTION, find_coordinator, group_coordinator};
 use crate::process::{TIMEOUT, eventually, http_text, poll_until, wait_for_count};
+use crate::programs::is_missing;
 
 const INPUT: &str = "orders";
 const OUTPUT: &str = "bills";
@@ -166,37 +167,6 @@ fn transaction_is_listed_described_and_aborted() {
     let (code, output) = dohle(&cluster, 3, "transaction abort till");
     assert_eq!(code, Some(0), "{output}");
     assert_eq!(json(&cluster, 1, "transaction list")[0]["state"], "Empty");
-    assert!(producer.commit_transaction(TIMEOUT).is_err());
-}
-
-#[test]
-fn kafka_tool_lists_describes_and_aborts_transactions() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let cluster = Cluster::start(1, &[]);
-    let client = cluster.client();
-    create_topic(&client, OUTPUT, (1, 1), &[]);
-    let producer = txn_producer(&client, "till").unwrap();
-    producer.begin_transaction().unwrap();
-    send(&producer, OUTPUT, "an order").unwrap();
-    producer.flush(TIMEOUT).unwrap();
-    let transactions = |arguments: &[&str]| run_tool("kafka-transactions", &cluster.bootstrap(), arguments, "").output;
-    let id_args = ["--transactional-id", "till"];
-    let partition_args = ["--topic", OUTPUT, "--partition", "0"];
-    for (arguments, expected) in [
-        (vec!["list"], "Ongoing"),
-        ([&["describe"], &id_args[..]].concat(), "bills-0"),
-        ([&["describe-producers"], &partition_args[..]].concat(), "CurrentTransactionStartOffset"),
-        ([&["abort", "--start-offset", "0"], &partition_args[..]].concat(), ""),
-        ([&["describe-producers"], &partition_args[..]].concat(), "None"),
-        (vec!["forceTerminateTransaction", "--transactionalId", "till"], ""),
-        (vec!["find-hanging", "--broker-id", "1"], "Topic"),
-    ] {
-        let output = transactions(&arguments);
-        assert!(output.contains(expected), "{arguments:?}: {output}");
-    }
-    assert!(!transactions(&["list"]).contains("Ongoing"));
     assert!(producer.commit_transaction(TIMEOUT).is_err());
 }
 
@@ -413,4 +383,40 @@ fn commit(producer: &TxnProducer) -> KafkaResult<()> {
         Err(KafkaError::Transaction(error)) if error.is_retriable() => Err(error),
         outcome => Ok(outcome),
     })
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn kafka_tool_lists_describes_and_aborts_transactions() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let cluster = Cluster::start(1, &[]);
+        let client = cluster.client();
+        create_topic(&client, OUTPUT, (1, 1), &[]);
+        let producer = txn_producer(&client, "till").unwrap();
+        producer.begin_transaction().unwrap();
+        send(&producer, OUTPUT, "an order").unwrap();
+        producer.flush(TIMEOUT).unwrap();
+        let transactions =
+            |arguments: &[&str]| run_tool("kafka-transactions", &cluster.bootstrap(), arguments, "").output;
+        let id_args = ["--transactional-id", "till"];
+        let partition_args = ["--topic", OUTPUT, "--partition", "0"];
+        for (arguments, expected) in [
+            (vec!["list"], "Ongoing"),
+            ([&["describe"], &id_args[..]].concat(), "bills-0"),
+            ([&["describe-producers"], &partition_args[..]].concat(), "CurrentTransactionStartOffset"),
+            ([&["abort", "--start-offset", "0"], &partition_args[..]].concat(), ""),
+            ([&["describe-producers"], &partition_args[..]].concat(), "None"),
+            (vec!["forceTerminateTransaction", "--transactionalId", "till"], ""),
+            (vec!["find-hanging", "--broker-id", "1"], "Topic"),
+        ] {
+            let output = transactions(&arguments);
+            assert!(output.contains(expected), "{arguments:?}: {output}");
+        }
+        assert!(!transactions(&["list"]).contains("Ongoing"));
+        assert!(producer.commit_transaction(TIMEOUT).is_err());
+    }
 }

@@ -16,12 +16,13 @@ use tempfile::TempDir;
 
 use super::failover::{PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
 use super::load::Load;
-use super::tools::{is_missing, run_tool};
+use super::tools::run_tool;
 use super::{consumer, create_topic, observer};
 use crate::cluster::{Cluster, free_address};
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::WireClient;
 use crate::process::{DOHLE, poll_until, with_timeout};
+use crate::programs::is_missing;
 
 const THIS_RELEASE: &[&str] = &[];
 const NEXT_RELEASE: &[&str] = &["dohle.test.feature.level.enable=true"];
@@ -133,19 +134,6 @@ fn upgrade_waits_for_a_controller_only_node() {
     cluster.configure(3, &[NEXT_RELEASE, &["process.roles=controller"]].concat());
     cluster.launch(3);
     finalize(&cluster);
-}
-
-#[test]
-fn upgrade_is_finalized_by_kafka_features() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let mut cluster = Cluster::start(1, &[]);
-    restart_with(&mut cluster, 1, NEXT_RELEASE);
-    let arguments = ["upgrade", "--feature", "dohle.version=1000"];
-    let output = run_tool("kafka-features", &cluster.bootstrap(), &arguments, "").output;
-    assert_eq!(output.trim(), "dohle.version was upgraded to 1000.");
-    assert_eq!(level(&cluster), FeatureLevel::TEST.0);
 }
 
 #[test]
@@ -261,4 +249,21 @@ fn read_tree(root: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
         tree.insert(path, (metadata.modified().unwrap(), content));
     }
     tree
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn upgrade_is_finalized_by_kafka_features() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let mut cluster = Cluster::start(1, &[]);
+        restart_with(&mut cluster, 1, NEXT_RELEASE);
+        let arguments = ["upgrade", "--feature", "dohle.version=1000"];
+        let output = run_tool("kafka-features", &cluster.bootstrap(), &arguments, "").output;
+        assert_eq!(output.trim(), "dohle.version was upgraded to 1000.");
+        assert_eq!(level(&cluster), FeatureLevel::TEST.0);
+    }
 }

@@ -19,10 +19,9 @@ use tempfile::TempDir;
 
 use super::admin::{create, topic};
 use super::wire::{WireClient, batch, produce_request};
-use crate::clients::tools::is_missing;
 use crate::cluster::{Cluster, free_address};
-use crate::harness;
 use crate::process::{Server, TIMEOUT, eventually, http_text, poll_until};
+use crate::programs::is_missing;
 
 const RULES_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring/alerts.yml");
 const DASHBOARD_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring/dashboard.json");
@@ -138,8 +137,7 @@ fn each_exporter_series_exists_once_and_unknown_lag_is_omitted() {
     assert_eq!(WireClient::connect(cluster.kafka(coordinator)).call(3, &join).error_code, ErrorCode::None);
     // A frozen broker keeps its connections open, and does not respond.
     let frozen = coordinator % 3 + 1;
-    harness::record_fault();
-    assert!(Command::new("kill").args(["-STOP", &cluster.pid(frozen).to_string()]).status().unwrap().success());
+    cluster.freeze(frozen);
     let up: Vec<_> = (1..=3).filter(|node| *node != frozen).collect();
     expect_samples(&cluster, &up, EXPORTER, expected(&cluster, &up, 1));
     cluster.kill(frozen);
@@ -208,41 +206,45 @@ impl Prometheus {
     }
 }
 
-#[test]
-fn prometheus_answers_the_dashboard_and_alerts_when_a_node_is_killed() {
-    if is_missing(&["prometheus", "promtool"]) {
-        return;
-    }
-    let checked = Command::new("promtool").args(["check", "rules", RULES_PATH]).output().unwrap();
-    assert!(checked.status.success(), "the alert rules are invalid: {checked:?}");
-    let (mut cluster, coordinator) = start_cluster_with_lag();
-    let rules = std::fs::read_to_string(RULES_PATH).unwrap();
-    let prometheus = Prometheus::start(&cluster, &rules);
+mod prometheus {
+    use super::*;
 
-    // Prometheus accepts a rule with a misspelled metric, which then never fires.
-    let exported: String = (1..=3).map(|node| scrape(&cluster, node)).collect();
-    for name in Regex::new(r"(kafka|dohle)_[a-z_]+").unwrap().find_iter(&rules).map(|it| it.as_str()) {
-        assert!(exported.contains(&format!("# TYPE {name} ")), "a rule uses the unknown metric {name}");
-    }
-
-    let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(DASHBOARD_PATH).unwrap()).unwrap();
-    for panel in dashboard["panels"].as_array().unwrap().iter().filter(|panel| panel["type"] != "row") {
-        for target in panel["targets"].as_array().unwrap() {
-            let query = target["expr"].as_str().unwrap().replace("$job", "dohle").replace("$__rate_interval", "1m");
-            eventually(&format!("{query} returns data"), || prometheus.query(&query));
+    #[test]
+    fn prometheus_answers_the_dashboard_and_alerts_when_a_node_is_killed() {
+        if is_missing(&["prometheus", "promtool"]) {
+            return;
         }
-    }
-    eventually("the lag is complete", || prometheus.query("sum(kafka_consumergroup_lag) == 6"));
-    prometheus.expect_alerts(&[]);
+        let checked = Command::new("promtool").args(["check", "rules", RULES_PATH]).output().unwrap();
+        assert!(checked.status.success(), "the alert rules are invalid: {checked:?}");
+        let (mut cluster, coordinator) = start_cluster_with_lag();
+        let rules = std::fs::read_to_string(RULES_PATH).unwrap();
+        let prometheus = Prometheus::start(&cluster, &rules);
 
-    let killed = coordinator % 3 + 1;
-    cluster.kill(killed);
-    prometheus.expect_alerts(&[
-        "DohleBrokerFenced",
-        "DohleNodeDown",
-        "DohlePartitionsOffline",
-        "DohlePartitionsUnderReplicated",
-    ]);
-    let down = eventually("the alert is recorded", || prometheus.query(r#"ALERTS{alertname="DohleNodeDown"}"#));
-    assert!(down.iter().any(|it| it["metric"]["instance"] == cluster.admin(killed)), "{down:?}");
+        // Prometheus accepts a rule with a misspelled metric, which then never fires.
+        let exported: String = (1..=3).map(|node| scrape(&cluster, node)).collect();
+        for name in Regex::new(r"(kafka|dohle)_[a-z_]+").unwrap().find_iter(&rules).map(|it| it.as_str()) {
+            assert!(exported.contains(&format!("# TYPE {name} ")), "a rule uses the unknown metric {name}");
+        }
+
+        let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(DASHBOARD_PATH).unwrap()).unwrap();
+        for panel in dashboard["panels"].as_array().unwrap().iter().filter(|panel| panel["type"] != "row") {
+            for target in panel["targets"].as_array().unwrap() {
+                let query = target["expr"].as_str().unwrap().replace("$job", "dohle").replace("$__rate_interval", "1m");
+                eventually(&format!("{query} returns data"), || prometheus.query(&query));
+            }
+        }
+        eventually("the lag is complete", || prometheus.query("sum(kafka_consumergroup_lag) == 6"));
+        prometheus.expect_alerts(&[]);
+
+        let killed = coordinator % 3 + 1;
+        cluster.kill(killed);
+        prometheus.expect_alerts(&[
+            "DohleBrokerFenced",
+            "DohleNodeDown",
+            "DohlePartitionsOffline",
+            "DohlePartitionsUnderReplicated",
+        ]);
+        let down = eventually("the alert is recorded", || prometheus.query(r#"ALERTS{alertname="DohleNodeDown"}"#));
+        assert!(down.iter().any(|it| it["metric"]["instance"] == cluster.admin(killed)), "{down:?}");
+    }
 }

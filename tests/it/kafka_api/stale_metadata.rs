@@ -1,7 +1,6 @@
 //! A broker whose metadata is missing or outdated must not return results that make clients drop or reread records.
 
 use std::net::TcpStream;
-use std::process::Command;
 
 use dohle::wire::ErrorCode;
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -14,7 +13,6 @@ use dohle::wire::messages::offset_for_leader_epoch::{
 use super::admin::{create, topic};
 use super::wire::{WireClient, batch};
 use crate::cluster::Cluster;
-use crate::harness;
 use crate::process::poll_until;
 
 const TOPIC: &str = "orders";
@@ -79,7 +77,7 @@ fn replaced_leader_returns_retriable_errors_when_it_resumes_from_a_freeze() {
         );
     }
 
-    signal(&cluster, old, "-STOP");
+    cluster.freeze(old);
     let mut other = WireClient::connect(cluster.kafka(old % 3 + 1));
     let is_new = |leader: i32| usize::try_from(leader).is_ok_and(|leader| leader != old);
     let partition = poll_until("a new leader is elected", || other.partition(TOPIC), |it| is_new(it.leader_id));
@@ -87,17 +85,12 @@ fn replaced_leader_returns_retriable_errors_when_it_resumes_from_a_freeze() {
     poll_until("a record is written", || new.try_produce(TOPIC, batch(b"new")), |code| !code.is_error());
     fetcher.send(4, &fetch(1));
     validator.send(2, &epoch_end(partition.leader_epoch));
-    signal(&cluster, old, "-CONT");
+    cluster.resume(old);
 
     let fetched = fetcher.read_response::<FetchRequest>(4);
     assert_eq!(fetched.responses[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower);
     let validated = validator.read_response::<OffsetForLeaderEpochRequest>(2);
     assert_eq!(validated.topics[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower);
-}
-
-fn signal(cluster: &Cluster, id: usize, signal: &str) {
-    harness::record_fault();
-    assert!(Command::new("kill").args([signal, &cluster.pid(id).to_string()]).status().unwrap().success());
 }
 
 fn fetch(fetch_offset: i64) -> FetchRequest {

@@ -6,33 +6,12 @@ use dohle::base::rng::Rng;
 use dohle::schema::{Budget, Schema, SchemaType};
 use serde_json::{Value, json};
 
-use crate::clients::tools::{install_client, is_missing, run};
+use crate::clients::tools::{install_client, run};
 use crate::process::with_timeout;
+use crate::programs::is_missing;
 
 const PAIRS: usize = 10_000;
 const PRIMITIVES: [&str; 8] = ["null", "boolean", "int", "long", "float", "double", "bytes", "string"];
-
-#[test]
-fn avro_verdicts_and_texts_agree_with_java() {
-    if is_missing(&["java", "mvn"]) {
-        return;
-    }
-    let pairs: Vec<_> = (0..PAIRS as u64).map(|seed| [1, 2].map(|side| generate(seed, side))).collect();
-    let input: String = pairs.iter().map(|[reader, writer]| format!("{reader}\t{writer}\n")).collect();
-    let output = run(&mut with_timeout(&install_client("avro-oracle.sh")), &input).output;
-    assert_eq!(output.lines().count(), PAIRS);
-    let mut counts = BTreeMap::<_, usize>::new();
-    for (texts, expected) in pairs.iter().zip(output.lines()) {
-        let [reader, writer] = texts.each_ref().map(|text| Schema::parse(SchemaType::Avro, text, &[]).expect(text));
-        let reasons = reader.check_reads(&writer, &mut Budget::default()).unwrap();
-        let verdict = reasons.first().map_or("COMPATIBLE", |reason| reason.rule);
-        assert_eq!(format!("{}\t{verdict}", reader.print(false)), expected, "\n{}\n{}", texts[0], texts[1]);
-        *counts.entry(verdict).or_default() += 1;
-    }
-    println!("{counts:?}");
-    assert!((PAIRS / 4..PAIRS * 3 / 4).contains(&counts["COMPATIBLE"]), "{counts:?}");
-    assert!(counts.len() == 7 && counts.values().all(|&count| count >= 50), "each rule must occur: {counts:?}");
-}
 
 /// Returns a schema. The sides of one seed have the same structure, except for a few mutations.
 fn generate(seed: u64, side: u64) -> String {
@@ -157,5 +136,31 @@ impl Generator {
             3 => object["number"] = json!([0.0, 0.001, -0.00025, 1e7, 1234567.5, 1.5e20][self.mutations.below(6)]),
             _ => {}
         }
+    }
+}
+
+mod java {
+    use super::*;
+
+    #[test]
+    fn avro_verdicts_and_texts_agree_with_java() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let pairs: Vec<_> = (0..PAIRS as u64).map(|seed| [1, 2].map(|side| generate(seed, side))).collect();
+        let input: String = pairs.iter().map(|[reader, writer]| format!("{reader}\t{writer}\n")).collect();
+        let output = run(&mut with_timeout(&install_client("avro-oracle.sh")), &input).output;
+        assert_eq!(output.lines().count(), PAIRS);
+        let mut counts = BTreeMap::<_, usize>::new();
+        for (texts, expected) in pairs.iter().zip(output.lines()) {
+            let [reader, writer] = texts.each_ref().map(|text| Schema::parse(SchemaType::Avro, text, &[]).expect(text));
+            let reasons = reader.check_reads(&writer, &mut Budget::default()).unwrap();
+            let verdict = reasons.first().map_or("COMPATIBLE", |reason| reason.rule);
+            assert_eq!(format!("{}\t{verdict}", reader.print(false)), expected, "\n{}\n{}", texts[0], texts[1]);
+            *counts.entry(verdict).or_default() += 1;
+        }
+        println!("{counts:?}");
+        assert!((PAIRS / 4..PAIRS * 3 / 4).contains(&counts["COMPATIBLE"]), "{counts:?}");
+        assert!(counts.len() == 7 && counts.values().all(|&count| count >= 50), "each rule must occur: {counts:?}");
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,11 +12,10 @@ use rdkafka::{Message, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::clients::tools::is_missing;
 use crate::cluster::{Cluster, free_address};
-use crate::harness;
 use crate::health::json;
 use crate::process::{TIMEOUT, eventually, http, http_get, http_text, poll_until, wait_for_count, with_timeout};
+use crate::programs::is_missing;
 use crate::security::certificates::TestCa;
 use crate::security::commands::shell;
 
@@ -167,12 +165,12 @@ fn a_frozen_leader_is_abandoned_and_does_not_deny_its_successors_ids() {
     let (cluster, ports) = start(3, &[]);
     register(&ports[0], "first");
     let leader = wait_for_full_isr(&cluster);
-    signal(&cluster, leader, "-STOP");
+    cluster.freeze(leader);
     let id = register(&ports[leader % 3], "second");
     // The request is waiting in the socket when the old leader resumes, and competes with the new metadata.
     std::thread::scope(|scope| {
         scope.spawn(|| assert_resolves(&ports[leader - 1], id, "second"));
-        signal(&cluster, leader, "-CONT");
+        cluster.resume(leader);
     });
 }
 
@@ -182,7 +180,7 @@ fn a_resumed_leader_does_not_acknowledge_a_schema_that_its_successor_erased() {
     let erased_id = register(&ports[0], "a");
     let leader = wait_for_full_isr(&cluster);
     let (frozen, other) = (&ports[leader - 1], &ports[leader % 3]);
-    signal(&cluster, leader, "-STOP");
+    cluster.freeze(leader);
     register(other, "b"); // waits for the failover
     for query in ["", "?permanent=true"] {
         assert_eq!(call(other, &format!("DELETE /subjects/a{query}"), "").0, 200);
@@ -192,17 +190,12 @@ fn a_resumed_leader_does_not_acknowledge_a_schema_that_its_successor_erased() {
     let headers = format!("Host: localhost\r\nConnection: close\r\nContent-Length: {}", body.len());
     write!(socket, "POST /subjects/a/versions HTTP/1.1\r\n{headers}\r\n\r\n{body}").unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    signal(&cluster, leader, "-CONT");
+    cluster.resume(leader);
     let response = io::read_to_string(socket).unwrap();
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     let id = serde_json::from_str::<Value>(response.split_once("\r\n\r\n").unwrap().1).unwrap()["id"].as_u64().unwrap();
     assert_ne!(id, erased_id);
     assert_resolves(other, id, "a");
-}
-
-fn signal(cluster: &Cluster, node: usize, name: &str) {
-    harness::record_fault();
-    assert!(Command::new("kill").arg(name).arg(cluster.pid(node).to_string()).status().is_ok());
 }
 
 /// Writes records as an external registry does, in one compressed batch from an idempotent producer.
@@ -319,98 +312,6 @@ fn curl(port: &str, arguments: &[&str]) -> (u16, String) {
 }
 
 #[test]
-fn an_authorizer_requires_a_login_and_the_leader_checks_the_acls_of_forwarded_requests() {
-    if is_missing(&["curl"]) {
-        return;
-    }
-    let (dir, ca) = (TempDir::new().unwrap(), TestCa::new("test CA"));
-    let ca_file = ca.write(&dir.path().join("ca.pem"));
-    let [node, carol] = ["node", "carol"].map(|name| ca.issue(name).write(&dir.path().join(name)));
-    let settings = [
-        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-        &format!("listener.name.admin.ssl.keystore.location={node}"),
-        &format!("listener.name.admin.ssl.truststore.location={ca_file}"),
-        "listener.name.admin.ssl.client.auth=requested",
-        "listener.name.admin.ssl.principal.mapping.rules=RULE:^CN=(.*)$/$1/",
-    ];
-    let (cluster, ports) = start(2, &settings);
-    let grants = "dohle acl grant carol --operation all --topic '*'; dohle acl grant alice --operation write --topic a";
-    shell(&cluster, 1, &format!("{grants}; echo secret | dohle user create alice --password-stdin")).ok();
-    let (alice, carol) = (["-u", "alice:secret"], ["--cert", &carol]);
-    let body = |name| json!({ "schema": schema(name) }).to_string();
-    // One of the nodes is the leader, and the other forwards.
-    for port in &ports {
-        let send = |login: &[&str], method: &str, path: &str, body: &str| {
-            let (url, media_type) = (format!("https://localhost{path}"), "Content-Type: application/json");
-            let arguments = [&["--cacert", &ca_file, "-X", method, "-H", media_type, "-d", body, &url], login].concat();
-            poll_until("the registry responds", || curl(port, &arguments), |(status, _)| *status < 500)
-        };
-        poll_until("the node knows the user", || send(&alice, "GET", "/config", ""), |(status, _)| *status == 200);
-        for login in [&[][..], &["-u", "alice:wrong"], &["--oauth2-bearer", "wrong"]] {
-            let (status, text) = send(login, "GET", "/subjects", "");
-            assert!(status == 401 && text.contains("40101") && text.contains("www-authenticate: Basic"), "{text}");
-        }
-        let level = r#"{"compatibility":"NONE"}"#;
-        let cases: [(&[&str], &str, &str, &str, u16); 12] = [
-            (&alice, "POST", "/subjects/a-value/versions", &body("a"), 200),
-            (&alice, "POST", "/subjects/a-key/versions", &body("a"), 200),
-            (&alice, "POST", "/subjects/b-value/versions", &body("b"), 403),
-            (&carol, "POST", "/subjects/b-value/versions", &body("b"), 200),
-            (&alice, "GET", "/schemas/ids/1", "", 200),
-            (&carol, "GET", "/schemas/ids/2", "", 200),
-            (&alice, "GET", "/schemas/ids/2", "", 403),
-            (&alice, "DELETE", "/subjects/a-value", "", 403),
-            (&alice, "PUT", "/config/a-value", level, 403),
-            (&carol, "PUT", "/config/a-value", level, 200),
-            (&carol, "PUT", "/config", level, 403),
-            (&carol, "PUT", "/mode", r#"{"mode":"READONLY"}"#, 403),
-        ];
-        for (login, method, path, body, expected) in cases {
-            let (status, text) = send(login, method, path, body);
-            assert_eq!(status, expected, "{login:?} {method} {path}: {text}");
-        }
-        let (_, subjects) = send(&alice, "GET", "/subjects", "");
-        assert!(subjects.starts_with("HTTP/2") && subjects.contains(r#"["a-key","a-value"]"#), "{subjects}");
-    }
-}
-
-#[test]
-fn securing_a_running_cluster_locks_the_port() {
-    if is_missing(&["curl"]) {
-        return;
-    }
-    let (cluster, ports) = start(1, &[]);
-    let id = register(&ports[0], "a");
-    let secure = "dohle cluster secure --enforce-acls --force; dohle acl grant bob --operation describe --topic a";
-    shell(&cluster, 1, &format!("{secure}; echo secret | dohle user create bob --password-stdin")).ok();
-    assert_eq!(call(&ports[0], &format!("GET /schemas/ids/{id}"), "").0, 401);
-    // The node's certificate lists the address of the port.
-    let (ca, url) = (cluster.data_directory(1).join("ca.pem"), format!("https://{}/schemas/ids/{id}", ports[0]));
-    let (status, text) = curl(&ports[0], &["--http1.1", "--cacert", ca.to_str().unwrap(), "-u", "bob:secret", &url]);
-    assert_eq!(status, 200, "{text}");
-}
-
-#[test]
-fn a_web_page_cannot_change_an_open_registry_through_another_host_name() {
-    if is_missing(&["curl"]) {
-        return;
-    }
-    let (_cluster, ports) = start(1, &["dohle.console.allowed.hosts=registry.example"]);
-    register(&ports[0], "a");
-    let put = |host: &str, origin: &str, level: &str| {
-        let (url, origin) = (format!("http://{host}/config"), format!("Origin: {origin}"));
-        let body = json!({ "compatibility": level }).to_string();
-        curl(&ports[0], &["-X", "PUT", "-H", "Content-Type: application/json", "-H", &origin, "-d", &body, &url]).0
-    };
-    // curl omits an empty header.
-    assert_eq!(put("any.example", "", "FULL"), 200, "an ordinary client may use any name");
-    assert_eq!(put("registry.example", "http://registry.example", "FULL"), 200);
-    assert_eq!(put("evil.example", "http://evil.example", "NONE"), 403);
-    assert_eq!(put("localhost", "http://evil.example", "NONE"), 403);
-    assert_eq!(call(&ports[0], "GET /config", "").1["compatibilityLevel"], "FULL");
-}
-
-#[test]
 fn silent_and_slow_clients_are_dropped_and_do_not_keep_others_out() {
     let (_cluster, ports) = start(1, &[]);
     let connect = || TcpStream::connect(&ports[0]).unwrap();
@@ -462,13 +363,118 @@ fn send_hostile_requests(ports: &[String]) {
     }
     assert_eq!(call(&ports[0], "POST /subjects/s/versions", &" ".repeat((2 << 20) + 1)).0, 413);
     assert_eq!(call(&ports[0], "GET /subjects", ""), (200, json!([])));
-    if is_missing(&["curl"]) {
-        return;
+}
+
+mod utilities {
+    use super::*;
+
+    #[test]
+    fn an_authorizer_requires_a_login_and_the_leader_checks_the_acls_of_forwarded_requests() {
+        if is_missing(&["curl"]) {
+            return;
+        }
+        let (dir, ca) = (TempDir::new().unwrap(), TestCa::new("test CA"));
+        let ca_file = ca.write(&dir.path().join("ca.pem"));
+        let [node, carol] = ["node", "carol"].map(|name| ca.issue(name).write(&dir.path().join(name)));
+        let settings = [
+            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            &format!("listener.name.admin.ssl.keystore.location={node}"),
+            &format!("listener.name.admin.ssl.truststore.location={ca_file}"),
+            "listener.name.admin.ssl.client.auth=requested",
+            "listener.name.admin.ssl.principal.mapping.rules=RULE:^CN=(.*)$/$1/",
+        ];
+        let (cluster, ports) = start(2, &settings);
+        let grants =
+            "dohle acl grant carol --operation all --topic '*'; dohle acl grant alice --operation write --topic a";
+        shell(&cluster, 1, &format!("{grants}; echo secret | dohle user create alice --password-stdin")).ok();
+        let (alice, carol) = (["-u", "alice:secret"], ["--cert", &carol]);
+        let body = |name| json!({ "schema": schema(name) }).to_string();
+        // One of the nodes is the leader, and the other forwards.
+        for port in &ports {
+            let send = |login: &[&str], method: &str, path: &str, body: &str| {
+                let (url, media_type) = (format!("https://localhost{path}"), "Content-Type: application/json");
+                let arguments =
+                    [&["--cacert", &ca_file, "-X", method, "-H", media_type, "-d", body, &url], login].concat();
+                poll_until("the registry responds", || curl(port, &arguments), |(status, _)| *status < 500)
+            };
+            poll_until("the node knows the user", || send(&alice, "GET", "/config", ""), |(status, _)| *status == 200);
+            for login in [&[][..], &["-u", "alice:wrong"], &["--oauth2-bearer", "wrong"]] {
+                let (status, text) = send(login, "GET", "/subjects", "");
+                assert!(status == 401 && text.contains("40101") && text.contains("www-authenticate: Basic"), "{text}");
+            }
+            let level = r#"{"compatibility":"NONE"}"#;
+            let cases: [(&[&str], &str, &str, &str, u16); 12] = [
+                (&alice, "POST", "/subjects/a-value/versions", &body("a"), 200),
+                (&alice, "POST", "/subjects/a-key/versions", &body("a"), 200),
+                (&alice, "POST", "/subjects/b-value/versions", &body("b"), 403),
+                (&carol, "POST", "/subjects/b-value/versions", &body("b"), 200),
+                (&alice, "GET", "/schemas/ids/1", "", 200),
+                (&carol, "GET", "/schemas/ids/2", "", 200),
+                (&alice, "GET", "/schemas/ids/2", "", 403),
+                (&alice, "DELETE", "/subjects/a-value", "", 403),
+                (&alice, "PUT", "/config/a-value", level, 403),
+                (&carol, "PUT", "/config/a-value", level, 200),
+                (&carol, "PUT", "/config", level, 403),
+                (&carol, "PUT", "/mode", r#"{"mode":"READONLY"}"#, 403),
+            ];
+            for (login, method, path, body, expected) in cases {
+                let (status, text) = send(login, method, path, body);
+                assert_eq!(status, expected, "{login:?} {method} {path}: {text}");
+            }
+            let (_, subjects) = send(&alice, "GET", "/subjects", "");
+            assert!(subjects.starts_with("HTTP/2") && subjects.contains(r#"["a-key","a-value"]"#), "{subjects}");
+        }
     }
-    let (url, body) = ("http://localhost/subjects/s/versions", json!({ "schema": schema("s") }).to_string());
-    let post = |header| curl(&ports[0], &["-H", header, "-d", &body, url]).0;
-    assert_eq!([post("Content-Type: text/plain"), post("X-Body: a form")], [415, 415]);
-    assert_eq!(post("Content-Type: application/octet-stream"), 200);
-    assert_eq!(curl(&ports[0], &["-H", "Accept: text/html", url]).0, 406);
-    assert_eq!(curl(&ports[0], &["--http2-prior-knowledge", url]).0, 200);
+
+    #[test]
+    fn securing_a_running_cluster_locks_the_port() {
+        if is_missing(&["curl"]) {
+            return;
+        }
+        let (cluster, ports) = start(1, &[]);
+        let id = register(&ports[0], "a");
+        let secure = "dohle cluster secure --enforce-acls --force; dohle acl grant bob --operation describe --topic a";
+        shell(&cluster, 1, &format!("{secure}; echo secret | dohle user create bob --password-stdin")).ok();
+        assert_eq!(call(&ports[0], &format!("GET /schemas/ids/{id}"), "").0, 401);
+        // The node's certificate lists the address of the port.
+        let (ca, url) = (cluster.data_directory(1).join("ca.pem"), format!("https://{}/schemas/ids/{id}", ports[0]));
+        let (status, text) =
+            curl(&ports[0], &["--http1.1", "--cacert", ca.to_str().unwrap(), "-u", "bob:secret", &url]);
+        assert_eq!(status, 200, "{text}");
+    }
+
+    #[test]
+    fn a_web_page_cannot_change_an_open_registry_through_another_host_name() {
+        if is_missing(&["curl"]) {
+            return;
+        }
+        let (_cluster, ports) = start(1, &["dohle.console.allowed.hosts=registry.example"]);
+        register(&ports[0], "a");
+        let put = |host: &str, origin: &str, level: &str| {
+            let (url, origin) = (format!("http://{host}/config"), format!("Origin: {origin}"));
+            let body = json!({ "compatibility": level }).to_string();
+            curl(&ports[0], &["-X", "PUT", "-H", "Content-Type: application/json", "-H", &origin, "-d", &body, &url]).0
+        };
+        // curl omits an empty header.
+        assert_eq!(put("any.example", "", "FULL"), 200, "an ordinary client may use any name");
+        assert_eq!(put("registry.example", "http://registry.example", "FULL"), 200);
+        assert_eq!(put("evil.example", "http://evil.example", "NONE"), 403);
+        assert_eq!(put("localhost", "http://evil.example", "NONE"), 403);
+        assert_eq!(call(&ports[0], "GET /config", "").1["compatibilityLevel"], "FULL");
+    }
+
+    #[test]
+    fn media_types_are_checked_and_http2_needs_no_upgrade() {
+        if is_missing(&["curl"]) {
+            return;
+        }
+        let (_cluster, ports) = start(1, &[]);
+        assert_eq!(call(&ports[0], "GET /subjects", ""), (200, json!([])));
+        let (url, body) = ("http://localhost/subjects/s/versions", json!({ "schema": schema("s") }).to_string());
+        let post = |header| curl(&ports[0], &["-H", header, "-d", &body, url]).0;
+        assert_eq!([post("Content-Type: text/plain"), post("X-Body: a form")], [415, 415]);
+        assert_eq!(post("Content-Type: application/octet-stream"), 200);
+        assert_eq!(curl(&ports[0], &["-H", "Accept: text/html", url]).0, 406);
+        assert_eq!(curl(&ports[0], &["--http2-prior-knowledge", url]).0, 200);
+    }
 }

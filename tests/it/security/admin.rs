@@ -236,7 +236,7 @@ fn passwords_and_the_token_are_checked_on_every_request() {
     assert_eq!(node.get("/metrics", &new).0, 401);
     assert_fails(node.as_user("alice", "topic list"), "hint: check the credentials in alice.properties");
 
-    node.server.stop("-TERM");
+    node.server.stop(Signal::TERM);
     let node = TestNode::start_in(node.dir, &[SECURE]);
     assert_eq!(node.get("/metrics", &format!("Bearer {token}")).0, 401, "a restart should replace the token");
 }

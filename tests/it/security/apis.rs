@@ -1,7 +1,5 @@
 //! The Kafka APIs for ACLs, SCRAM users and client quotas, on real nodes. All clients are anonymous.
 
-use std::process::Command;
-
 use dohle::metadata::acls::{CLUSTER_NAME, Effect, Operation, PatternType, ResourceType};
 use dohle::wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use dohle::wire::messages::alter_user_scram_credentials::{
@@ -316,19 +314,17 @@ fn lagging_broker_authorizes_a_change_with_the_current_acls() {
     let (mut current, mut lagging) = (connect(&cluster, 1), connect(&cluster, 2));
     let acls = vec![allow_on_cluster(Operation::Alter), allow(Operation::Describe, ResourceType::Topic, "*")];
     assert_eq!(create_acls(&mut lagging, acls), [OK; 2]);
-    let pid = cluster.pid(2).to_string();
-    let signal = |name: &str| assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
     let topics = vec![topic("t", 1, 1)];
     let request = CreateTopicsRequest { topics, validate_only: true, timeout_ms: 30_000, ..Default::default() };
     for is_granted in [true, false].repeat(10) {
-        signal("-STOP");
+        cluster.freeze(2);
         lagging.send(7, &request);
         if is_granted {
             assert_eq!(create_acls(&mut current, vec![allow(Operation::Create, ResourceType::Topic, "t")]), [OK]);
         } else {
             assert_eq!(delete_acls(&mut current, vec![filter(ANY, Some("t"))]), [(OK, 1)]);
         }
-        signal("-CONT");
+        cluster.resume(2);
         let error = lagging.read_response::<CreateTopicsRequest>(7).topics[0].error_code;
         assert_eq!(error, if is_granted { OK } else { ErrorCode::TopicAuthorizationFailed });
     }

@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::clients::tools::is_missing;
 use crate::cluster::Cluster;
 use crate::process::{DOHLE, with_timeout};
+use crate::programs::is_missing;
 
 /// The result of a finished program.
 #[derive(Debug)]

@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 use super::commands::{kcat, run, shell};
 use super::peers::assert_locked;
 use super::tls::{TlsClient, trusting};
-use crate::clients::tools::is_missing;
 use crate::cluster::Cluster;
 use crate::kafka_api::wire::WireClient;
 use crate::process::{Log, eventually, http_text, poll_until};
+use crate::programs::is_missing;
 
 const NODES: usize = 3;
 const ALICE: Option<(&str, &str)> = Some(("alice", "secret"));

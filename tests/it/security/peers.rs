@@ -14,6 +14,7 @@ use dohle::wire::messages::metadata::MetadataRequest;
 use rdkafka::ClientContext;
 use rdkafka::message::DeliveryResult;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -414,7 +415,7 @@ fn silent_connections_cannot_use_up_a_low_open_file_limit() {
         last.shutdown(Shutdown::Write).unwrap();
         last.read_to_end(&mut Vec::new()).unwrap();
     }
-    assert!(node.stop("-TERM").success());
+    assert!(node.stop(Signal::TERM).success());
     let log = Value::from(node.events_until("node.stopped")).to_string();
     assert!(!log.contains("accept_failed") && !log.contains("Too many open files"), "{log}");
 }

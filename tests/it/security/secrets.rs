@@ -11,6 +11,7 @@ use dohle::wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::admin::{TestNode, basic};
@@ -189,7 +190,7 @@ fn no_secret_appears_in_the_log_the_events_the_metrics_or_the_configuration() {
     }
     let metrics = node.get("/metrics", &format!("Bearer {}", node.read("data/admin.token"))).1;
     secrets.assert_absent("the metrics", &metrics, "failed_authentication_total");
-    node.server.stop("-TERM");
+    node.server.stop(Signal::TERM);
 
     let segment = Bytes::from(node.read_bytes("data/history/00000000000000000001.history"));
     secrets.assert_absent("the history's file", &format!("{segment:?}"), "carol");

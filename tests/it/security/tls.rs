@@ -18,7 +18,7 @@ use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, Met
 use dohle::wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
 use dohle::wire::{ErrorCode, Message, Records, Request};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use tempfile::TempDir;
 
@@ -181,7 +181,7 @@ fn records_survive_a_round_trip_and_the_server_closes_cleanly() {
     let size = batch(&value).len();
     assert_eq!(records.len(), 12 * size);
     assert!(records.chunks(size).all(|batch| batch[..size - 1].ends_with(&value)), "the records should be unchanged");
-    node.server.stop("-TERM");
+    node.server.stop(Signal::TERM);
     assert_eq!(client.0.read(&mut [0]).unwrap(), 0, "the server should send close_notify");
 }
 
