@@ -14,11 +14,12 @@ const LOG_TAIL_LINES: usize = 60;
 
 static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
-/// Limits how many multi-process tests run at the same time. There is one permit per core.
-static PROCESS_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*CORES));
+/// Limits how many multi-process tests run at the same time. There are two permits for each core, because these
+/// tests spend much of their time waiting for timers and syncs.
+static PROCESS_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * *CORES));
 
-/// Limits how many JVM tests run at the same time. There is one permit for every two cores.
-static JVM_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new((*CORES / 2).max(1)));
+/// Limits how many JVM tests run at the same time. A starting JVM keeps a core busy.
+static JVM_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*CORES));
 
 thread_local! {
     static TEST: RefCell<TestState> = RefCell::default();

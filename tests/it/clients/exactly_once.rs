@@ -16,7 +16,9 @@ use rdkafka::message::Message;
 use tempfile::TempDir;
 
 use super::checker::Record;
-use super::failover::{NODES, PARTITIONS, Reader, TOPIC, kill_count, next_record, summarize, wait_for_full_isr};
+use super::failover::{
+    NODES, PARTITIONS, Reader, TOPIC, is_measuring, kill_count, next_record, summarize, wait_for_full_isr,
+};
 use super::groups::committed_total;
 use super::load::Load;
 use super::tools::{client_path, install_client};
@@ -205,7 +207,7 @@ mod all_languages {
     /// transaction may stay open. Runs only if `DOHLE_KILLS` is set, and needs an otherwise idle machine.
     #[test]
     fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_killed() {
-        if std::env::var("DOHLE_KILLS").is_err() {
+        if !is_measuring() {
             return println!("skipped: set DOHLE_KILLS to the number of nodes to kill");
         }
         if is_missing(&["java", "mvn", "python3"]) {

@@ -69,7 +69,7 @@ fn run_failover(shut_down: fn(&mut Cluster, usize), producer: impl FnOnce(&Clust
     let observer = observer(&client);
     wait_for_full_isr(&observer);
 
-    let min_acks = if std::env::var("DOHLE_KILLS").is_ok() { MEASURED_ACKS_PER_KILL } else { ACKS_PER_KILL };
+    let min_acks = if is_measuring() { MEASURED_ACKS_PER_KILL } else { ACKS_PER_KILL };
     let mut rng = rng_from_env();
     let (mut longest, mut controllers) = (Vec::new(), 0);
     let load = producer(&cluster);
@@ -95,6 +95,11 @@ fn run_failover(shut_down: fn(&mut Cluster, usize), producer: impl FnOnce(&Clust
     (1..=NODES).for_each(|id| cluster.kill(id));
     assert_replicas_match(&cluster);
     cluster
+}
+
+/// Returns whether the tests run in order to measure outages, rather than as part of the test suite.
+pub(super) fn is_measuring() -> bool {
+    std::env::var_os("DOHLE_KILLS").is_some()
 }
 
 /// Returns the number of node shutdowns to perform.

@@ -18,7 +18,9 @@ use rdkafka::message::Message;
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
 
 use super::checker::Record;
-use super::failover::{NODES, PARTITIONS, TOPIC, is_retriable, kill_count, leader_count, summarize, wait_for_full_isr};
+use super::failover::{
+    NODES, PARTITIONS, TOPIC, is_measuring, is_retriable, kill_count, leader_count, summarize, wait_for_full_isr,
+};
 use super::load::{ClientProgram, Load, StopFlag};
 use super::tools::{client_path, install_client};
 use super::{consumer, count_records, create_topic, observer, partitions, to_record};
@@ -283,7 +285,7 @@ mod java {
     /// run at the same time.
     #[test]
     fn groups_get_only_retriable_errors_while_every_node_is_stopped() {
-        if std::env::var("DOHLE_KILLS").is_err() {
+        if !is_measuring() {
             return println!("skipped: set DOHLE_KILLS to the number of nodes to stop");
         }
         if is_missing(&["java", "mvn"]) {

@@ -18,12 +18,19 @@ use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer}
 use rdkafka::{ClientConfig, ClientContext};
 
 use super::checker::Record;
-use super::failover::{PARTITIONS, RECORD_BYTES, TOPIC};
+use super::failover::{PARTITIONS, RECORD_BYTES, TOPIC, is_measuring};
 use super::{flush, to_record};
 use crate::harness::{self, print_log_line};
 use crate::process::{Log, TIMEOUT, wait_for_count};
 
 const INTERVAL: Duration = Duration::from_millis(2);
+
+/// How many records may be unacknowledged before the librdkafka producer slows down to [`SLOW_INTERVAL`].
+///
+/// At a fixed rate, a busy machine would spend ever more of its time on the load, and the test's own steps would take
+/// minutes. The producer never stops, because tests wait for new records in partitions that are still available.
+const MAX_BACKLOG: i32 = 2 * PARTITIONS;
+const SLOW_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A producer that sends a numbered record every [`INTERVAL`] until it is stopped.
 pub struct Load {
@@ -121,10 +128,16 @@ fn record_line(line: &str, acks: &Acks, sent: &AtomicU64) {
 }
 
 fn send_until(producer: &ThreadedProducer<Acks>, sent: &AtomicU64, stopped: &AtomicBool) {
-    let start = Instant::now();
+    // A measurement of the gaps between acks needs the full rate during an outage.
+    let may_slow_down = !is_measuring();
+    let mut due = Instant::now();
     while !stopped.load(Ordering::Relaxed) {
         let number = sent.load(Ordering::Relaxed);
-        let due = start + INTERVAL * u32::try_from(number).unwrap();
+        if may_slow_down && producer.in_flight_count() > MAX_BACKLOG {
+            due = Instant::now() + SLOW_INTERVAL;
+        } else {
+            due += INTERVAL;
+        }
         sleep(due.saturating_duration_since(Instant::now()));
         let partition = i32::try_from(number % PARTITIONS as u64).unwrap();
         let payload = format!("{number:<RECORD_BYTES$}");

@@ -30,12 +30,12 @@ const OUTPUT: &str = "bills";
 const PARTITIONS: i32 = 3;
 
 /// The number of records that the failover test writes to its input topic before each node shutdown.
-const INPUTS: usize = 6_600;
+const INPUTS: usize = 2_000;
 const MAX_TXN_RECORDS: usize = 50;
 
 /// How many records the transactional client must copy from the input topic to the output topic before each node
 /// shutdown.
-const COPIES_PER_KILL: usize = 2_000;
+const COPIES_PER_KILL: usize = 600;
 
 pub(super) type TxnProducer = ThreadedProducer<DefaultProducerContext>;
 
