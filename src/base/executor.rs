@@ -32,8 +32,8 @@ pub trait Executor: Send + Sync + 'static {
     /// Spawns a task on the current runtime. The node keeps running when this task finishes.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task;
 
-    /// Creates a worker that runs jobs one at a time, in submission order. An idle worker has no thread. Workers with
-    /// the same name share threads, but a job never waits for the job of another worker.
+    /// Creates a worker that runs jobs one at a time, in submission order. Workers with the same name share threads.
+    /// A job waits for the job of another worker only while the operating system refuses new threads.
     fn worker(&self, name: &'static str) -> Arc<dyn Worker>;
 
     /// Returns how many reactors (threads with their own async runtime) can run in parallel.

@@ -7,7 +7,8 @@
 //!    never while one of its jobs runs.
 //! 2. A pool gets a new thread when it has more ready workers than free threads. A blocked job therefore delays only
 //!    its own worker, and a pool never needs more threads than it has workers.
-//! 3. A thread exits when it has been idle for [`IDLE_TIMEOUT`].
+//! 3. A thread exits when it has been idle for [`IDLE_TIMEOUT`], unless it is the last one of a pool that has workers.
+//!    A pool that has run a job, such as Raft's, therefore keeps working if the operating system refuses new threads.
 //! 4. Only the starter thread starts threads. A reactor must not wait for that, and a thread that a background reactor
 //!    started would inherit its low priority.
 //! 5. If the operating system refuses a thread, the jobs stay queued. The starter tries again, and the spare thread
@@ -158,6 +159,8 @@ struct PoolState {
     ready: VecDeque<Arc<Queue>>,
     /// The number of threads that are not running a job. This includes those that are parked or still starting.
     free_threads: usize,
+    /// The number of threads that have started and have not decided to exit.
+    threads: usize,
     /// The threads that wait for a job. The last one is woken first, so that surplus threads reach their idle timeout.
     parked: Vec<Thread>,
 }
@@ -205,12 +208,22 @@ impl Pool {
     }
 
     /// Runs jobs on the calling thread until it has been idle for too long.
-    fn run_thread(&self) {
+    fn run_thread(self: Arc<Self>) {
         let mut state = lock(&self.state);
+        state.threads += 1;
         loop {
             state = self.wait_for_ready_worker(state);
+            let Some(queue) = state.ready.pop_front() else {
+                // Each worker holds a reference to its pool, and so does this thread.
+                let has_workers = Arc::strong_count(&self) > 1;
+                if state.threads == 1 && has_workers {
+                    continue;
+                }
+                state.threads -= 1;
+                state.free_threads -= 1;
+                return;
+            };
             state.free_threads -= 1;
-            let Some(queue) = state.ready.pop_front() else { return };
             drop(state);
 
             queue.run_next_job();
@@ -230,13 +243,16 @@ impl Pool {
         let this_thread = thread::current();
         let idle_since = Instant::now();
         while state.ready.is_empty() {
-            let Some(remaining) = self.idle_timeout.checked_sub(idle_since.elapsed()) else { break };
+            let remaining = self.idle_timeout.saturating_sub(idle_since.elapsed());
             state.parked.push(this_thread.clone());
             drop(state);
             thread::park_timeout(remaining);
             state = lock(&self.state);
             // The thread is still in the list if it woke up by itself.
             state.parked.retain(|thread| thread.id() != this_thread.id());
+            if idle_since.elapsed() >= self.idle_timeout {
+                break;
+            }
         }
         state
     }

@@ -146,14 +146,29 @@ fn no_job_is_missed_while_threads_exit() {
 }
 
 #[test]
-fn idle_thread_exits_and_is_replaced() {
+fn surplus_thread_exits_and_is_replaced() {
     let (pools, threads) = start_pools(Duration::from_millis(1));
-    let worker = pools.add_worker("flush");
-    run_probe(&*worker);
-    wait_until(|| threads.exited.load(Ordering::SeqCst) == 1);
+    let [first, second] = ["flush"; 2].map(|name| pools.add_worker(name));
+    drop([block(&*first), block(&*second)]);
+    wait_until(|| threads.exited.load(Ordering::SeqCst) >= 1);
 
-    run_probe(&*worker);
-    assert_eq!(threads.started(), 2);
+    let _blockers = [block(&*first), block(&*second)];
+    assert!(threads.started() >= 3);
+}
+
+#[test]
+fn idle_pool_does_not_depend_on_spare_thread() {
+    let idle_timeout = Duration::from_millis(1);
+    let (pools, threads) = start_pools(idle_timeout);
+    let raft = pools.add_worker("raft-log");
+    run_probe(&*raft);
+    // Nothing is sent, so this waits for many idle timeouts.
+    let (_sender, never) = sync_channel::<()>(1);
+    assert!(never.recv_timeout(200 * idle_timeout).is_err());
+
+    threads.is_refusing.store(true, Ordering::SeqCst);
+    let _hung_disk = block(&*pools.add_worker("log-directories"));
+    assert_eq!(run_probe(&*raft), "raft-log");
 }
 
 #[tokio::test]
