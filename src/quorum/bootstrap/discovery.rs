@@ -33,6 +33,7 @@ use super::join::WaitLogger;
 use super::recovery::find_recovery;
 use super::seeds::Seeds;
 use crate::base::World;
+use crate::base::data_format::DATA_FORMAT;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
 use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY, SEED_TIMEOUT, SOLE_SEED_WAIT};
 use crate::base::mutants::Mutant;
@@ -221,7 +222,7 @@ impl Bootstrap {
                 run_id: self.me.incarnation,
             }),
         };
-        proto::ProbeReply { state: Some(reply_state) }
+        proto::ProbeReply { state: Some(reply_state), data_format: DATA_FORMAT }
     }
 
     /// Handles a proposal to form a new cluster. If accepted, returns once the proposal is on disk and Raft is running.

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::base::World;
+use crate::base::data_format::DATA_FORMAT;
 use crate::base::limits::SEED_TIMEOUT;
 use crate::base::network::Network;
 use crate::net::{Lane, Peer, PeerError};
@@ -67,7 +68,7 @@ impl Seed {
         let address = &self.address;
         let send = |channel| async { ControllerClient::new(channel).probe(proto::ProbeRequest {}).await };
         match call(&self.peer, send).await {
-            Ok(reply) => reply.state.ok_or_else(|| format!("{address} sent an unrecognized response")),
+            Ok(reply) => read_probe_reply(address, reply),
             Err(error @ PeerError::Unreachable { .. }) => Err(error.to_string()),
             Err(_) if serves_kafka(&*self.network, address).await => {
                 Err(format!("{address} is a Kafka client port; a seed needs a peer port"))
@@ -75,6 +76,15 @@ impl Seed {
             Err(error) => Err(error.to_string()),
         }
     }
+}
+
+/// Returns the state of a seed that this node can form a cluster with.
+fn read_probe_reply(address: &str, reply: proto::ProbeReply) -> Result<State, String> {
+    // An empty node would otherwise store the other format's records, and label them with its own format.
+    if reply.data_format != DATA_FORMAT {
+        return Err(format!("{address} does not use data format {DATA_FORMAT}; run the same build on all nodes"));
+    }
+    reply.state.ok_or_else(|| format!("{address} sent an unrecognized response"))
 }
 
 /// Makes one RPC to a seed node. The timeout is doubled, since the seed may have to start Raft before it replies.
@@ -104,4 +114,20 @@ async fn serves_kafka(network: &dyn Network, address: &str) -> bool {
         connection.read_i32().await
     };
     matches!(timeout(SEED_TIMEOUT, exchange).await, Ok(Ok(CORRELATION_ID)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seed_with_another_data_format_is_not_used() {
+        let state = State::Uninitialized(proto::Uninitialized::default());
+        let read =
+            |data_format| read_probe_reply("n2:9093", proto::ProbeReply { state: Some(state.clone()), data_format });
+        assert_eq!(read(DATA_FORMAT), Ok(state.clone()));
+        for other in [0, DATA_FORMAT - 1, DATA_FORMAT + 1] {
+            assert!(read(other).unwrap_err().contains("run the same build on all nodes"));
+        }
+    }
 }
