@@ -30,9 +30,10 @@ pub(super) const STATIC: &[Key] = &scoped(
         boolean("controlled.shutdown.enable", true).doc("Whether a broker transfers leadership before it stops."),
         boolean("auto.leader.rebalance.enable", true)
             .doc("Whether leadership returns to the preferred replicas automatically."),
-        long("leader.imbalance.check.interval.seconds", 300)
-            .at_least(1)
-            .doc("Interval between checks for partitions that are not led by their preferred replica."),
+        long("leader.imbalance.check.interval.seconds", 300).at_least(1).doc(
+            "Interval between checks for partitions that are not led by their preferred replica. While this key is \
+                 not set, Dohle checks every 5 seconds.",
+        ),
         // Replication and fetching.
         long("replica.lag.time.max.ms", 10 * SECOND).at_least(1).kafka_default("30000").doc(
             "Time that a follower may lag behind the leader before it is removed from the ISR. Kafka's default is \

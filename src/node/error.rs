@@ -88,7 +88,8 @@ pub enum StartError {
     ConflictingRecovery { ours: RecoveryId, theirs: RecoveryId, node: NodeId },
     #[error(
         "the cluster's feature level {level} is above this node's maximum, and cannot be lowered\nhint: start the \
-         node with a release that supports that level"
+         node with {}",
+        what_supports(*.level)
     )]
     FeatureLevelTooHigh { level: FeatureLevel },
     #[error(
@@ -133,4 +134,12 @@ pub enum SecurityError {
     ExposedPorts { ports: String },
     #[error("failed to lock the cluster: {0}\nhint: start the node without --secure and --secret-file")]
     Rejected(Rejection),
+}
+
+fn what_supports(level: FeatureLevel) -> &'static str {
+    if level == FeatureLevel::TEST {
+        "dohle.test.feature.level.enable=true"
+    } else {
+        "a release that supports that level"
+    }
 }

@@ -80,9 +80,7 @@ impl RunningNode {
     }
 
     async fn assemble(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
-        let directories = [&config.data_dir].into_iter().chain(&config.log_dirs);
-        identity::check_data_formats(world, directories.map(PathBuf::as_path))?;
-        let config = &identity::resolve_node_id(world, config)?;
+        let config = &resolve_config(world, config)?;
         let (health, data_directory) = (Health::default(), open_data_directory(world, config)?);
         health.set(Condition::DataDirectory, true);
         let Ports { admin, peer, mut kafka, mut registry } = Ports::bind(world, config).await?;
@@ -300,6 +298,13 @@ fn log_started(config: &NodeConfig, membership: &Membership, admin: SocketAddr, 
         admin = %admin,
         "the node has started"
     );
+}
+
+/// Completes the configuration with what the node's directories contain, after checking that this build can read them.
+fn resolve_config(world: &World, config: &NodeConfig) -> Result<NodeConfig, StartError> {
+    let directories = [&config.data_dir].into_iter().chain(&config.log_dirs);
+    identity::check_data_formats(world, directories.map(PathBuf::as_path))?;
+    Ok(identity::resolve_node_id(world, config)?)
 }
 
 /// Locks the data directory, and checks that the node may run with it and its log directories.
