@@ -31,19 +31,21 @@ run_core() {
 }
 
 run_ecosystem() {
-    local filter=$1 area areas=() tests=()
+    local filter=$1 area listed areas=() tests=()
     packages=(kcat)
     build_tests
-    mapfile -t tests < <(list_ecosystem_tests "$filter")
+    listed=$(list_ecosystem_tests "$filter")
+    [ -z "$listed" ] || mapfile -t tests <<<"$listed"
+    if [[ ${#tests[@]} -eq 0 && $filter != containers ]]; then
+        echo "error: no ecosystem test matches \"$filter\"" >&2
+        echo "hint: use a part of a test's name, or one of these areas: ${module_areas[*]} containers" >&2
+        exit 2
+    fi
     for area in "${module_areas[@]}"; do
         if [[ ${tests[*]} = *::$area::* ]]; then areas+=("$area"); fi
     done
     if [[ $filter = "" || $filter = containers ]]; then
         if can_run_containers; then areas+=(containers); else skip_step containers "they need Debian, and root or sudo"; fi
-    elif [ ${#tests[@]} -eq 0 ]; then
-        echo "error: no ecosystem test matches \"$filter\"" >&2
-        echo "hint: use a part of a test's name, or one of these areas: ${module_areas[*]} containers" >&2
-        exit 2
     fi
     install_areas "${areas[@]}"
     if [ ${#tests[@]} -gt 0 ]; then run_tests ecosystem --test=it "$threads" --exact "${tests[@]}"; fi

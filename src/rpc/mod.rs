@@ -1,8 +1,9 @@
 //! The gRPC messages and services of the peer and admin ports, generated from `proto/*.proto`.
 //!
-//! The fields are documented in the `.proto` files. The clients and servers come from `proto/services.rs`, and share the
-//! code in `client.rs`, `server.rs` and `codec.rs`.
+//! The fields are documented in the `.proto` files. The clients and servers come from `proto/services.rs`, and share
+//! the code in `client.rs`, `server.rs` and `codec.rs`.
 #![allow(unused_qualifications, clippy::large_enum_variant, clippy::too_many_lines, reason = "generated code")]
+#![allow(clippy::doc_overindented_list_items, reason = "prost indents the continued lines of a comment")]
 
 mod client;
 mod codec;

@@ -371,17 +371,17 @@ fn describe_difference(first: &[u8], second: &[u8]) -> String {
 /// Returns a few seeds of each random suite, and every scripted scenario once. The longest runs come first, so that no
 /// core is idle at the end.
 fn quick_sets() -> Vec<SeedSet> {
-    let sets = [
+    vec![
+        // Two seeds cannot have every kind of fault. `--all-faults` checks that.
+        SeedSet { must_cover_all: false, ..SeedSet::first(Suite::Cluster, 2, 1) },
         SeedSet::first(Suite::Queues, 1, 1),
         SeedSet::first(Suite::Quorum, 1, 1),
-        SeedSet::first(Suite::Cluster, 2, 0),
         SeedSet::first(Suite::Security, 2, 0),
         SeedSet::first(Suite::Transactions, 1, 0),
         SeedSet::first(Suite::Accidents, accidents::COUNT, 1),
         SeedSet::first(Suite::Scale, 1, 0),
         SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
-    ];
-    sets.map(|set| SeedSet { must_cover_all: false, ..set }).into()
+    ]
 }
 
 /// Returns enough seeds of each suite to cover every kind of fault.
