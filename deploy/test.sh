@@ -45,7 +45,11 @@ run_ecosystem() {
         if [[ ${tests[*]} = *::$area::* ]]; then areas+=("$area"); fi
     done
     if [[ $filter = "" || $filter = containers ]]; then
-        if can_run_containers; then areas+=(containers); else skip_step containers "they need Debian, and root or sudo"; fi
+        if can_run_containers; then
+            areas+=(containers)
+        else
+            skip_step containers "they need Debian, and root or sudo"
+        fi
     fi
     install_areas "${areas[@]}"
     if [ ${#tests[@]} -gt 0 ]; then run_tests ecosystem --test=it "$threads" --exact "${tests[@]}"; fi

@@ -271,7 +271,7 @@ impl Pool {
 /// The jobs of one worker.
 struct Queue {
     pool: Arc<Pool>,
-    /// Has one permit for each free place in the queue. It is closed when a job panics.
+    /// The semaphore has one permit for each free place in the queue. It is closed when a job panics.
     room: Semaphore,
     state: Mutex<QueueState>,
 }

@@ -2,7 +2,7 @@
 # Builds the programs in tests/clients/go with franz-go and runs one: `go-client.sh story HOST:PORT`.
 #
 # The first call builds them in a cache directory (GO_CLIENTS_HOME, or under XDG_CACHE_HOME), using Go's module proxy.
-# `go-client.sh fetch` only builds them. Needs `go` (1.24 or newer).
+# `go-client.sh fetch` only builds them. Needs `go` 1.21 or newer, which downloads the toolchain of franz-go.
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 

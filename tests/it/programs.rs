@@ -4,7 +4,8 @@
 //! one of the areas in that script, such as `java`. `deploy/test.sh --ecosystem` installs the programs of those areas
 //! and runs their tests.
 //!
-//! A test that cannot run is skipped with a message. With `CI=true` it fails instead, so that CI cannot pass without it.
+//! A test that cannot run is skipped with a message. With `CI=true` it fails instead, so that CI cannot pass without
+//! it.
 
 use std::io::Write;
 use std::process::{Command, Stdio};

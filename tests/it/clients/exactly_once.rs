@@ -168,8 +168,8 @@ mod all_languages {
         for topic in [INPUT].into_iter().chain(OUTPUTS) {
             create_topic(&client, topic, (3, 3), &[]);
         }
-        // No program may process these aborted records. They also keep Kafka's copier running, because it expects a record
-        // for every offset.
+        // No program may process these aborted records. They also keep Kafka's copier running, because it expects a
+        // record for every offset.
         let all = WARMUP + kill_count() * INPUTS_PER_KILL;
         produce_and_abort(&client, INPUT, all..2 * all);
         produce_numbers(&client, INPUT, 0..WARMUP);

@@ -280,9 +280,9 @@ mod java {
         consume_through_failover(&mut cluster, Cluster::kill, start_java_groups);
     }
 
-    /// Consumer group members must receive only retriable errors while nodes shut down gracefully. Run this test on an idle
-    /// machine with `DOHLE_KILLS=3 cargo test --test it groups_get_only`, because some clients time out when other tests
-    /// run at the same time.
+    /// Consumer group members must receive only retriable errors while nodes shut down gracefully. Run this test on an
+    /// idle machine with `DOHLE_KILLS=3 cargo test --test it groups_get_only`, because some clients time out when other
+    /// tests run at the same time.
     #[test]
     fn groups_get_only_retriable_errors_while_every_node_is_stopped() {
         if !is_measuring() {
