@@ -304,7 +304,7 @@ fn log_started(config: &NodeConfig, membership: &Membership, admin: SocketAddr, 
 fn resolve_config(world: &World, config: &NodeConfig) -> Result<NodeConfig, StartError> {
     let directories = [&config.data_dir].into_iter().chain(&config.log_dirs);
     identity::check_data_formats(world, directories.map(PathBuf::as_path))?;
-    Ok(identity::resolve_node_id(world, config)?)
+    identity::resolve_node_id(world, config)
 }
 
 /// Locks the data directory, and checks that the node may run with it and its log directories.
