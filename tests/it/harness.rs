@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, Once};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
 /// The number of log lines that are printed for each process when a test fails.
 const LOG_TAIL_LINES: usize = 60;
 
@@ -49,6 +51,8 @@ pub trait ProcessLog {
 pub fn register_log(name: &str, log: Arc<dyn ProcessLog>) {
     static INSTALL: Once = Once::new();
     INSTALL.call_once(|| {
+        // Every test that opens connections has started a process first.
+        raise_open_files_limit();
         let previous = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             previous(info);
@@ -114,6 +118,12 @@ pub fn acquire_process_permit() {
     TEST.with_borrow_mut(|test| {
         test.process_permit.get_or_insert_with(|| PROCESS_TESTS.acquire());
     });
+}
+
+/// All tests share this process's limit, which is 1,024 for most users. Several tests open hundreds of connections.
+fn raise_open_files_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
 }
 
 /// Waits for a permit to run a JVM and for a permit to run several processes.

@@ -18,7 +18,7 @@ use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, Met
 use dohle::wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
 use dohle::wire::{ErrorCode, Message, Records, Request};
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::process::Signal;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use tempfile::TempDir;
 
@@ -342,15 +342,9 @@ fn dynamic_tls_settings_are_rejected() {
     assert!(format!("{response:?}").contains("replace the certificate files"), "{response:?}");
 }
 
-fn raise_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
-}
-
 #[test]
 fn idle_connection_uses_at_most_40_kib() {
     const CONNECTIONS: usize = 1000;
-    raise_file_limit();
     let setup = Setup::new();
     let (node, config) = (setup.start(&["SSL"], &[KEY_STORE]), setup.client(None));
     let request = produce_request(Default::default(), 0, batch(&[0; 100_000])); // makes the buffers grow
@@ -369,7 +363,6 @@ fn idle_connection_uses_at_most_40_kib() {
 
 #[test]
 fn ten_thousand_hostile_connections_are_bounded_and_closed() {
-    raise_file_limit();
     let setup = Setup::new();
     let users = "sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_alice=\"pw\";";
     let settings = [KEY_STORE, "sasl.enabled.mechanisms=PLAIN", users, "max.connections=10"];
