@@ -8,7 +8,7 @@
 //! 2. A pool gets a new thread when it has more ready workers than free threads. A blocked job therefore delays only
 //!    its own worker, and a pool never needs more threads than it has workers.
 //! 3. A thread exits when it has been idle for [`IDLE_TIMEOUT`], unless it is the last one of a pool that has workers.
-//!    A pool that has run a job, such as Raft's, therefore keeps working if the operating system refuses new threads.
+//!    A pool that has had a thread, such as Raft's, therefore keeps working if the operating system refuses new ones.
 //! 4. Only the starter thread starts threads. A reactor must not wait for that, and a thread that a background reactor
 //!    started would inherit its low priority.
 //! 5. If the operating system refuses a thread, the jobs stay queued. The starter tries again, and the spare thread
