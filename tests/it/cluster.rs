@@ -219,6 +219,11 @@ impl Cluster {
         self.node(id).server.as_mut().expect("the node is not running").events_until(name)
     }
 
+    /// Returns all lines that a running node has logged.
+    pub fn log(&self, id: usize) -> Vec<String> {
+        self.nodes[id - 1].server.as_ref().expect("the node is not running").log()
+    }
+
     /// Returns the process id of a running node.
     pub fn pid(&self, id: usize) -> u32 {
         self.nodes[id - 1].server.as_ref().expect("the node is not running").id()

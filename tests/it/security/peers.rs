@@ -175,13 +175,19 @@ fn three_nodes_admit_only_nodes_with_their_secret() {
 
     // Fingerprints cross the network in plaintext, so knowing one must not be enough.
     let fingerprint = u64::from_str_radix(&secret.run("show"), 16).unwrap().to_be_bytes();
-    let mut intruder = TcpStream::connect(cluster.peer(1)).unwrap();
-    intruder.write_all(&[&[TLS_GREETING, 1], &fingerprint[..]].concat()).unwrap();
-    let mut reply = [0xff];
-    intruder.read_exact(&mut reply).unwrap();
-    assert_eq!(reply, [0]);
-    intruder.write_all(&[CONTROL_LANE; 64]).unwrap();
-    wait_for_failure(&mut cluster, 1, "handshake failed");
+    let earlier_lines = cluster.log(1).len();
+    // A node logs at most one rejection in ten seconds, so the intruder tries until one of its attempts is logged.
+    eventually("the intruder's failed handshake is logged", || {
+        let mut intruder = TcpStream::connect(cluster.peer(1)).unwrap();
+        intruder.write_all(&[&[TLS_GREETING, 1], &fingerprint[..]].concat()).unwrap();
+        let mut reply = [0xff];
+        intruder.read_exact(&mut reply).unwrap();
+        assert_eq!(reply, [0]);
+        intruder.write_all(&[CONTROL_LANE; 64]).unwrap();
+        let is_failure =
+            |line: &String| line.contains("peer.authentication_failed") && line.contains("handshake failed");
+        cluster.log(1)[earlier_lines..].iter().any(is_failure).then_some(()).ok_or("no such event yet")
+    });
 
     cluster.launch_another(&[]);
     wait_for_failure(&mut cluster, 4, "which this node lacks");
