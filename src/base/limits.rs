@@ -25,7 +25,9 @@ pub(crate) const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
 pub(crate) const MAX_QUEUED_JOBS: usize = 1024;
 
 /// How long a node waits for the first byte of a connection from another node. That byte names the traffic type.
-pub(crate) const LANE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+/// An overloaded node can pause for over a second between connecting and writing. A long wait is safe, because
+/// `MAX_PEER_HANDSHAKES` bounds the waiting connections.
+pub(crate) const LANE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of accepted connections queued for a server. Further ones wait in the kernel's backlog.
 pub(crate) const MAX_QUEUED_CONNECTIONS: usize = 64;
