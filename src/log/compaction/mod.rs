@@ -24,7 +24,7 @@
 //! - a transaction marker while any record of the transaction remains, and then until its delete horizon.
 //!
 //! The last batch of a cleaned segment is also retained, so that the file itself shows its end offset. Unlike in Kafka,
-//! transaction markers are also retained while any replica is out of sync.
+//! tombstones and transaction markers are also retained while any replica is out of sync.
 //!
 //! Compaction never touches uncommitted or unflushed records, or the active segment. It holds the log's mutex only for
 //! renames, and readers notice nothing except the removed records. It uses no memory maps and at most one thread per
@@ -99,8 +99,9 @@ pub(crate) struct CleanerInput {
     pub max_map_bytes: usize,
     pub config: CleanerConfig,
     pub producers: BTreeMap<ProducerId, LastBatch>,
-    /// Whether every replica has copied the range being compacted. Until then, transaction markers must be kept: a
-    /// replica that missed a marker would apply the producer's next marker to the wrong transaction.
+    /// Whether every replica has copied the range being compacted. Until then, tombstones and transaction markers must
+    /// be kept. A replica that missed a tombstone would keep the deleted value, and one that missed a marker would
+    /// apply the producer's next marker to the wrong transaction.
     pub is_fully_replicated: bool,
 }
 

@@ -162,7 +162,7 @@ impl Rewrite {
             return Ok((marker.header().count > 0).then(|| marker.clone()));
         }
         match marker.header().delete_horizon() {
-            Some(horizon) if horizon <= input.now && input.is_fully_replicated => Ok(None),
+            Some(horizon) if has_expired(horizon, input) => Ok(None),
             Some(_) => Ok(Some(marker.clone())),
             None => DecodedBatch::new(marker, MAX_STORED_EXPANDED_BYTES)?
                 .retain(Some(new_horizon(input)), |_| true)
@@ -182,11 +182,11 @@ impl Rewrite {
             return Ok(None);
         }
         let unpacked = DecodedBatch::new(batch, MAX_STORED_EXPANDED_BYTES)?;
-        let is_past_horizon = header.delete_horizon().is_some_and(|horizon| horizon <= input.now);
+        let have_tombstones_expired = header.delete_horizon().is_some_and(|horizon| has_expired(horizon, input));
         let map = &self.keys.map;
         let should_keep = |offset: Offset, key: Option<&[u8]>, has_value: bool| {
             let is_latest = key.is_some_and(|key| map.get(key).is_none_or(|last| offset >= last));
-            offset >= self.end || is_latest && (has_value || !is_past_horizon)
+            offset >= self.end || is_latest && (has_value || !have_tombstones_expired)
         };
         let (mut kept, mut tombstones) = (0, 0);
         unpacked.for_each(|record| {
@@ -205,6 +205,14 @@ impl Rewrite {
         let horizon = needs_horizon.then(|| new_horizon(input));
         unpacked.retain(horizon, |record| should_keep(record.offset, record.key, record.has_value)).map(Some)
     }
+}
+
+/// Returns whether the tombstones or the transaction marker of a batch with this delete horizon may be removed.
+///
+/// Both cancel earlier records. A replica that is out of sync may have those records without the batch, and would keep
+/// serving them if it could no longer copy the batch.
+fn has_expired(delete_horizon: WallMillis, input: &CleanerInput) -> bool {
+    delete_horizon <= input.now && input.is_fully_replicated
 }
 
 /// Returns whether the batch holds a transaction marker. Compaction can leave a control batch without its marker.

@@ -433,6 +433,19 @@ fn a_marker_stays_until_every_replica_has_copied_it() {
 }
 
 #[test]
+fn a_tombstone_stays_until_every_replica_has_copied_it() {
+    let mut test = TestLog::new();
+    test.put("key", Some("deleted"));
+    test.put("key", None);
+    for (is_fully_replicated, expected) in [(false, vec![None]), (true, vec![])] {
+        test.is_fully_replicated = is_fully_replicated;
+        test.compact_past_delete_retention();
+        let values = test.records().into_iter().filter(|(_, key, _)| key == "key").map(|(.., value)| value);
+        assert_eq!(values.collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn small_offset_map_needs_several_passes() {
     let mut test = TestLog::new();
     test.put_numbers(200, |number| format!("k{}", number % 50));
