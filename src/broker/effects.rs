@@ -19,6 +19,7 @@ use super::controller_client::isr_proposals::propose;
 use super::storage::compaction::CompactionQueue;
 use super::storage::maintenance;
 use super::storage::maintenance::LogMaintenance;
+use super::transactions::{IfUncertain, LocalTransaction};
 use crate::base::executor::{Job, Worker};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{CHECKPOINT_INTERVAL, FLUSH_STALL_WARNING, FLUSH_THREADS};
@@ -63,6 +64,7 @@ pub(super) async fn run(broker: Broker) {
                 runner.round = None;
                 outcome.dirty.iter().for_each(|(partition, ppm)| runner.compactions.enqueue(partition, *ppm));
                 runner.flush_sequentially(std::mem::take(&mut outcome.unflushed));
+                runner.end_hanging(std::mem::take(&mut outcome.old_transactions));
                 runner.maintenance.finish_round(outcome);
             }
             obsolete = runner.compactions.next() => runner.maintenance.remove_later(obsolete),
@@ -186,6 +188,14 @@ impl EffectRunner {
                 flushers.worker(&partition).call(flushers.flush_job(&partition)).await;
             }
         }));
+    }
+
+    fn end_hanging(&mut self, transactions: Vec<LocalTransaction>) {
+        if !transactions.is_empty() {
+            let (broker, handle) = (self.broker.clone(), self.broker.clone());
+            let task = Box::pin(async move { handle.end_hanging(transactions, IfUncertain::LeaveOpen).await });
+            self.in_flight.push(Box::pin(async move { broker.run_on_reactor(task).await }));
+        }
     }
 
     fn next_timer(&self) -> Instant {

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
@@ -24,7 +24,7 @@ use super::storage::log_dirs::{LogDirReport, LogDirs};
 use super::storage::relocation_state::LogMoves;
 use super::storage::wiped_replicas::warn_about_wiped;
 use crate::base::World;
-use crate::base::executor::{Reactor, Worker};
+use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
 };
@@ -126,6 +126,25 @@ impl Broker {
     /// Returns one of the threads that serve clients, chosen round-robin.
     pub(crate) fn reactor(&self) -> Option<Arc<dyn Reactor>> {
         self.0.context.next_reactor()
+    }
+
+    /// Runs `task` on one of the threads that serve clients, if there are any. A background task uses this for work
+    /// that can wait for a lock or a disk, because its own thread also runs Raft. Dropping the future cancels `task`.
+    pub(super) async fn run_on_reactor(&self, task: BoxFuture<'static, ()>) {
+        let Some(reactor) = self.reactor() else { return task.await };
+        let (mut running, stopped) = oneshot::channel::<()>();
+        let begin = move || -> LocalFuture {
+            Box::pin(async move {
+                tokio::select! {
+                    biased;
+                    () = running.closed() => {}
+                    () = task => {}
+                }
+            })
+        };
+        reactor.run(Box::new(begin)).await;
+        drop(reactor);
+        let _ = stopped.await; // the sender is dropped when the task ends
     }
 
     /// Returns the latest metadata that this broker has applied.

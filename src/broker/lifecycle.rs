@@ -15,7 +15,7 @@ use super::handle::{Broker, Inner, JoinInfo, process_directory_queue};
 use super::partitions::Partitions;
 use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
-use super::share::ShareGroups;
+use super::share::{ReminderQueue, ShareGroups, send_reminders};
 use super::storage::log_dirs::LogDirs;
 use super::storage::log_moves;
 use super::storage::low_space::purge_when_low;
@@ -51,7 +51,7 @@ pub struct BrokerIdentity {
 pub struct RunningBroker {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 8],
+    _tasks: [Task; 9],
 }
 
 impl RunningBroker {
@@ -86,6 +86,7 @@ impl RunningBroker {
             producer_ids: Arc::clone(&producer_ids),
             completions: Arc::clone(&completions),
         };
+        let reminders = Arc::new(ReminderQueue::default());
         let broker = Broker(Arc::new(Inner {
             partitions,
             log_moves: watch::Sender::default(),
@@ -100,7 +101,7 @@ impl RunningBroker {
             groups: Arc::new(Coordinators::new(Arc::clone(&context), GroupContext::new(node))),
             transactions: Arc::new(Coordinators::new(Arc::clone(&context), transactions)),
             schemas: Arc::new(Coordinators::new(Arc::clone(&context), Mutex::default())),
-            share_states: Arc::new(Coordinators::new(Arc::clone(&context), ())),
+            share_states: Arc::new(Coordinators::new(Arc::clone(&context), Arc::clone(&reminders))),
             shares: ShareGroups::new(node),
             epoch: watch::Sender::new(None),
             stopping: watch::Sender::new(false),
@@ -124,6 +125,7 @@ impl RunningBroker {
             essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
             essential("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),
             essential("broker.producer_ids", Box::pin(transactions::refill_producer_ids(broker.clone()))),
+            essential("broker.dead_letters", Box::pin(send_reminders(broker.clone(), reminders))),
         ];
         Ok(Self { broker, session, _tasks: tasks })
     }

@@ -160,7 +160,6 @@ impl Partitions {
                 continue; // the replica is about to be removed
             };
             let settings = TopicSettings::resolve(partition.topic, image, self.context.me, &self.node);
-            pass_restored_epoch(image, &partition);
             if let Err(error) = partition.configure(settings, &role) {
                 log_failure(&partition.name, partition.index, &error);
             }
@@ -238,7 +237,6 @@ impl Partitions {
         };
         let Some(partition) = partition else { return false };
         let was_leader = partition.epoch_if_leader().is_some();
-        pass_restored_epoch(image, &partition);
         if let Err(error) = partition.apply_role(&role) {
             log_failure(name, index, &error);
         }
@@ -272,7 +270,7 @@ impl Partitions {
                 continue;
             };
             let settings = TopicSettings::resolve(key.0, image, me, &self.node);
-            let partition = self.insert(key, &name, result).inspect(|it| pass_restored_epoch(image, it));
+            let partition = self.insert(key, &name, result);
             if let Some(Err(error)) = partition.map(|it| it.configure(settings, &role)) {
                 log_failure(&name, key.1, &error);
             }
@@ -490,14 +488,6 @@ impl Partitions {
 /// scratch, because it may lack a transaction marker or tombstone that the leader has since compacted away.
 fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
     assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
-}
-
-/// Passes the epoch of the topic's last restore to a replica, which needs it before it becomes the leader.
-fn pass_restored_epoch(image: &Image, partition: &Partition) {
-    let assigned = image.topics().get(partition.topic).and_then(|topic| topic.partition(partition.index));
-    if let Some(epoch) = assigned.and_then(|it| it.state.restored_epoch) {
-        partition.set_restored_epoch(epoch);
-    }
 }
 
 fn log_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {

@@ -8,12 +8,13 @@ use futures_util::future::join_all;
 use super::cluster::QUERY_TIMEOUT;
 use super::coordinator::{check_code, exists};
 use super::metadata::by_topic;
-use super::{ClientError, Coordinator, KafkaCluster, TopicPartition};
+use super::{BrokerConnection, ClientError, Coordinator, KafkaCluster, TopicPartition};
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerId};
-use crate::wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
+use crate::wire::messages::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
 use crate::wire::messages::describe_transactions::{DescribeTransactionsRequest, TransactionState};
 use crate::wire::messages::init_producer_id::InitProducerIdRequest;
 use crate::wire::messages::list_transactions::ListTransactionsRequest;
+use crate::wire::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 use crate::wire::{ErrorCode, Text};
 
 /// The timeout of a coordinator request.
@@ -44,7 +45,17 @@ pub(crate) type TxnStartOffsets = BTreeMap<TopicPartition, Result<Option<Offset>
 impl Coordinator {
     /// Lists this coordinator's transactional ids.
     pub async fn transactional_ids(&self) -> Result<Vec<Text>, ClientError> {
-        let response = self.0.call(&ListTransactionsRequest::default(), REQUEST_TIMEOUT).await?;
+        self.list_transactions(&ListTransactionsRequest::default()).await
+    }
+
+    /// Describes the transactional id that has this producer id, if this coordinator has one.
+    pub(crate) async fn transactions_of(&self, producer: ProducerId) -> Result<Vec<TransactionView>, ClientError> {
+        let request = ListTransactionsRequest { producer_id_filters: vec![producer.0], ..Default::default() };
+        self.describe_transactions(self.list_transactions(&request).await?).await
+    }
+
+    async fn list_transactions(&self, request: &ListTransactionsRequest) -> Result<Vec<Text>, ClientError> {
+        let response = self.0.call(request, REQUEST_TIMEOUT).await?;
         check_code("ListTransactions", response.error_code)?;
         Ok(response.transaction_states.into_iter().map(|transaction| transaction.transactional_id).collect())
     }
@@ -114,6 +125,52 @@ impl KafkaCluster {
         let queries = by_leader.into_iter().map(|(leader, group)| self.describe_producers(leader, producer, group));
         offsets.extend(join_all(queries).await.into_iter().flatten());
         Ok(offsets)
+    }
+
+    /// Returns a producer's state in a partition, if it has an open transaction there. The partition's leader must be
+    /// in the cached metadata.
+    pub(crate) async fn open_transaction(
+        &self,
+        producer: ProducerId,
+        partition: &TopicPartition,
+    ) -> Result<Option<ProducerState>, ClientError> {
+        let partition_indexes = vec![partition.index.0];
+        let topic = TopicRequest { name: partition.topic.clone(), partition_indexes, ..Default::default() };
+        let request = DescribeProducersRequest { topics: vec![topic], ..Default::default() };
+        let topics = self.dial_leader(partition).await?.call(&request, QUERY_TIMEOUT).await?.topics;
+        let described = topics.into_iter().flat_map(|topic| topic.partitions).next().ok_or(ClientError::NoResponse)?;
+        check_code(partition, described.error_code)?;
+        let mut open = described.active_producers.into_iter().filter(|state| state.current_txn_start_offset >= 0);
+        Ok(open.find(|state| state.producer_id == producer.0))
+    }
+
+    /// Aborts the transaction that [`Self::open_transaction`] has returned, without involving its coordinator.
+    pub(crate) async fn write_abort_marker(
+        &self,
+        partition: &TopicPartition,
+        open: &ProducerState,
+    ) -> Result<(), ClientError> {
+        let partition_indexes = vec![partition.index.0];
+        let topic = WritableTxnMarkerTopic { name: partition.topic.clone(), partition_indexes, ..Default::default() };
+        // With these epochs the marker fences no producer, and is rejected if a newer epoch has written in the
+        // meantime.
+        let marker = WritableTxnMarker {
+            producer_id: open.producer_id,
+            producer_epoch: i16::try_from(open.producer_epoch).unwrap_or(i16::MAX),
+            coordinator_epoch: open.coordinator_epoch,
+            transaction_result: false,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
+        let markers = self.dial_leader(partition).await?.call(&request, REQUEST_TIMEOUT).await?.markers;
+        let mut results = markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
+        check_code(partition, results.next().ok_or(ClientError::NoResponse)?.error_code)
+    }
+
+    async fn dial_leader(&self, partition: &TopicPartition) -> Result<BrokerConnection, ClientError> {
+        let leader = self.leader(partition).ok_or_else(|| ClientError::NoLeader(partition.to_string()))?;
+        self.dial(leader.node).await
     }
 
     async fn describe_producers(

@@ -7,18 +7,26 @@
 //! A write is merged into the stored state, and a merge only moves records forwards. A write that is repeated or
 //! delayed therefore cannot undo a later one.
 //!
+//! An offset identifies a record only together with a leader epoch, because a log that loses records reuses their
+//! offsets. The state therefore names the epoch in which it was written. A new leader discards the state of offsets
+//! beyond the end of that epoch in its own log, so its first write replaces the stored state instead of being merged.
+//!
+//! Dead letters must be written even if the group has no members, and so no leader has loaded its state. While a
+//! partition has dead letters pending, the coordinator reminds its leader regularly, and refuses to discard the state.
+//!
 //! Every record is a complete snapshot, so the topic can be compacted. All state of a group is in the partition that
 //! the group's id maps to, so one append can carry the acknowledgements of all its members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::log::{collect_batch, write_in_chunks};
 use super::{CoordinatorLog, Reply};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{Offset, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::limits::MAX_SHARE_STATE_PARTITIONS;
+use crate::base::time::Millis;
 use crate::metadata::Image;
 use crate::wire::internal_topics::share_group_state::share_snapshot::{
     ShareSnapshotKey, ShareSnapshotValue, StateBatch,
@@ -26,11 +34,21 @@ use crate::wire::internal_topics::share_group_state::share_snapshot::{
 use crate::wire::internal_topics::share_group_state::{ARCHIVING, AVAILABLE, ShareStateRecord};
 use crate::wire::{DecodeError, ErrorCode, Text, Writer};
 
+/// How often leaders are reminded of pending dead letters. Most are written long before the first reminder.
+const REMINDER_INTERVAL_MS: u64 = 5_000;
+
 /// A topic id and a partition index.
 pub type PartitionKey = (Uuid, i32);
 
 /// The stored delivery state of one partition.
 pub type StoredState = ShareSnapshotValue;
+
+/// The offset at which a group starts in a partition, and the leader epoch in which that offset was chosen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StartPosition {
+    pub offset: Offset,
+    pub epoch: LeaderEpoch,
+}
 
 /// The results for the partitions of a request, in order. Fails as a whole if the log could not be written.
 pub type Results<T> = Reply<Result<Vec<T>, ErrorCode>>;
@@ -49,9 +67,12 @@ impl StateVersion {
 
 /// The context of one call into the share coordinator.
 pub struct Env<'a> {
+    pub now: Millis,
     pub wall: WallMillis,
     pub image: &'a Image,
     pub log: &'a mut dyn CoordinatorLog,
+    /// The groups and partitions with pending dead letters, of which the caller must remind the partitions' leaders.
+    pub reminders: &'a mut Vec<(Text, PartitionKey)>,
 }
 
 /// The delivery state of the groups that map to one partition of `__share_group_state`.
@@ -59,6 +80,10 @@ pub struct Env<'a> {
 pub struct ShareCoordinatorShard {
     groups: BTreeMap<Text, BTreeMap<PartitionKey, StoredState>>,
     last_offset: Option<Offset>,
+    /// The groups and partitions whose state has records in the state Archiving.
+    with_dead_letters: BTreeSet<(Text, PartitionKey)>,
+    /// The time of the next reminder. It is set while this coordinator is active and dead letters are pending.
+    next_reminder: Option<Millis>,
 }
 
 impl ShareCoordinatorShard {
@@ -68,6 +93,39 @@ impl ShareCoordinatorShard {
             self.apply(offset, &key.group_id, (key.topic_id, key.partition), value);
         }
         Ok(())
+    }
+
+    /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
+    pub fn activate(&mut self, env: &mut Env<'_>) {
+        self.delete_purged_topics(env);
+        self.schedule_reminder(env.now);
+    }
+
+    /// Returns the time at which `tick` must next be called.
+    pub fn next_deadline(&self) -> Option<Millis> {
+        self.next_reminder
+    }
+
+    /// Requests the reminders of pending dead letters, if they are due.
+    pub fn tick(&mut self, env: &mut Env<'_>) {
+        if self.next_reminder.take_if(|at| *at <= env.now).is_some() {
+            env.reminders.extend(self.with_dead_letters.iter().cloned());
+            self.schedule_reminder(env.now);
+        }
+    }
+
+    fn schedule_reminder(&mut self, now: Millis) {
+        if !self.with_dead_letters.is_empty() {
+            self.next_reminder.get_or_insert(now.plus(REMINDER_INTERVAL_MS));
+        }
+    }
+
+    /// Returns whether discarding a partition's state would lose dead letters. Those of a deleted topic do not count,
+    /// because no leader could write them.
+    fn awaits_dead_letters(&self, image: &Image, group: &Text, key @ (topic, index): PartitionKey) -> bool {
+        let topic = image.topics().get(TopicId(topic));
+        let is_present = topic.is_some_and(|topic| topic.partition(PartitionIndex(index)).is_some());
+        is_present && self.with_dead_letters.contains(&(group.clone(), key))
     }
 
     /// Returns the state of each partition to its leader, which gives its leader epoch, and fences earlier leaders.
@@ -104,21 +162,24 @@ impl ShareCoordinatorShard {
     }
 
     /// Creates the state of each partition with a start offset. Existing state is replaced only by a `reset`, which
-    /// fails unless it names the current version.
+    /// fails unless it names the current version, and with NON_EMPTY_GROUP while dead letters are pending.
     pub fn initialize(
         &mut self,
         env: &mut Env<'_>,
         group: &Text,
-        partitions: Vec<(PartitionKey, i64)>,
+        partitions: Vec<(PartitionKey, StartPosition)>,
         reset: Option<StateVersion>,
     ) -> Results<Result<StoredState, ErrorCode>> {
         if reset.is_some_and(|version| version != self.version(group)) {
             return Reply::now(Err(ErrorCode::FencedStateEpoch));
         }
+        if reset.is_some() && partitions.iter().any(|(key, _)| self.awaits_dead_letters(env.image, group, *key)) {
+            return Reply::now(Err(ErrorCode::NonEmptyGroup));
+        }
         // An epoch that comes from the log offset also differs from those of state that has been deleted.
         let state_epoch = (self.last_offset.map_or(0, |last| last.0 + 1) & i64::from(i32::MAX)) as i32;
         let (mut count, create_timestamp) = (self.groups.values().map(BTreeMap::len).sum::<usize>(), env.wall.0);
-        self.update(env, group, partitions, |stored, start_offset| match stored {
+        self.update(env, group, partitions, |stored, start| match stored {
             Some(stored) if reset.is_none() => Ok(stored.clone()),
             None if count >= MAX_SHARE_STATE_PARTITIONS => Err(ErrorCode::PolicyViolation),
             _ => {
@@ -127,7 +188,8 @@ impl ShareCoordinatorShard {
                 Ok(StoredState {
                     state_epoch,
                     leader_epoch,
-                    start_offset,
+                    start_offset: start.offset.0,
+                    offset_epoch: start.epoch.0,
                     delivery_complete_count,
                     create_timestamp,
                     ..Default::default()
@@ -141,7 +203,7 @@ impl ShareCoordinatorShard {
     }
 
     /// Deletes a group's state of the topics that match `is_selected`, and returns the deleted partitions. Fails unless
-    /// `version` is the current one.
+    /// `version` is the current one, and with NON_EMPTY_GROUP while dead letters are pending.
     pub fn delete(
         &mut self,
         env: &mut Env<'_>,
@@ -154,6 +216,9 @@ impl ShareCoordinatorShard {
         }
         let keys = self.groups.get(group).into_iter().flat_map(BTreeMap::keys);
         let keys: Vec<PartitionKey> = keys.copied().filter(|(topic, _)| is_selected(*topic)).collect();
+        if keys.iter().any(|key| self.awaits_dead_letters(env.image, group, *key)) {
+            return Reply::now(Err(ErrorCode::NonEmptyGroup));
+        }
         let tombstones: Vec<_> = keys.iter().map(|key| (*key, None)).collect();
         let response = self.append(env, group, &tombstones).map(|()| keys);
         Reply { response, after: self.last_offset }
@@ -217,11 +282,18 @@ impl ShareCoordinatorShard {
             chunk.iter().for_each(|(key, state)| self.apply(offset, group, *key, state.clone()));
             Ok(())
         });
+        self.schedule_reminder(env.now);
         written.map_err(|error| error.code())
     }
 
     fn apply(&mut self, offset: Offset, group: &Text, key: PartitionKey, state: Option<StoredState>) {
         self.last_offset = Some(offset);
+        let mut batches = state.iter().flat_map(|state| &state.state_batches);
+        if batches.any(|batch| batch.delivery_state == ARCHIVING) {
+            self.with_dead_letters.insert((group.detached(), key));
+        } else if !self.with_dead_letters.is_empty() {
+            self.with_dead_letters.remove(&(group.clone(), key));
+        }
         match (self.groups.get_mut(group), state) {
             (Some(partitions), Some(state)) => drop(partitions.insert(key, state)),
             (None, Some(state)) => drop(self.groups.insert(group.detached(), [(key, state)].into())),
@@ -238,8 +310,10 @@ impl ShareCoordinatorShard {
 
 /// Combines two states of a partition. For each record, the later state wins, and then the higher delivery count.
 fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
-    let start_offset = stored.start_offset.max(new.start_offset);
-    let lists = [&stored.state_batches, &new.state_batches];
+    // A new leader has read the stored state and has validated it against its log, so its own state is complete.
+    let base = if stored.offset_epoch == new.leader_epoch { stored } else { new };
+    let start_offset = base.start_offset.max(new.start_offset);
+    let lists = [&base.state_batches, &new.state_batches];
     let bounds = lists.into_iter().flatten().flat_map(|batch| [batch.first_offset, batch.last_offset + 1]);
     let mut bounds: Vec<i64> = bounds.map(|bound| bound.max(start_offset)).collect();
     bounds.sort();
@@ -274,6 +348,7 @@ fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
         state_epoch,
         leader_epoch,
         start_offset,
+        offset_epoch: new.leader_epoch,
         delivery_complete_count: i32::try_from(complete).unwrap_or(i32::MAX),
         create_timestamp,
         state_batches,
@@ -318,7 +393,7 @@ mod tests {
 
     #[test]
     fn a_delayed_write_does_not_undo_a_later_one() {
-        let base = StoredState::default();
+        let base = StoredState { leader_epoch: 3, offset_epoch: 3, ..Default::default() };
         let earlier = with_batches(&base, 0, &[(0, 9, AVAILABLE, 1)]);
         let later = with_batches(&base, 2, &[(2, 3, AVAILABLE, 2), (6, 11, ACKNOWLEDGED, 1)]);
         let expected = with_batches(&base, 2, &[(2, 3, AVAILABLE, 2), (4, 5, AVAILABLE, 1), (6, 11, ACKNOWLEDGED, 1)]);
@@ -327,12 +402,23 @@ mod tests {
     }
 
     #[test]
+    fn only_the_first_write_of_a_new_leader_can_move_the_state_back() {
+        let old = StoredState { leader_epoch: 4, offset_epoch: 3, ..Default::default() };
+        let stored = with_batches(&old, 100, &[(102, 105, ACKNOWLEDGED, 1)]);
+        let replaced = merge(&stored, &with_batches(&old, 20, &[]));
+        assert_eq!((replaced.start_offset, replaced.offset_epoch, replaced.state_batches.len()), (20, 4, 0));
+        assert_eq!(merge(&replaced, &with_batches(&old, 10, &[])).start_offset, 20);
+    }
+
+    #[test]
     fn a_new_leader_a_reset_and_a_deletion_fence_earlier_writers() {
         let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
-        let env = &mut Env { wall: WallMillis(0), image: &image, log: &mut log };
+        let reminders = &mut Vec::new();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, log: &mut log, reminders };
+        let at = |offset| vec![(KEY, StartPosition { offset: Offset(offset), epoch: LeaderEpoch(0) })];
         assert_eq!(only(shard.read(env, &GROUP, vec![(KEY, 1)])), Err(ErrorCode::UnknownTopicOrPartition));
-        shard.initialize(env, &GROUP, vec![(KEY, 5)], None);
-        shard.initialize(env, &GROUP, vec![(KEY, 7)], None);
+        shard.initialize(env, &GROUP, at(5), None);
+        shard.initialize(env, &GROUP, at(7), None);
         let first = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
         let second = only(shard.read(env, &GROUP, vec![(KEY, 2)])).unwrap();
         assert_eq!(second.start_offset, 5);
@@ -341,12 +427,12 @@ mod tests {
 
         let stale = shard.version(&GROUP);
         only(shard.write(env, &GROUP, vec![(KEY, second.clone())])).unwrap();
-        assert!(shard.initialize(env, &GROUP, vec![(KEY, 0)], Some(stale)).response.is_err());
+        assert!(shard.initialize(env, &GROUP, at(0), Some(stale)).response.is_err());
         assert!(shard.delete(env, &GROUP, |_| true, stale).response.is_err());
-        shard.initialize(env, &GROUP, vec![(KEY, 0)], Some(shard.version(&GROUP)));
+        shard.initialize(env, &GROUP, at(0), Some(shard.version(&GROUP)));
         assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, second.clone())])), Err(ErrorCode::FencedStateEpoch));
         assert_eq!(shard.delete(env, &GROUP, |_| true, shard.version(&GROUP)).response, Ok(vec![KEY]));
-        shard.initialize(env, &GROUP, vec![(KEY, 0)], None);
+        shard.initialize(env, &GROUP, at(0), None);
         shard.read(env, &GROUP, vec![(KEY, 2)]);
         assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, second)])), Err(ErrorCode::FencedStateEpoch));
 

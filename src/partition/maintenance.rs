@@ -119,11 +119,13 @@ impl Partition {
                 tracing::debug!(event = "log.release_failed", %error, "failed to release the memory of an idle log");
             }
             let keeps_files = was_used || !state.log.is_flushed();
+            let watches_transactions = matches!(state.role, Role::Leading(_)) && state.producers.has_open_transaction();
+            state.maintenance.runs_soon = keeps_files || watches_transactions;
             let delays = [
                 retention_check_at.map(|at| at.since(now)),
                 is_dirty.then_some(backoff),
                 (!state.producers.is_empty()).then(|| Duration::from_millis(producer_idle_ms)),
-                keeps_files.then_some(PARTITION_IDLE),
+                state.maintenance.runs_soon.then_some(PARTITION_IDLE),
             ];
             let next = delays.into_iter().flatten().min();
             state.maintenance.run_scheduled = next.is_some();
@@ -357,6 +359,14 @@ impl PartitionInner {
     pub(crate) fn mark_used(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         self.maintenance.used = true;
         if !self.maintenance.run_scheduled {
+            self.request_maintenance(partition, after);
+        }
+    }
+
+    /// Makes sure that maintenance runs regularly while a transaction is open, so that the leader notices if it hangs.
+    pub(crate) fn watch_transactions(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        if !self.maintenance.runs_soon && self.producers.has_open_transaction() {
+            self.maintenance.runs_soon = true;
             self.request_maintenance(partition, after);
         }
     }

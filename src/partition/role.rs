@@ -138,7 +138,7 @@ impl PartitionInner {
             TargetRole::Lead(assignment) => {
                 self.mark_used(partition, after);
                 self.become_leader(context.me, assignment, now, after)?;
-                self.abort_restored(partition, after);
+                self.watch_transactions(partition, after);
                 self.append_parked(partition, after);
             }
             TargetRole::Follow(leadership) => {
@@ -195,7 +195,6 @@ impl PartitionInner {
         let mut effects = LeaderEffects::new();
         let core = follower.core.lead(me, assignment, self.settings.policy, now, &mut effects);
         self.role = Role::Leading(LeaderState { core, effects, streams: Vec::new(), delete_waiters: Vec::new() });
-        self.must_abort_restored = self.restored_epoch.is_some();
         Ok(())
     }
 
@@ -236,7 +235,6 @@ impl PartitionInner {
 
     /// Runs the state machine's pending effects. Effects that must not run under the lock are queued in `after`.
     pub(super) fn run_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        self.abort_restored(partition, after);
         self.run_leader_effects(partition, after);
         self.run_follower_effects(partition, after);
         self.complete_deletions(after);

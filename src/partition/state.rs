@@ -68,10 +68,6 @@ pub(super) struct PartitionInner {
     pub(super) has_coordinator: bool,
     /// Set once the failure of this log or its log directory has been reported to the broker.
     pub(super) failure_reported: bool,
-    /// The leader epoch in which the topic was last restored after a deletion.
-    pub(super) restored_epoch: Option<LeaderEpoch>,
-    /// Set until a new leader has aborted the transactions from before the restore (`write/restored.rs`).
-    pub(super) must_abort_restored: bool,
     /// The number of log truncations. A reader that replays the log must restart when this changes.
     pub(super) truncations: u64,
     /// The current leader and its epoch, used to redirect clients that contact the wrong broker.
@@ -88,6 +84,8 @@ pub(super) struct MaintenanceState {
     pub(super) run_requested: bool,
     /// Whether a future maintenance run is already scheduled for this log.
     pub(super) run_scheduled: bool,
+    /// Whether the next run is due within `PARTITION_IDLE`, which is soon enough to look for old transactions.
+    pub(super) runs_soon: bool,
     /// Whether the log was used since the last maintenance run.
     pub(super) used: bool,
     /// The number of consecutive runs that found the log unused, modulo `IDLE_PERIODS_PER_FLUSH`.
@@ -205,8 +203,6 @@ impl Partition {
             is_disk_full: false,
             has_coordinator: false,
             failure_reported: false,
-            restored_epoch: None,
-            must_abort_restored: false,
             truncations: 0,
             leader_hint: None,
         };

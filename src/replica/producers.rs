@@ -102,6 +102,16 @@ pub struct ProducerRow {
     pub current_txn_first_offset: Offset,
 }
 
+/// A transaction that has records in the log, but no marker yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct UnendedTransaction {
+    pub producer: ProducerId,
+    pub epoch: ProducerEpoch,
+    pub first_offset: Offset,
+    /// The offset of the transaction's last batch so far.
+    pub last_offset: Offset,
+}
+
 /// The result of rolling back the in-memory producer state after a log truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
@@ -228,14 +238,26 @@ impl Producers {
         None
     }
 
-    /// Returns whether the producer has an open transaction in this partition at `epoch`.
-    pub(crate) fn is_in_transaction(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
-        self.transaction_epoch(id) == Some(epoch)
-    }
-
     /// Returns the producer epoch of the producer's open transaction, if it has one.
     pub(crate) fn transaction_epoch(&self, id: ProducerId) -> Option<ProducerEpoch> {
-        self.by_id.get(&id).filter(|state| state.current_txn_first_offset.is_some()).map(|state| state.epoch)
+        self.open_transaction(id).map(|open| open.epoch)
+    }
+
+    pub(crate) fn open_transaction(&self, id: ProducerId) -> Option<UnendedTransaction> {
+        self.by_id.get(&id)?.open_transaction(id)
+    }
+
+    pub(crate) fn has_open_transaction(&self) -> bool {
+        !self.transactions.open.is_empty()
+    }
+
+    /// Returns the open transactions whose producers have appended nothing for `idle_ms`.
+    pub(crate) fn idle_transactions(&self, now: Millis, idle_ms: u64) -> Vec<UnendedTransaction> {
+        if !self.has_open_transaction() {
+            return Vec::new();
+        }
+        let idle = self.by_id.iter().filter(|(_, producer)| now.ms_since(producer.appended_at) >= idle_ms);
+        idle.filter_map(|(id, producer)| producer.open_transaction(*id)).collect()
     }
 
     /// Completes transactions whose markers are now committed. Returns whether the first unstable offset changed.
@@ -381,6 +403,11 @@ impl ProducerState {
             current_txn_first_offset: None,
             appended_at: now,
         }
+    }
+
+    fn open_transaction(&self, producer: ProducerId) -> Option<UnendedTransaction> {
+        let first_offset = self.current_txn_first_offset?;
+        Some(UnendedTransaction { producer, epoch: self.epoch, first_offset, last_offset: self.last_offset() })
     }
 
     /// Moves to a newer producer epoch and resets the sequences. Ignores an older epoch, which can appear in the log

@@ -25,8 +25,8 @@ const MAX_VERIFICATIONS: usize = 1_000;
 /// A token that identifies one verification request to a transaction coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VerificationGuard {
-    producer: ProducerId,
-    epoch: ProducerEpoch,
+    pub producer: ProducerId,
+    pub epoch: ProducerEpoch,
     /// Distinguishes this request from earlier ones for the same producer.
     number: u64,
 }

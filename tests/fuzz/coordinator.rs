@@ -266,7 +266,7 @@ fn step_transactions(
     };
     step(transactions, &mut env);
     while let Some(pending) = env.markers.pop() {
-        transactions.on_markers_written(&mut env, &pending.transactional_id, &pending.marker, &pending.partitions);
+        transactions.on_markers_sent(&mut env, &pending.transactional_id, &pending.marker, &pending.partitions, &[]);
     }
 }
 

@@ -1,16 +1,17 @@
-//! Sends Kafka protocol requests to other brokers over cached peer connections.
+//! Sends requests to other brokers over cached peer connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use crate::base::World;
-use crate::base::ids::NodeId;
+use crate::base::ids::{NodeId, TopicId, Uuid};
 use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, PEER_REQUEST_TIMEOUT};
 use crate::broker::Broker;
 use crate::net::{Lane, Peer};
-use crate::rpc::peer as proto;
 use crate::rpc::peer::peer_client::PeerClient;
 
 /// The connections to other brokers, by address.
@@ -26,28 +27,41 @@ impl Peers {
 }
 
 impl Broker {
-    /// Sends a request to another broker. Returns `None` if that broker times out or is fenced before it responds.
-    pub(crate) async fn call_peer(&self, node: NodeId, frame: Bytes) -> Option<Bytes> {
+    /// Calls another broker. Returns `None` if the call fails, or if that broker is fenced before it responds.
+    pub(crate) async fn call_peer<T, F>(&self, node: NodeId, call: impl FnOnce(PeerClient<Channel>) -> F) -> Option<T>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
         let peer = {
             let image = self.image();
             self.0.peers.get(&image.nodes().get(node)?.registration.peer_address, self.world())
         };
-        let request = proto::KafkaRequest { cluster_id: self.cluster().0.0.to_vec().into(), frame };
-        let call = |channel| async move {
-            let mut client = PeerClient::new(channel)
+        let call = |channel| {
+            let client = PeerClient::new(channel)
                 .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
                 .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
-            client.ask(request).await
+            call(client)
         };
         tokio::select! {
             biased;
-            response = peer.call(PEER_REQUEST_TIMEOUT, call) => Some(response.ok()?.frame),
+            response = peer.call(PEER_REQUEST_TIMEOUT, call) => response.ok(),
             () = self.wait_until_fenced(node) => None,
         }
+    }
+
+    /// Returns the cluster id that each request to a peer must carry.
+    pub(in crate::broker) fn cluster_id_bytes(&self) -> Bytes {
+        Bytes::copy_from_slice(&self.cluster().0.0)
     }
 
     /// Waits until this broker's metadata shows that `node` is no longer active.
     async fn wait_until_fenced(&self, node: NodeId) {
         drop(self.images().wait_for(|image| !image.nodes().is_active(node)).await);
     }
+}
+
+/// Parses a topic id in the request of a peer.
+pub(in crate::broker) fn parse_topic_id(bytes: &[u8]) -> Result<TopicId, Status> {
+    let id = bytes.try_into().map_err(|_| Status::invalid_argument("a topic id must have 16 bytes"))?;
+    Ok(TopicId(Uuid(id)))
 }

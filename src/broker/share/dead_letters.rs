@@ -6,7 +6,7 @@
 //!
 //! A new leader repeats the steps for every record that is still in the state Archiving, so a dead letter can be
 //! duplicated but not lost. Temporary failures are retried for ever. As in Kafka, a record is archived without a dead
-//! letter if the topic's settings do not allow one.
+//! letter if the topic's settings do not allow one. `reminders.rs` starts these steps if the group has no members.
 
 use std::iter::Peekable;
 use std::sync::Arc;

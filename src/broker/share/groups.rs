@@ -18,10 +18,10 @@ use crate::replica::share::{DELIVERY_EVENTS, DeliveryEvent, DeliveryLimits, Lock
 use crate::security::Principal;
 use crate::wire::Text;
 
-/// The share groups that have a session on this broker, or that had one a moment ago.
+/// The share groups that have a session or dead letters on this broker, or that had a session a moment ago.
 pub(in crate::broker) struct ShareGroups {
     /// Each group with its task. This lock must be acquired before that of a group.
-    groups: Mutex<BTreeMap<Text, (Arc<ShareGroup>, Task)>>,
+    groups: Mutex<GroupTable>,
     pub(super) max_sessions: usize,
     pub(super) session_slots: Arc<Semaphore>,
     pub(super) partition_slots: Arc<Semaphore>,
@@ -30,6 +30,8 @@ pub(in crate::broker) struct ShareGroups {
     /// The worker that searches logs and builds dead letters. It starts on first use.
     pub(super) worker: OnceLock<Arc<dyn Worker>>,
 }
+
+pub(super) type GroupTable = BTreeMap<Text, (Arc<ShareGroup>, Task)>;
 
 type EventCounts = [AtomicU64; DELIVERY_EVENTS.len()];
 
@@ -62,6 +64,12 @@ pub(super) struct GroupState {
     pub outage: Option<(Millis, bool)>,
 }
 
+impl GroupState {
+    pub fn is_unused(&self) -> bool {
+        self.sessions.is_empty() && self.partitions.is_empty()
+    }
+}
+
 pub(super) struct SessionState {
     pub id: u64,
     pub owner: Principal,
@@ -91,6 +99,8 @@ pub(super) struct SharePartition {
     pub waiters: Vec<oneshot::Sender<()>>,
     pub is_dirty: bool,
     pub is_writing: bool,
+    /// Whether the coordinator has reported dead letters. That counts only until the state has been loaded.
+    pub expects_dead_letters: bool,
     pub last_used: Millis,
     /// The average size of the records in the last read, or `None` before the first.
     pub record_bytes: Option<usize>,
@@ -100,6 +110,11 @@ pub(super) struct SharePartition {
 impl SharePartition {
     pub fn has_dead_letters(&self) -> bool {
         self.window.as_ref().is_some_and(|window| window.dead_letters().next().is_some())
+    }
+
+    /// Returns whether the state must be stored or dead letters must be written, even if the group has no sessions.
+    pub fn has_work(&self) -> bool {
+        self.is_dirty || self.has_dead_letters() || (self.expects_dead_letters && self.window.is_none())
     }
 }
 
@@ -117,14 +132,18 @@ impl ShareGroups {
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<Text, (Arc<ShareGroup>, Task)>> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, GroupTable> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn session_count(&self) -> usize {
+        self.max_sessions - self.session_slots.available_permits()
     }
 
     pub fn stats(&self) -> ShareStats {
         let groups: Vec<_> = self.lock().values().map(|(group, _)| Arc::clone(group)).collect();
         ShareStats {
-            sessions: self.max_sessions - self.session_slots.available_permits(),
+            sessions: self.session_count(),
             partitions: groups.iter().map(|group| group.lock().partitions.len()).sum(),
             records: std::array::from_fn(|at| (DELIVERY_EVENTS[at], self.events[at].load(Ordering::Relaxed))),
         }

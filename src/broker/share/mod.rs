@@ -12,14 +12,17 @@
 //! A fetch also waits for a write before it returns records. That write fails if another leader has loaded the
 //! partition, so a deposed leader cannot deliver a record that has been accepted elsewhere.
 //!
-//! Start with `groups.rs`, and then read `session.rs`, `task.rs`, `state.rs` and `dead_letters.rs`.
+//! Start with `groups.rs`, and then read `session.rs`, `task.rs`, `state.rs`, `dead_letters.rs` and
+//! `reminders.rs`.
 
 mod config;
 mod dead_letters;
 mod groups;
+mod reminders;
 mod session;
 mod state;
 mod task;
 
 pub(super) use groups::ShareGroups;
+pub(super) use reminders::{ReminderQueue, send_reminders};
 pub(crate) use session::{Acquisition, Confirmation, SessionGuard, ShareSession};

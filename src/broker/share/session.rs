@@ -12,10 +12,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::config::ShareConfig;
-use super::groups::{GroupState, SessionPartition, SessionState, ShareGroup, SharePartition};
+use super::groups::{GroupState, GroupTable, SessionPartition, SessionState, ShareGroup, SharePartition};
 use super::task;
 use crate::base::executor::Worker;
-use crate::base::ids::Offset;
+use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{MAX_SHARE_READ_BYTES, MIN_SHARE_READ_BYTES, SHARE_WRITE_TIMEOUT};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
@@ -27,8 +27,9 @@ use crate::security::Principal;
 use crate::wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRecords};
 use crate::wire::{ErrorCode, Text};
 
-/// The number of groups that may be writing their last changes, in addition to those that have sessions.
-const CLOSING_GROUPS: usize = 100;
+/// The number of groups that may be writing their last changes or their dead letters, in addition to those that have
+/// sessions.
+pub(super) const CLOSING_GROUPS: usize = 100;
 
 /// A handle to a session. Its methods do nothing once the session has ended.
 #[derive(Clone)]
@@ -75,14 +76,7 @@ impl Broker {
         }
         let _slot =
             Arc::clone(&shares.session_slots).try_acquire_owned().or(Err(ErrorCode::ShareSessionLimitReached))?;
-        let (group, _) = groups.entry(group_id.detached()).or_insert_with_key(|id| {
-            let image = self.image();
-            let config = ShareConfig::resolve(id, &image, self.settings());
-            let group = Arc::new(ShareGroup::new(id.clone(), config, image.applied(), Arc::clone(&shares.events)));
-            let task =
-                self.world().executor.spawn("share.group", Box::pin(task::run(self.clone(), Arc::clone(&group))));
-            (group, task)
-        });
+        let group = &self.find_or_start_group(&mut groups, group_id);
         let id = shares.next_session.fetch_add(1, Ordering::Relaxed);
         let (partitions, changes) = Default::default();
         let session = SessionState { id, owner: owner.clone(), epoch: 1, partitions, changes, _slot };
@@ -90,6 +84,55 @@ impl Broker {
         state.sessions.insert(member.detached(), session);
         task::refresh_config(self, group, &mut state);
         Ok(self.share_session(group, member, id))
+    }
+
+    /// Returns a group, after starting its task if necessary. The caller must give the group a session or a partition
+    /// before it unlocks `groups`, or the task may end.
+    pub(super) fn find_or_start_group(&self, groups: &mut GroupTable, id: &Text) -> Arc<ShareGroup> {
+        let (group, _) = groups.entry(id.detached()).or_insert_with_key(|id| {
+            let (image, events) = (self.image(), Arc::clone(&self.0.shares.events));
+            let config = ShareConfig::resolve(id, &image, self.settings());
+            let group = Arc::new(ShareGroup::new(id.clone(), config, image.applied(), events));
+            let task =
+                self.world().executor.spawn("share.group", Box::pin(task::run(self.clone(), Arc::clone(&group))));
+            (group, task)
+        });
+        Arc::clone(group)
+    }
+
+    /// Returns a group's state of a partition that this broker leads, and has the group's task load it if necessary.
+    /// Returns `None` if the broker already holds too many.
+    pub(super) fn track_partition<'a>(
+        &self,
+        group: &ShareGroup,
+        state: &'a mut GroupState,
+        replica: &Arc<Partition>,
+        leader_epoch: LeaderEpoch,
+    ) -> Option<&'a mut SharePartition> {
+        let key = (replica.topic.0, replica.index.0);
+        let is_current = |it: &SharePartition| it.leader_epoch >= leader_epoch && Arc::ptr_eq(&it.replica, replica);
+        if !state.partitions.get(&key).is_some_and(is_current) {
+            state.partitions.remove(&key);
+            let _slot = Arc::clone(&self.0.shares.partition_slots).try_acquire_owned().ok()?;
+            let (watches, waiters) = Default::default();
+            let partition = SharePartition {
+                replica: Arc::clone(replica),
+                leader_epoch,
+                window: None,
+                state_epoch: -1,
+                watches,
+                waiters,
+                is_dirty: false,
+                is_writing: false,
+                expects_dead_letters: false,
+                last_used: self.0.context.now(),
+                record_bytes: None,
+                _slot,
+            };
+            state.partitions.insert(key, partition);
+            group.needs_load.notify_one();
+        }
+        state.partitions.get_mut(&key)
     }
 
     /// Returns a member's session and advances its epoch. With an `epoch` of `None`, any epoch is accepted.
@@ -276,30 +319,9 @@ impl ShareSession {
             return Ok(None);
         };
         let (log_watch, window_watch) = (Arc::clone(&entry.log_watch), Arc::clone(&entry.window_watch));
-        let is_current = |it: &SharePartition| it.leader_epoch >= leader_epoch && Arc::ptr_eq(&it.replica, replica);
-        if !state.partitions.get(&key).is_some_and(is_current) {
-            state.partitions.remove(&key);
-            let slot = Arc::clone(&self.broker.0.shares.partition_slots).try_acquire_owned();
-            let _slot = slot.or(Err(PartitionError::Coordinator { code: ErrorCode::UnknownServerError }))?;
-            let (watches, waiters) = Default::default();
-            let partition = SharePartition {
-                replica: Arc::clone(replica),
-                leader_epoch,
-                window: None,
-                state_epoch: -1,
-                watches,
-                waiters,
-                is_dirty: false,
-                is_writing: false,
-                last_used: now,
-                record_bytes: None,
-                _slot,
-            };
-            state.partitions.insert(key, partition);
-            self.group.needs_load.notify_one();
-        }
         let ShareConfig { limits, isolation, .. } = state.config;
-        let Some(partition) = state.partitions.get_mut(&key) else { return Ok(None) };
+        let partition = self.broker.track_partition(&self.group, &mut state, replica, leader_epoch);
+        let partition = partition.ok_or(PartitionError::Coordinator { code: ErrorCode::UnknownServerError })?;
         partition.last_used = now;
         partition.watches.arm(&window_watch);
         let Some(offset) = partition.window.as_ref().and_then(|window| window.next_offset(limits)) else {

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use super::groups::ShareStats;
+use super::reminders::ReminderQueue;
 use crate::base::executor::Worker;
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
 use crate::base::time::Millis;
@@ -19,7 +20,10 @@ use crate::broker::coordinators::{
 use crate::broker::transactions::peer_requests::PeerRequest;
 use crate::config::internal_topics::SHARE_GROUP_STATE;
 use crate::coordinator::group::GroupCoordinatorShard;
-use crate::coordinator::share::{Env, PartitionKey, Results, ShareCoordinatorShard, StateVersion, StoredState};
+use crate::coordinator::share::{
+    Env, PartitionKey, Results, ShareCoordinatorShard, StartPosition, StateVersion, StoredState,
+};
+use crate::partition::Moment;
 use crate::wire::internal_topics::share_group_state::share_snapshot::StateBatch;
 use crate::wire::messages::share_group_describe::{
     DescribedGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
@@ -48,13 +52,16 @@ macro_rules! convert_batches {
 
 impl ShardStateMachine for ShareCoordinatorShard {
     const TOPIC: &'static InternalTopic = &SHARE_GROUP_STATE;
-    type Context = ();
+    type Context = Arc<ReminderQueue>;
     type Env<'a> = Env<'a>;
     type Response = ();
     type ReplayError = DecodeError;
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
-        action(self, &mut Env { wall: step.moment.wall, image: step.image, log: step.log })
+        let (Moment { now, wall }, mut reminders) = (step.moment, Vec::new());
+        let outcome = action(self, &mut Env { now, wall, image: step.image, log: step.log, reminders: &mut reminders });
+        step.context.push(reminders);
+        outcome
     }
 
     fn replay(&mut self, at: Offset, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
@@ -62,14 +69,16 @@ impl ShardStateMachine for ShareCoordinatorShard {
     }
 
     fn activate(&mut self, env: &mut Env<'_>) {
-        self.delete_purged_topics(env);
+        self.activate(env);
     }
 
     fn next_deadline(&self) -> Option<Millis> {
-        None
+        self.next_deadline()
     }
 
-    fn tick(&mut self, _env: &mut Env<'_>) {}
+    fn tick(&mut self, env: &mut Env<'_>) {
+        self.tick(env);
+    }
 
     fn on_topics_changed(&mut self, env: &mut Env<'_>, _topics: &ChangedTopics) {
         self.delete_purged_topics(env);
@@ -119,9 +128,9 @@ impl Broker {
         };
         let (count, response) = (request.topics.len(), self.call_share_coordinator(group, request).await?);
         let results = response.results.into_iter().flat_map(|topic| topic.partitions).map(|result| {
-            let read::PartitionResult { error_code, state_epoch, start_offset, state_batches, .. } = result;
-            let state_batches = convert_batches!(state_batches => StateBatch);
-            let state = StoredState { state_epoch, start_offset, state_batches, ..Default::default() };
+            let read::PartitionResult { error_code, state_epoch, start_offset, offset_epoch, .. } = result;
+            let state_batches = convert_batches!(result.state_batches => StateBatch);
+            let state = StoredState { state_epoch, start_offset, offset_epoch, state_batches, ..Default::default() };
             if error_code.is_error() { Err(error_code) } else { Ok(state) }
         });
         collect_exactly(count, results)
@@ -159,12 +168,14 @@ impl Broker {
     pub(crate) async fn initialize_share_state(
         &self,
         group: &Text,
-        offsets: Vec<(PartitionKey, i64)>,
+        offsets: Vec<(PartitionKey, StartPosition)>,
         reset: Option<StateVersion>,
     ) -> Option<Vec<ErrorCode>> {
         let state_epoch = reset.map_or(CREATE, |version| version.0);
-        let topics = offsets.into_iter().map(|((topic_id, partition), start_offset)| {
-            let data = initialize::PartitionData { partition, state_epoch, start_offset, ..Default::default() };
+        let topics = offsets.into_iter().map(|((topic_id, partition), start)| {
+            let (start_offset, offset_epoch) = (start.offset.0, start.epoch.0);
+            let data =
+                initialize::PartitionData { partition, state_epoch, start_offset, offset_epoch, ..Default::default() };
             initialize::InitializeStateData { topic_id, partitions: vec![data], ..Default::default() }
         });
         let request = initialize::InitializeShareGroupStateRequest {
@@ -182,7 +193,7 @@ impl Broker {
         group: &Text,
         topics: Option<Vec<Uuid>>,
         version: StateVersion,
-    ) -> Option<Vec<Uuid>> {
+    ) -> Option<Result<Vec<Uuid>, ErrorCode>> {
         let topics = topics.unwrap_or_else(|| vec![Uuid::ZERO]).into_iter();
         let partitions = vec![delete::PartitionData { partition: version.0, ..Default::default() }];
         let topics = topics
@@ -190,8 +201,10 @@ impl Broker {
             .collect();
         let request = delete::DeleteShareGroupStateRequest { group_id: group.clone(), topics, ..Default::default() };
         let mut results = self.call_share_coordinator(group, request).await?.results;
-        results.pop()?;
-        Some(results.into_iter().map(|topic| topic.topic_id).collect())
+        if let Some(rejection) = results.pop()?.partitions.pop() {
+            return Some(Err(rejection.error_code));
+        }
+        Some(Ok(results.into_iter().map(|topic| topic.topic_id).collect()))
     }
 
     /// See [`ShareCoordinatorShard::summarize`].
@@ -215,14 +228,15 @@ impl Broker {
         Some((states.collect(), version))
     }
 
-    /// Runs `action` on the local share coordinator of a group, and waits for the commit.
+    /// Runs `action` on the local share coordinator of a group, and waits for the commit. The sender of a request
+    /// retries after any error, except for the rejection NON_EMPTY_GROUP.
     async fn run_share_coordinator<T: Send + 'static>(
         &self,
         group: Text,
         action: impl FnOnce(&mut ShareCoordinatorShard, &mut Env<'_>, &Text) -> Results<T> + Send + 'static,
-    ) -> Option<Vec<T>> {
-        let shard = self.coordinator::<ShareCoordinatorShard>(&group).ok()?;
-        shard.submit(move |coordinator, env| action(coordinator, env, &group)).await.ok()?.ok()
+    ) -> Result<Vec<T>, ErrorCode> {
+        let shard = self.coordinator::<ShareCoordinatorShard>(&group)?;
+        shard.submit(move |coordinator, env| action(coordinator, env, &group)).await?
     }
 }
 
@@ -242,9 +256,15 @@ impl PeerRequest for read::ReadShareGroupStateRequest {
             broker.run_share_coordinator(self.group_id, |it, env, group| it.read(env, group, partitions)).await;
         let results = states.into_iter().flatten().map(|state| {
             let result = match state {
-                Ok(StoredState { state_epoch, start_offset, state_batches, .. }) => {
+                Ok(StoredState { state_epoch, start_offset, offset_epoch, state_batches, .. }) => {
                     let state_batches = convert_batches!(state_batches => read::StateBatch);
-                    read::PartitionResult { state_epoch, start_offset, state_batches, ..Default::default() }
+                    read::PartitionResult {
+                        state_epoch,
+                        start_offset,
+                        offset_epoch,
+                        state_batches,
+                        ..Default::default()
+                    }
                 }
                 Err(error_code) => read::PartitionResult { error_code, ..Default::default() },
             };
@@ -285,13 +305,21 @@ impl PeerRequest for initialize::InitializeShareGroupStateRequest {
     async fn handle(self, _version: i16, broker: &Broker) -> Self::Response {
         let epoch = self.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.state_epoch).next();
         let reset = epoch.filter(|epoch| *epoch != CREATE).map(StateVersion);
-        let offsets = self.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|partition| ((topic.topic_id, partition.partition), partition.start_offset))
-        });
-        let offsets = offsets.collect();
+        let mut offsets = Vec::new();
+        for topic in &self.topics {
+            for data in &topic.partitions {
+                let start = StartPosition { offset: Offset(data.start_offset), epoch: LeaderEpoch(data.offset_epoch) };
+                offsets.push(((topic.topic_id, data.partition), start));
+            }
+        }
+        let count = offsets.len();
         let created = broker
             .run_share_coordinator(self.group_id, move |it, env, group| it.initialize(env, group, offsets, reset));
-        let results = created.await.into_iter().flatten().map(|result| {
+        let created = match created.await {
+            Err(rejection @ ErrorCode::NonEmptyGroup) => vec![Err(rejection); count],
+            created => created.unwrap_or_default(),
+        };
+        let results = created.into_iter().map(|result| {
             let error_code = result.err().unwrap_or(ErrorCode::None);
             let partitions = vec![initialize::PartitionResult { error_code, ..Default::default() }];
             initialize::InitializeStateResult { partitions, ..Default::default() }
@@ -300,7 +328,8 @@ impl PeerRequest for initialize::InitializeShareGroupStateRequest {
     }
 }
 
-/// The results list the topics that had state, followed by an empty result that marks the request as successful.
+/// The results list the topics that had state, followed by an empty result that marks the request as successful. A
+/// rejection has only one result, with one partition that holds the error code.
 impl PeerRequest for delete::DeleteShareGroupStateRequest {
     const VERSION: i16 = 0;
 
@@ -314,7 +343,15 @@ impl PeerRequest for delete::DeleteShareGroupStateRequest {
         let is_selected = move |topic| [Uuid::ZERO, topic].iter().any(|id| topics.binary_search(id).is_ok());
         let deleted = broker
             .run_share_coordinator(self.group_id, move |it, env, group| it.delete(env, group, is_selected, version));
-        let Some(mut deleted) = deleted.await else { return Self::Response::default() };
+        let mut deleted = match deleted.await {
+            Ok(deleted) => deleted,
+            Err(error_code @ ErrorCode::NonEmptyGroup) => {
+                let partitions = vec![delete::PartitionResult { error_code, ..Default::default() }];
+                let rejection = delete::DeleteStateResult { partitions, ..Default::default() };
+                return Self::Response { results: vec![rejection], ..Default::default() };
+            }
+            Err(_) => return Self::Response::default(),
+        };
         deleted.dedup_by_key(|(topic, _)| *topic);
         let results =
             deleted.into_iter().map(|(topic_id, _)| delete::DeleteStateResult { topic_id, ..Default::default() });
@@ -328,7 +365,7 @@ impl PeerRequest for summary::ReadShareGroupStateSummaryRequest {
 
     async fn handle(self, _version: i16, broker: &Broker) -> Self::Response {
         let states = broker.run_share_coordinator(self.group_id, |it, _, group| it.summarize(group)).await;
-        let Some(states) = states else { return Self::Response::default() };
+        let Ok(states) = states else { return Self::Response::default() };
         let StateVersion(state_epoch) = StateVersion::of(states.iter().map(|(key, state)| (key, state)));
         let partitions = vec![summary::PartitionResult { state_epoch, ..Default::default() }];
         let last = summary::ReadStateSummaryResult { partitions, ..Default::default() };

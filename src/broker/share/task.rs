@@ -21,12 +21,12 @@ use crate::base::limits::{
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::config::OffsetReset;
-use crate::coordinator::share::{PartitionKey, StoredState};
+use crate::coordinator::share::{PartitionKey, StartPosition, StoredState};
 use crate::partition::{Isolation, Partition, PartitionError};
 use crate::replica::share::ShareWindow;
 use crate::wire::ErrorCode;
 
-/// Runs until the group has neither sessions nor unwritten changes on this broker.
+/// Runs until the group has neither sessions, unwritten changes nor dead letters on this broker.
 pub(super) async fn run(broker: Broker, group: Arc<ShareGroup>) {
     tokio::select! {
         biased;
@@ -49,9 +49,9 @@ async fn sweep_until_unused(broker: &Broker, group: &ShareGroup) {
     loop {
         sleep(SHARE_SWEEP_INTERVAL).await;
         if sweep(broker, group) {
-            // Check again with both locks held, so that no session is opened in a group without a task.
+            // Check again with both locks held, so that no session or partition is added to a group without a task.
             let mut groups = broker.0.shares.lock();
-            if group.lock().sessions.is_empty() {
+            if group.lock().is_unused() {
                 return drop(groups.remove(&group.id));
             }
         }
@@ -82,9 +82,9 @@ fn sweep(broker: &Broker, group: &ShareGroup) -> bool {
     state.partitions.retain(|_, partition| {
         let is_recent = now.since(partition.last_used) < SHARE_PARTITION_IDLE;
         let is_busy = partition.is_writing || partition.window.as_ref().is_some_and(ShareWindow::has_locks);
-        is_busy || is_recent && (has_sessions || partition.is_dirty || partition.has_dead_letters())
+        is_busy || is_recent && (has_sessions || partition.has_work())
     });
-    !has_sessions && state.partitions.is_empty()
+    state.is_unused()
 }
 
 async fn write_changes(broker: &Broker, group: &ShareGroup) {
@@ -197,44 +197,74 @@ async fn load(broker: &Broker, group: &ShareGroup, partitions: &[Unloaded]) -> O
     let states = broker.read_share_state(&group.id, partitions.iter().map(|(key, epoch, _)| (*key, *epoch))).await?;
     let (mut missing, mut is_complete) = (Vec::new(), true);
     for ((key, epoch, replica), stored) in partitions.iter().zip(states) {
-        if let Ok(stored) = &stored
-            && replica.replication_progress().is_some_and(|(end, ..)| stored.start_offset > end.0)
-        {
-            warn!(event = "share.offset_beyond_log", group = %group.id.escape_debug(), topic = %replica.name,
-                partition = %replica.index, offset = stored.start_offset,
-                "a share group starts beyond the end of the log and will skip new records; reset its offsets");
-        }
+        let stored = stored.and_then(|stored| validate(group, replica, *epoch, stored));
         let mut state = group.lock();
         let limits = state.config.limits;
         let partition = state.partitions.get_mut(key).filter(|it| it.leader_epoch == *epoch && it.window.is_none());
         match (partition, stored) {
             (None, _) => {}
-            (Some(partition), Ok(stored)) => {
+            (Some(partition), Ok((stored, was_cut))) => {
                 partition.state_epoch = stored.state_epoch;
                 partition.window = Some(ShareWindow::restore(stored.start_offset, &stored.state_batches, limits));
                 group.has_dead_letters.notify_one();
                 partition.watches.take().for_each(|watch| watch.fire());
+                if was_cut {
+                    group.schedule_write(&mut state, *key, None);
+                }
             }
-            (Some(_), Err(ErrorCode::UnknownTopicOrPartition)) => missing.push((*key, replica)),
+            (Some(_), Err(ErrorCode::UnknownTopicOrPartition)) => missing.push((*key, *epoch, Arc::clone(replica))),
             (Some(_), Err(_)) => is_complete = false, // this broker has yet to learn that it lost leadership
         }
     }
     Some((missing.is_empty() || create_state(broker, group, missing).await?) && is_complete)
 }
 
-/// Stores the start offsets of partitions that the group has not consumed before. Returns whether all were stored.
-async fn create_state(
-    broker: &Broker,
+/// Discards the stored state of offsets whose records this leader's log has lost, and returns whether there was any.
+/// New records reuse those offsets, and must be delivered.
+fn validate(
     group: &ShareGroup,
-    missing: Vec<(PartitionKey, &Arc<Partition>)>,
-) -> Option<bool> {
+    replica: &Partition,
+    leader_epoch: LeaderEpoch,
+    mut stored: StoredState,
+) -> Result<(StoredState, bool), ErrorCode> {
+    let Partition { name, index, .. } = replica;
+    let offset_epoch = LeaderEpoch(stored.offset_epoch);
+    if !(LeaderEpoch(0)..leader_epoch).contains(&offset_epoch) {
+        // A leader never truncates its log, so only a reset can have put the offset there.
+        if stored.start_offset > replica.log_ends().end.0 {
+            warn!(event = "share.offset_beyond_log", group = %group.id.escape_debug(), topic = %name,
+                partition = %index, offset = stored.start_offset,
+                "a share group starts beyond the end of the log and will skip new records; reset its offsets");
+        }
+        return Ok((stored, false));
+    }
+
+    // As for a consumer's position, the records are the same up to the end of the old epoch in this log (KIP-320).
+    let epoch_end = replica.epoch_end(Some(leader_epoch), offset_epoch).ok().flatten();
+    let valid_end = epoch_end.ok_or(ErrorCode::NotLeaderOrFollower)?.end.0;
+    let stored_end = stored.state_batches.last().map_or(stored.start_offset, |batch| batch.last_offset + 1);
+    if stored_end <= valid_end {
+        return Ok((stored, false));
+    }
+    warn!(event = "share.state_truncated", group = %group.id.escape_debug(), topic = %name, partition = %index,
+        from_offset = valid_end, old_end = stored_end,
+        "discarded a share group's state of records that the partition has lost; new records reuse their offsets");
+    stored.start_offset = stored.start_offset.min(valid_end);
+    stored.state_batches.retain(|batch| batch.first_offset < valid_end);
+    stored.state_batches.iter_mut().for_each(|batch| batch.last_offset = batch.last_offset.min(valid_end - 1));
+    Ok((stored, true))
+}
+
+/// Stores the start offsets of partitions that the group has not consumed before. Returns whether all were stored.
+async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded>) -> Option<bool> {
     // State that belongs to no group could be neither listed nor deleted.
     let members = broker.describe_share_group(&group.id).await?.members;
     let subscribed: BTreeSet<&str> =
         members.iter().flat_map(|member| &member.subscribed_topic_names).map(|name| name.as_str()).collect();
     let (reset, mut offsets) = (group.lock().config.offset_reset, Vec::new());
-    for (key, replica) in missing.iter().filter(|(_, replica)| subscribed.contains(&*replica.name)) {
-        offsets.extend(find_start_offset(broker, replica, reset).await.ok().map(|offset| (*key, offset.0)));
+    for (key, epoch, replica) in missing.iter().filter(|(.., replica)| subscribed.contains(&*replica.name)) {
+        let offset = find_start_offset(broker, replica, reset).await;
+        offsets.extend(offset.ok().map(|offset| (*key, StartPosition { offset, epoch: *epoch })));
     }
     let count = offsets.len();
     if count > 0

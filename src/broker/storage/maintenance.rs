@@ -18,6 +18,7 @@ use crate::base::executor::Worker;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::limits::MAINTENANCE_PAUSE;
 use crate::broker::Broker;
+use crate::broker::transactions::LocalTransaction;
 use crate::config::key;
 use crate::log::DeletedFiles;
 use crate::partition::Partition;
@@ -46,6 +47,8 @@ pub(crate) struct MaintenanceOutcome {
     pub(crate) unflushed: Vec<Arc<Partition>>,
     /// Logs that need compaction, with their dirty ratio in parts per million.
     pub(crate) dirty: Vec<(Arc<Partition>, u32)>,
+    /// Transactions that have been open for so long that they may hang.
+    pub(in crate::broker) old_transactions: Vec<LocalTransaction>,
 }
 
 impl LogMaintenance {
@@ -163,7 +166,11 @@ fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [D
     let checked =
         due.iter().map(|partition| (Arc::clone(partition), partition.finish_maintenance(check, backoff))).collect();
     let dirty = if compacts { due.iter().filter_map(dirty_ratio).collect() } else { Vec::new() };
-    MaintenanceOutcome { checked, obsolete, unflushed, dirty }
+    let mut old_transactions = Vec::new();
+    for partition in &due {
+        old_transactions.extend(partition.old_transactions().into_iter().map(|open| (Arc::clone(partition), open)));
+    }
+    MaintenanceOutcome { checked, obsolete, unflushed, dirty, old_transactions }
 }
 
 fn expire(partition: &Arc<Partition>) -> bool {

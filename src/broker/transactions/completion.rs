@@ -1,10 +1,11 @@
 //! Completes transactions by writing their commit or abort markers to all of their partitions.
 //!
-//! Markers are sent once the coordinator's decision is committed, and retried until every partition has one or was
-//! deleted. If this broker stops being the coordinator, its successor starts again with all incomplete transactions. A
+//! Markers are sent once the coordinator's decision is committed, and retried until every partition has one or is
+//! absent from the metadata. The coordinator keeps the markers of absent partitions, and requests them again if those
+//! return. If this broker stops being the coordinator, its successor starts again with all incomplete transactions. A
 //! partition may therefore get a marker twice, which is harmless.
 //!
-//! The pending work is bounded, because each transactional id completes at most one transaction at a time.
+//! The pending work is bounded, because the coordinator requests each marker of each partition only once at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,36 +13,32 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, pending};
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::markers::build_request;
 use super::state_machine::{CompletionQueue, TxnCompletion};
-use crate::base::executor::LocalFuture;
-use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex};
+use crate::base::ids::NodeId;
 use crate::base::limits::{
     MAX_COMPLETING_TRANSACTIONS, MAX_MARKER_BACKOFF, MAX_MARKERS_PER_REQUEST, MIN_MARKER_BACKOFF,
 };
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::HostedCoordinator;
-use crate::coordinator::transaction::{MarkerRequest, TxnCoordinatorShard};
+use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinatorShard};
 use crate::metadata::Image;
-use crate::partition::Partition;
 use crate::record::TransactionMarker;
+use crate::wire::ErrorCode;
 use crate::wire::messages::write_txn_markers::WriteTxnMarkersResponse;
-use crate::wire::{ErrorCode, Text};
-
-/// A topic name and partition index.
-type PartitionName = (Text, i32);
 
 /// The result of one attempt to write a marker to a set of partitions.
 #[derive(Default)]
 struct Attempt {
-    /// The partitions that have the marker or were deleted.
-    done: Vec<PartitionName>,
-    remaining: Vec<PartitionName>,
+    written: Vec<PartitionId>,
+    /// The partitions that are not in this broker's metadata.
+    absent: Vec<PartitionId>,
+    remaining: Vec<PartitionId>,
 }
 
 /// Concurrency limits for writing transaction markers. Retries have their own limit, as they may block for seconds.
@@ -52,20 +49,8 @@ struct Permits {
 
 /// Writes pending transaction markers until the broker stops. Uses another thread if possible, so Raft is not delayed.
 pub(in crate::broker) async fn run(broker: Broker, completions: Arc<CompletionQueue>) {
-    let Some(reactor) = broker.0.context.next_reactor() else { return complete_all(&broker, &completions).await };
-    // Cancelling this task drops `_running`, which stops the task that is spawned on the reactor below.
-    let (_running, stopped) = oneshot::channel::<()>();
-    let begin = move || -> LocalFuture {
-        Box::pin(async move {
-            tokio::select! {
-                biased;
-                _ = stopped => {}
-                () = complete_all(&broker, &completions) => {}
-            }
-        })
-    };
-    reactor.run(Box::new(begin)).await;
-    drop(reactor);
+    let handle = broker.clone();
+    broker.run_on_reactor(Box::pin(async move { complete_all(&handle, &completions).await })).await;
     pending().await
 }
 
@@ -101,8 +86,6 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
     if !shard.wait_for_commit(epoch, after).await {
         return; // the next coordinator finds out whether the decision was committed
     }
-    // Wait for the image that made this broker the coordinator. In an older one, a new topic would look deleted.
-    drop(broker.images().wait_for(|image| has_reached(image, &shard.partition, epoch)).await);
     let (mut pause, mut semaphore) = (MIN_MARKER_BACKOFF, &permits.first);
     // Stop when the leader epoch changes, because another leader may have overwritten the commit or abort decision.
     while shard.is_leader_in(epoch) {
@@ -110,9 +93,10 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
             let _permit = semaphore.acquire().await;
             send_markers(broker, &marker, remaining).await
         };
-        if !attempt.done.is_empty() {
-            let (id, done) = (&transactional_id, &attempt.done);
-            shard.run_if_active(epoch, |transactions, env| transactions.on_markers_written(env, id, &marker, done));
+        if !attempt.written.is_empty() || !attempt.absent.is_empty() {
+            shard.run_if_active(epoch, |transactions, env| {
+                transactions.on_markers_sent(env, &transactional_id, &marker, &attempt.written, &attempt.absent);
+            });
         }
         remaining = attempt.remaining;
         if remaining.is_empty() || Mutant::MarkersTriedOnce.is_enabled() {
@@ -123,47 +107,49 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
     }
 }
 
-/// Returns whether the partition has reached leader epoch `epoch` in `image`, or has been deleted.
-fn has_reached(image: &Image, partition: &Partition, epoch: LeaderEpoch) -> bool {
-    let assigned = image.topics().get(partition.topic).and_then(|topic| topic.partition(partition.index));
-    assigned.map_or_else(|| partition.is_removed(), |it| it.state.leader_epoch >= epoch)
-}
-
 /// Sends a marker to the leaders of these partitions.
-async fn send_markers(broker: &Broker, marker: &TransactionMarker, partitions: Vec<PartitionName>) -> Attempt {
-    let (mut attempt, by_leader) = group_by_leader(&broker.image(), partitions);
-    let parts =
-        by_leader.iter().flat_map(|(leader, all)| all.chunks(MAX_MARKERS_PER_REQUEST).map(|part| (*leader, part)));
-    let requests =
-        parts.map(async |(leader, part)| (part, broker.send_to_broker(leader, build_request(marker, part)).await));
+async fn send_markers(broker: &Broker, marker: &TransactionMarker, partitions: Vec<PartitionId>) -> Attempt {
+    let image = broker.image();
+    let (mut attempt, by_leader) = group_by_leader(&image, partitions);
+    let mut requests = Vec::new();
+    for (leader, partitions) in &by_leader {
+        for part in partitions.chunks(MAX_MARKERS_PER_REQUEST) {
+            let response = broker.send_to_broker(*leader, build_request(&image, marker, part));
+            requests.push(async move { (part, response.await) });
+        }
+    }
+    drop(image); // a slow leader must not keep old metadata in memory
+
     for (part, response) in join_all(requests).await {
-        let written = response.map(|response| completed_partitions(&response)).unwrap_or_default();
-        let (done, remaining) = part.iter().cloned().partition::<Vec<_>, _>(|name| written.contains(name));
-        attempt.done.extend(done);
-        attempt.remaining.extend(remaining);
+        // The results are in the order of the request. Without a response, no partition counts as written.
+        let mut codes = response.iter().flat_map(error_codes);
+        for partition in part {
+            match codes.next().is_some_and(is_completed) {
+                true => attempt.written.push(*partition),
+                false => attempt.remaining.push(*partition),
+            }
+        }
     }
     attempt
 }
 
-/// Groups partitions by leader. A partition missing from the metadata was deleted, so it needs no marker.
-fn group_by_leader(image: &Image, partitions: Vec<PartitionName>) -> (Attempt, BTreeMap<NodeId, Vec<PartitionName>>) {
+/// Groups partitions by leader, and sets aside those that are absent or have no leader.
+fn group_by_leader(image: &Image, partitions: Vec<PartitionId>) -> (Attempt, BTreeMap<NodeId, Vec<PartitionId>>) {
     let (mut attempt, mut by_leader) = (Attempt::default(), BTreeMap::<_, Vec<_>>::new());
-    for name in partitions {
-        let topic = image.topics().named(&name.0);
-        match topic.and_then(|topic| topic.partition(PartitionIndex(name.1))).map(|partition| partition.state.leader) {
-            None => attempt.done.push(name),
-            Some(None) => attempt.remaining.push(name),
-            Some(Some(leader)) => by_leader.entry(leader).or_default().push(name),
+    for id @ (topic, index) in partitions {
+        let partition = image.topics().get(topic).and_then(|topic| topic.partition(index));
+        match partition.map(|partition| partition.state.leader) {
+            None => attempt.absent.push(id),
+            Some(None) => attempt.remaining.push(id),
+            Some(Some(leader)) => by_leader.entry(leader).or_default().push(id),
         }
     }
     (attempt, by_leader)
 }
 
-fn completed_partitions(response: &WriteTxnMarkersResponse) -> Vec<PartitionName> {
+fn error_codes(response: &WriteTxnMarkersResponse) -> impl Iterator<Item = ErrorCode> {
     let topics = response.markers.iter().flat_map(|marker| &marker.topics);
-    let partitions = topics.flat_map(|topic| topic.partitions.iter().map(|partition| (&topic.name, partition)));
-    let done = partitions.filter(|(_, partition)| is_completed(partition.error_code));
-    done.map(|(topic, partition)| (topic.clone(), partition.partition_index)).collect()
+    topics.flat_map(|topic| &topic.partitions).map(|partition| partition.error_code)
 }
 
 /// Returns whether a marker write with this error code needs no retry. INVALID_PRODUCER_EPOCH counts as success,

@@ -2,19 +2,24 @@
 //!
 //! Markers for `__consumer_offsets` go through the group coordinator, which then applies the transaction's offsets.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::peer_requests::PeerRequest;
-use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::{CONSUMER_OFFSETS, HostedCoordinator};
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
-use crate::partition::{NotLeaderReason, PartitionError};
+use crate::coordinator::transaction::PartitionId;
+use crate::metadata::Image;
+use crate::partition::{NotLeaderReason, Partition, PartitionError};
 use crate::record::TransactionMarker;
+use crate::replica::producers::UnendedTransaction;
 use crate::wire::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopic,
     WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
@@ -31,15 +36,20 @@ impl PeerRequest for WriteTxnMarkersRequest {
     }
 }
 
-/// Builds the request that writes `marker` to these partitions, which need not be sorted.
-pub(super) fn build_request(marker: &TransactionMarker, partitions: &[(Text, i32)]) -> WriteTxnMarkersRequest {
+/// Builds the request that writes `marker` to these partitions, and lists them in the same order.
+pub(super) fn build_request(
+    image: &Image,
+    marker: &TransactionMarker,
+    partitions: &[PartitionId],
+) -> WriteTxnMarkersRequest {
     let mut topics: Vec<WritableTxnMarkerTopic> = Vec::new();
-    for (name, index) in partitions {
-        match topics.last_mut().filter(|topic| topic.name == *name) {
-            Some(topic) => topic.partition_indexes.push(*index),
+    for (id, index) in partitions {
+        match topics.last_mut().filter(|topic| topic.topic_id == id.0) {
+            Some(topic) => topic.partition_indexes.push(index.0),
             None => topics.push(WritableTxnMarkerTopic {
-                name: name.clone(),
-                partition_indexes: vec![*index],
+                name: image.topics().get(*id).map(|topic| Text::from(&*topic.name)).unwrap_or_default(),
+                partition_indexes: vec![index.0],
+                topic_id: id.0,
                 ..Default::default()
             }),
         }
@@ -73,9 +83,10 @@ impl Broker {
             version: request.transaction_version.into(),
         };
         let topics = join_all(request.topics.into_iter().map(
-            async |WritableTxnMarkerTopic { name, partition_indexes, .. }| {
+            async |WritableTxnMarkerTopic { name, partition_indexes, topic_id, .. }| {
                 let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
-                    let written = self.append_marker(&name, PartitionIndex(partition_index), marker).await;
+                    let partition = (TopicId(topic_id), PartitionIndex(partition_index));
+                    let written = self.append_marker(&name, partition, marker).await;
                     let to_code = |error: PartitionError| error.logged_code(API, client, &name, partition_index);
                     let error_code = written.map_or_else(to_code, |()| ErrorCode::None);
                     WritableTxnMarkerPartitionResult { partition_index, error_code, ..Default::default() }
@@ -86,42 +97,71 @@ impl Broker {
         WritableTxnMarkerResult { producer_id: request.producer_id, topics: topics.await, ..Default::default() }
     }
 
-    /// Appends a marker to one partition and waits for it to commit.
+    /// Appends a marker to one partition and waits for it to commit. If the topic id is zero, `name` selects the topic.
     async fn append_marker(
         &self,
-        topic: &str,
-        index: PartitionIndex,
+        name: &str,
+        (id, index): PartitionId,
         marker: TransactionMarker,
     ) -> Result<(), PartitionError> {
-        if topic == CONSUMER_OFFSETS.name {
-            return self.append_offsets_marker(index, marker).await;
+        if name == CONSUMER_OFFSETS.name {
+            return self.append_offsets_marker(index, marker, || true).await;
         }
-        let id = self.image().topics().named(topic).map(|topic| topic.id);
+        let id = if id.0.is_zero() { self.image().topics().named(name).map(|topic| topic.id) } else { Some(id) };
         let partition = self.partition(id.ok_or(PartitionError::UnknownTopicOrPartition)?, index)?;
         let (epoch, at) = partition.append_marker(&marker)?;
-        let committed = partition.commit_waiter(epoch, at).filter(|_| !Mutant::MarkersNotAwaited.is_enabled());
-        let Some(committed) = committed else { return Ok(()) };
-        match timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await {
-            Ok(Ok(committed)) => committed,
-            Ok(Err(_)) => Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Removed }),
-            Err(_) => Err(PartitionError::RequestTimedOut),
-        }
+        wait_for_commit(&partition, epoch, at).await
     }
 
+    /// Appends a marker if `open` still describes its producer's transaction, and waits for the marker to commit.
+    pub(super) async fn append_marker_if_unchanged(
+        &self,
+        partition: &Arc<Partition>,
+        open: UnendedTransaction,
+        marker: TransactionMarker,
+    ) -> Result<(), PartitionError> {
+        if *partition.name == *CONSUMER_OFFSETS.name {
+            let checked = Arc::clone(partition);
+            let is_unchanged = move || checked.open_transaction(open.producer) == Some(open);
+            return self.append_offsets_marker(partition.index, marker, is_unchanged).await;
+        }
+        let (epoch, at) = partition.append_marker_if_unchanged(open, &marker)?;
+        wait_for_commit(partition, epoch, at).await
+    }
+
+    /// Appends a marker through the group coordinator. `is_wanted` runs under the coordinator's lock, so nothing else
+    /// is appended between it and the marker.
     async fn append_offsets_marker(
         &self,
         index: PartitionIndex,
         marker: TransactionMarker,
+        is_wanted: impl FnOnce() -> bool + Send + 'static,
     ) -> Result<(), PartitionError> {
         let no_replica = PartitionError::NotLeader { leader: None, reason: NotLeaderReason::NoReplica };
         let shard = GroupCoordinatorShard::coordinators(self).get(index).ok_or(no_replica)?;
-        let ended = shard.submit(move |groups, env| match groups.end_transaction(env, &marker) {
-            Ok(at) => Reply { response: Ok(()), after: Some(at) },
-            Err(error) => Reply::now(Err(error.code())),
+        let ended = shard.submit(move |groups, env| {
+            if !is_wanted() {
+                return Reply::now(Err(ErrorCode::InvalidTxnState));
+            }
+            match groups.end_transaction(env, &marker) {
+                Ok(at) => Reply { response: Ok(()), after: Some(at) },
+                Err(error) => Reply::now(Err(error.code())),
+            }
         });
         // The sender of WriteTxnMarkers expects partition leader errors, not coordinator errors.
         let to_leader_error =
             |code| if code == ErrorCode::NotCoordinator { ErrorCode::NotLeaderOrFollower } else { code };
         ended.await.flatten().map_err(|code| PartitionError::Coordinator { code: to_leader_error(code) })
+    }
+}
+
+/// Waits until the marker at offset `at`, which was appended in leader epoch `epoch`, is committed.
+async fn wait_for_commit(partition: &Arc<Partition>, epoch: LeaderEpoch, at: Offset) -> Result<(), PartitionError> {
+    let committed = partition.commit_waiter(epoch, at).filter(|_| !Mutant::MarkersNotAwaited.is_enabled());
+    let Some(committed) = committed else { return Ok(()) };
+    match timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await {
+        Ok(Ok(committed)) => committed,
+        Ok(Err(_)) => Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Removed }),
+        Err(_) => Err(PartitionError::RequestTimedOut),
     }
 }

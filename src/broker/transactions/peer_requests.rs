@@ -10,6 +10,7 @@ use tonic::Status;
 use crate::base::ids::NodeId;
 use crate::base::limits::PEER_REQUEST_TIMEOUT;
 use crate::broker::Broker;
+use crate::rpc::peer::KafkaRequest;
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use crate::wire::messages::delete_share_group_state::DeleteShareGroupStateRequest;
@@ -42,9 +43,15 @@ impl Broker {
             let max_wait = PEER_REQUEST_TIMEOUT;
             return timeout(max_wait, request.handle(R::VERSION, self)).await.ok();
         }
-        let response = self.call_peer(node, encode_request(&request)?).await?;
+        let response = self.send_frame(node, encode_request(&request)?).await?;
         let (_, body) = ResponseHeader::decode(R::API, R::VERSION, response).ok()?;
         R::Response::decode(R::VERSION, body).ok()
+    }
+
+    async fn send_frame(&self, node: NodeId, frame: Bytes) -> Option<Bytes> {
+        let request = KafkaRequest { cluster_id: self.cluster_id_bytes(), frame };
+        let response = self.call_peer(node, |mut client| async move { client.ask(request).await }).await?;
+        Some(response.frame)
     }
 
     /// Handles a Kafka request from another broker.

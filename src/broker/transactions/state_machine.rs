@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 use crate::base::time::Millis;
 use crate::broker::controller_client::producer_ids::ProducerIds;
-use crate::broker::coordinators::{InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE};
+use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE};
 use crate::config::{ResolvedConfig, key};
 use crate::coordinator::transaction::{Env, MarkerRequest, TransactionSettings, TxnCoordinatorShard, TxnResponse};
 use crate::wire::DecodeError;
@@ -62,6 +62,10 @@ impl ShardStateMachine for TxnCoordinatorShard {
 
     fn tick(&mut self, env: &mut Env<'_>) {
         self.tick(env);
+    }
+
+    fn on_topics_changed(&mut self, env: &mut Env<'_>, _topics: &ChangedTopics) {
+        self.update_all_deferred(env);
     }
 }
 

@@ -2,6 +2,10 @@
 //!
 //! Otherwise a delayed batch could reopen a transaction that has already ended, leaving it hanging (KIP-890). Older
 //! clients add the partition to the transaction themselves. For newer clients, the verification request adds it.
+//!
+//! A coordinator accepts a new transaction only after it has written all markers of the previous one. If the partition
+//! then still has an open transaction of an older producer epoch, that transaction hangs. It is ended first
+//! (`hanging.rs`), because it would otherwise share the outcome of the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -10,8 +14,9 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+use super::hanging::IfUncertain;
 use super::peer_requests::PeerRequest;
-use crate::base::ids::{ProducerEpoch, ProducerId};
+use crate::base::ids::{ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::broker::{Broker, Shard, TRANSACTION_STATE};
 use crate::config::key;
@@ -26,7 +31,8 @@ use crate::wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::wire::{ErrorCode, Text};
 
 /// Maximum number of attempts to verify that a batch belongs to an open transaction. If the marker of the previous
-/// transaction arrives during an attempt, verification starts over. That can happen only once.
+/// transaction arrives during an attempt, verification starts over. That can happen only once. Another attempt may be
+/// needed to learn that the previous transaction hangs.
 const MAX_ATTEMPTS: usize = 3;
 
 /// The first version of TxnOffsetCommit that supports TRANSACTION_ABORTABLE.
@@ -63,7 +69,8 @@ impl Broker {
             });
             let unverified: Vec<_> = unverified.collect();
             if attempt == MAX_ATTEMPTS {
-                // Too many transactions are starting on these partitions. That is transient, so the error is retriable.
+                // Too many transactions are starting on these partitions, or an earlier one has yet to end. Both are
+                // transient, so the error is retriable.
                 unverified.into_iter().for_each(|(.., code)| *code = ErrorCode::CoordinatorNotAvailable);
                 break;
             }
@@ -72,11 +79,15 @@ impl Broker {
             }
             let request = claim.to_request(unverified.iter().map(|(partition, ..)| partition));
             let result = if must_verify { self.query_coordinator(request).await } else { None };
+            let mut hanging = Vec::new();
             for (partition, guard, code) in unverified {
                 *code = if must_verify { code_for(partition, result.as_ref()) } else { ErrorCode::None };
                 if !code.is_error() {
-                    partition.mark_verified(guard);
+                    hanging.extend(partition.mark_verified(guard).map(|open| (Arc::clone(partition), open)));
                 }
+            }
+            if !hanging.is_empty() {
+                Box::pin(self.end_hanging(hanging, IfUncertain::Abort)).await;
             }
         }
         codes
@@ -139,13 +150,14 @@ impl TransactionClaim {
         &self,
         partitions: impl Iterator<Item = &'a &'a Arc<Partition>>,
     ) -> AddPartitionsToTxnTransaction {
-        let mut topics: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+        let mut topics: BTreeMap<(&str, TopicId), BTreeSet<i32>> = BTreeMap::new();
         for partition in partitions {
-            topics.entry(&partition.name).or_default().insert(partition.index.0);
+            topics.entry((&partition.name, partition.topic)).or_default().insert(partition.index.0);
         }
-        let topic = |(name, partitions): (&str, BTreeSet<i32>)| AddPartitionsToTxnTopic {
+        let topic = |((name, id), partitions): ((&str, TopicId), BTreeSet<i32>)| AddPartitionsToTxnTopic {
             name: name.into(),
             partitions: partitions.into_iter().collect(),
+            topic_id: id.0,
             ..Default::default()
         };
         AddPartitionsToTxnTransaction {

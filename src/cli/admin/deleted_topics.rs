@@ -56,8 +56,7 @@ fn format_restored(verb: &str, restored: &RestoredTopic) -> String {
     let RestorableTopic { name, topic_id, partitions, .. } = restored.topic.clone().unwrap_or_default();
     let mut text = format!(
         "{verb} topic {name} (partitions {partitions}, id {topic_id})\n\
-         note: committed group offsets are not restored; set them with `dohle group reset`\n\
-         note: transactions that were open at the deletion are aborted in this topic, even if they commit elsewhere\n"
+         note: committed group offsets are not restored; set them with `dohle group reset`\n"
     );
     if !restored.waiting.is_empty() {
         let mut table = TextTable::new(["PARTITION", "WAITS-FOR-NODES", "FILES-MISSING-ON"]);

@@ -11,7 +11,7 @@ use crate::cli::{Console, Output};
 use crate::rpc::admin::transactions_client::TransactionsClient;
 use crate::rpc::admin::{
     AbortTransactionRequest, DescribeTransactionRequest, ListTransactionsRequest, TransactionDetails,
-    TransactionPartition, TransactionSummary,
+    TransactionPartition, TransactionSummary, UnknownTransaction,
 };
 
 #[derive(Subcommand)]
@@ -45,12 +45,23 @@ Examples:
 A producer that still uses the transactional id is fenced, as if a new producer had replaced it. Consumers with
 isolation.level=read_committed skip the aborted records.
 
+If a transaction hangs and its outcome is unknown, its partition's leader logs transaction.outcome_unknown. Abort such
+a transaction with the producer id and the topic from that event.
+
 Examples:
-  dohle transaction abort payments-1")]
+  dohle transaction abort payments-1
+  dohle transaction abort --producer-id 4503599627370496 --topic orders")]
     Abort {
         /// Transactional id of the producer, as shown by `dohle transaction list`
         #[arg(value_name = "TRANSACTIONAL_ID", value_parser = NonEmptyStringValueParser::new())]
-        id: String,
+        #[arg(required_unless_present = "producer_id", conflicts_with_all = ["producer_id", "topic"])]
+        id: Option<String>,
+        /// Abort the hanging transaction of this producer
+        #[arg(long, value_name = "ID", requires = "topic")]
+        producer_id: Option<i64>,
+        /// Topic in which that producer's transaction is open
+        #[arg(long, requires = "producer_id")]
+        topic: Option<String>,
         /// Run the checks without changing anything
         #[arg(long)]
         dry_run: bool,
@@ -76,10 +87,20 @@ pub(super) async fn run(
             let transaction = admin.call(client.describe(DescribeTransactionRequest { transactional_id: id })).await?;
             Ok(render(&transaction, output, format_details))
         }
-        TransactionCommand::Abort { id, dry_run, yes } => {
+        TransactionCommand::Abort { producer_id: Some(producer_id), topic: Some(topic), dry_run, yes, .. } => {
+            let transaction = format!("the transaction of producer {producer_id} in topic {}", printable(&topic));
+            console.confirm(&format!("Abort {transaction}? It may have been committed elsewhere."), yes || dry_run)?;
+            let unknown = Some(UnknownTransaction { producer_id, topic });
+            let request = AbortTransactionRequest { unknown, validate_only: dry_run, ..Default::default() };
+            let before = admin.call(client.abort(request)).await?;
+            let verb = if dry_run { "dry run: would abort" } else { "aborted" };
+            Ok(render(&before, output, |_| format!("{verb} {transaction}\n")))
+        }
+        TransactionCommand::Abort { id, dry_run, yes, .. } => {
+            let id = id.unwrap_or_default(); // clap requires it unless a producer id is given
             let question = format!("Abort the transaction of {} and fence its producer?", printable(&id));
             console.confirm(&question, yes || dry_run)?;
-            let request = AbortTransactionRequest { transactional_id: id, validate_only: dry_run };
+            let request = AbortTransactionRequest { transactional_id: id, unknown: None, validate_only: dry_run };
             let before = admin.call(client.abort(request)).await?;
             Ok(render(&before, output, |before| format_aborted(before, dry_run)))
         }

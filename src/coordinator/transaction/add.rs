@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use super::dispatch::build_result;
 use super::env::Env;
-use super::metadata::{ProducerIdAndEpoch, TXN_VERSION_2, TxnState};
+use super::metadata::{ProducerIdAndEpoch, TXN_VERSION_2, TxnPartition, TxnState};
 use super::shard::TxnCoordinatorShard;
-use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId};
+use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::coordinator::{AppendError, partition_for};
 use crate::metadata::Image;
 use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
@@ -28,23 +28,17 @@ impl TxnCoordinatorShard {
         version: i16,
         request: &AddPartitionsToTxnTransaction,
     ) -> Result<AddPartitionsToTxnResult, ErrorCode> {
-        let topics = request.topics.iter();
-        let partitions = topics.flat_map(|topic| {
-            let name = topic.name.detached();
-            topic.partitions.iter().map(move |index| (name.clone(), *index))
-        });
-        let partitions: BTreeSet<_> = partitions.collect();
-        if !partitions.iter().all(|(topic, partition)| partition_exists(env.image, topic, *partition)) {
+        let Some(partitions) = find_partitions(env.image, request) else {
             let skipped = ErrorCode::OperationNotAttempted;
             let code_for = |found: bool| if found { skipped } else { ErrorCode::UnknownTopicOrPartition };
             return Ok(build_result(request, |topic, partition| {
                 code_for(partition_exists(env.image, topic, partition))
             }));
-        }
+        };
         let producer =
             ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
         if request.verify_only {
-            return self.verify_partitions(id, producer, request);
+            return self.verify_partitions(env, id, producer, partitions, request);
         }
         let client_version = if version >= MIN_BROKER_REQUEST_VERSION { TXN_VERSION_2 } else { 0 };
         self.add_to_transaction(env, id, producer, partitions, client_version)?;
@@ -53,17 +47,26 @@ impl TxnCoordinatorShard {
 
     /// Reports for each partition whether it is part of the transaction.
     fn verify_partitions(
-        &self,
+        &mut self,
+        env: &mut Env<'_>,
         id: &Text,
         producer: ProducerIdAndEpoch,
+        mut partitions: BTreeSet<TxnPartition>,
         request: &AddPartitionsToTxnTransaction,
     ) -> Result<AddPartitionsToTxnResult, ErrorCode> {
         let txn = self.get(id)?;
         txn.check_not_ending()?;
         txn.check_producer(producer)?;
-        let contains = |topic: &Text, partition| txn.partitions.contains(&(topic.clone(), partition));
         let code_for = |found: bool| if found { ErrorCode::None } else { ErrorCode::TransactionAbortable };
-        Ok(build_result(request, |topic, partition| code_for(contains(topic, partition))))
+        let result = build_result(request, |topic, index| code_for(txn.includes(topic, PartitionIndex(index))));
+
+        // A producer adds partitions by name. If the topic has been replaced since, the new one needs a marker too.
+        partitions.retain(|partition| txn.includes(&partition.topic, partition.index));
+        if !partitions.is_empty() {
+            let version = txn.version;
+            self.add_to_transaction(env, id, producer, partitions, version)?;
+        }
+        Ok(result)
     }
 
     /// Handles AddOffsetsToTxn by adding the group's `__consumer_offsets` partition to the transaction.
@@ -74,11 +77,11 @@ impl TxnCoordinatorShard {
         request: &AddOffsetsToTxnRequest,
     ) -> Result<AddOffsetsToTxnResponse, ErrorCode> {
         let topic = env.image.topics().named(OFFSETS_TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-        let partition = partition_for(&request.group_id, topic.partition_count());
+        let index = partition_for(&request.group_id, topic.partition_count());
         let producer =
             ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
-        let partitions = BTreeSet::from([(Text::from_static(OFFSETS_TOPIC), partition.0)]);
-        self.add_to_transaction(env, id, producer, partitions, 0)?;
+        let partition = TxnPartition { topic: Text::from_static(OFFSETS_TOPIC), index, topic_id: topic.id };
+        self.add_to_transaction(env, id, producer, [partition].into(), 0)?;
         Ok(AddOffsetsToTxnResponse::default())
     }
 
@@ -87,18 +90,37 @@ impl TxnCoordinatorShard {
         env: &mut Env<'_>,
         id: &Text,
         producer: ProducerIdAndEpoch,
-        partitions: BTreeSet<(Text, i32)>,
+        partitions: BTreeSet<TxnPartition>,
         client_version: i16,
     ) -> Result<(), ErrorCode> {
         let txn = self.get(id)?;
         txn.check_not_ending()?;
         txn.check_producer(producer)?;
+        // A new batch would join the transaction that is still open in the partition, and would share its outcome.
+        if partitions.iter().any(|partition| txn.has_deferred_marker(partition.id())) {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
         if txn.state == TxnState::Ongoing && partitions.is_subset(&txn.partitions) {
             return Ok(());
         }
         let updated = txn.add_partitions(partitions, client_version, env.wall);
         self.write(env, id, updated).map_err(AppendError::code)
     }
+}
+
+/// Returns the partitions of a request, or `None` if one of them does not exist.
+fn find_partitions(image: &Image, request: &AddPartitionsToTxnTransaction) -> Option<BTreeSet<TxnPartition>> {
+    let mut partitions = BTreeSet::new();
+    for requested in &request.topics {
+        let name = requested.name.detached();
+        for index in requested.partitions.iter().copied().map(PartitionIndex) {
+            let topic = image.topics().named(&name).filter(|topic| topic.partition(index).is_some())?;
+            // A leader names the topic that it is about to write to. Its metadata can be older or newer than ours.
+            let topic_id = if requested.topic_id.is_zero() { topic.id } else { TopicId(requested.topic_id) };
+            partitions.insert(TxnPartition { topic: name.clone(), index, topic_id });
+        }
+    }
+    Some(partitions)
 }
 
 fn partition_exists(image: &Image, topic: &Text, partition: i32) -> bool {

@@ -104,7 +104,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Retries the waiting requests in arrival order, after the transaction has completed.
+    /// Retries the waiting requests in arrival order, after the markers that they wait for are written.
     pub(super) fn retry_waiting(&mut self, env: &mut Env<'_>, id: &Text) {
         let waiting = self.by_id.get_mut(id).map(|entry| std::mem::take(&mut entry.waiting));
         for pending in waiting.into_iter().flatten() {

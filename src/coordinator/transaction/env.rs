@@ -1,5 +1,6 @@
 //! The inputs, outputs and settings of the transaction coordinator's state machine.
 
+use super::metadata::PartitionId;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::time::Millis;
@@ -44,12 +45,12 @@ pub enum TxnResponse {
 }
 
 /// A request to write a transaction marker to a set of partitions. The caller retries until each partition has the
-/// marker or is deleted, or until this broker stops being the coordinator.
+/// marker or is absent from the metadata, or until this broker stops being the coordinator.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MarkerRequest {
     pub transactional_id: Text,
     pub marker: TransactionMarker,
-    pub partitions: Vec<(Text, i32)>,
+    pub partitions: Vec<PartitionId>,
     /// The coordinator log offset that must be committed before the marker is written.
     pub after: Option<Offset>,
 }

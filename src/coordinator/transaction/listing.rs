@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use regex::bytes::Regex;
 
-use super::metadata::{TxnMetadata, TxnState};
+use super::metadata::{TxnMetadata, TxnPartition, TxnState};
 use super::shard::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
 use crate::coordinator::Reply;
@@ -72,6 +72,11 @@ impl TxnCoordinatorShard {
         self.by_id.values().map(|entry| entry.transaction.state.name()).collect()
     }
 
+    /// Returns the number of markers that wait for their partitions.
+    pub(crate) fn deferred_marker_count(&self) -> usize {
+        self.by_id.values().map(|entry| entry.transaction.deferred.len()).sum()
+    }
+
     /// Describes one transaction and its partitions.
     pub fn describe(&self, id: &Text) -> Reply<describe_transactions::TransactionState> {
         let response = match self.get(id) {
@@ -89,12 +94,11 @@ impl TxnCoordinatorShard {
 
 fn describe_txn(id: &Text, txn: &TxnMetadata) -> describe_transactions::TransactionState {
     let mut topics: Vec<TopicData> = Vec::new();
-    for (topic, partition) in &txn.partitions {
+    for TxnPartition { topic, index, .. } in &txn.partitions {
         match topics.last_mut().filter(|last| last.topic == *topic) {
-            Some(last) => last.partitions.push(*partition),
-            None => {
-                topics.push(TopicData { topic: topic.clone(), partitions: vec![*partition], ..Default::default() });
-            }
+            Some(last) if last.partitions.last() == Some(&index.0) => {} // two topics have had this name
+            Some(last) => last.partitions.push(index.0),
+            None => topics.push(TopicData { topic: topic.clone(), partitions: vec![index.0], ..Default::default() }),
         }
     }
     describe_transactions::TransactionState {

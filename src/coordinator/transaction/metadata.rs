@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{ProducerEpoch, ProducerId};
+use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
-use crate::record::TxnOutcome;
+use crate::record::{TransactionMarker, TxnOutcome};
 use crate::wire::{ErrorCode, Text};
 
 /// The first transaction version that bumps the producer epoch at the end of every transaction (KIP-890).
@@ -13,6 +13,49 @@ pub(crate) const TXN_VERSION_2: i16 = 2;
 
 /// The timeout value of a transaction that never times out and must be ended by its producer (KIP-939).
 const NO_TIMEOUT: i32 = i32::MAX;
+
+/// Identifies a partition, even if its topic has been deleted and the name has been reused.
+pub type PartitionId = (TopicId, PartitionIndex);
+
+/// A partition that was added to a transaction.
+///
+/// A transaction can contain one name and index twice, if the topic was replaced while the transaction was open.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct TxnPartition {
+    pub topic: Text,
+    pub index: PartitionIndex,
+    /// The id of the topic. It is zero in a record that Kafka wrote.
+    pub topic_id: TopicId,
+}
+
+impl TxnPartition {
+    pub fn id(&self) -> PartitionId {
+        (self.topic_id, self.index)
+    }
+}
+
+/// The outcome of a transaction, with the producer epoch and transaction version that its markers carry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Decision {
+    pub producer: ProducerIdAndEpoch,
+    pub is_commit: bool,
+    pub version: i16,
+}
+
+impl Decision {
+    pub fn marker(self, coordinator_epoch: i32) -> TransactionMarker {
+        let Self { producer, is_commit, version } = self;
+        TransactionMarker { producer: producer.id, epoch: producer.epoch, coordinator_epoch, is_commit, version }
+    }
+
+    pub fn of_marker(marker: &TransactionMarker) -> Self {
+        let producer = ProducerIdAndEpoch { id: marker.producer, epoch: marker.epoch };
+        Self { producer, is_commit: marker.is_commit, version: marker.version }
+    }
+}
+
+/// The markers of ended transactions that their partitions have yet to receive.
+pub(crate) type DeferredMarkers = BTreeSet<(PartitionId, Decision)>;
 
 /// The persistent state of a transactional ID: its producer and its current or most recent transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,7 +70,8 @@ pub(crate) struct TxnMetadata {
     pub timeout_ms: i32,
     pub state: TxnState,
     /// The partitions added to the transaction. Empty before the transaction begins and after it completes.
-    pub partitions: BTreeSet<(Text, i32)>,
+    pub partitions: BTreeSet<TxnPartition>,
+    pub deferred: DeferredMarkers,
     pub started: Option<WallMillis>,
     pub updated: WallMillis,
     /// The transaction version (KIP-890) used for the last transition.
@@ -53,6 +97,7 @@ impl TxnMetadata {
             timeout_ms,
             state: TxnState::Empty,
             partitions: BTreeSet::new(),
+            deferred: DeferredMarkers::new(),
             started: None,
             updated: now,
             version: 0,
@@ -69,6 +114,25 @@ impl TxnMetadata {
     /// Returns the producer ID and epoch that apply after the transaction completes.
     pub fn successor(&self) -> ProducerIdAndEpoch {
         self.next_id.map_or(self.producer, ProducerIdAndEpoch::first)
+    }
+
+    /// Returns the transaction's outcome while its markers are being written.
+    pub fn decision(&self) -> Option<Decision> {
+        let TxnState::Prepare(outcome) = self.state else { return None };
+        Some(Decision { producer: self.producer, is_commit: outcome == TxnOutcome::Commit, version: self.version })
+    }
+
+    /// Returns whether the transaction includes this partition of any topic that has had the name.
+    pub fn includes(&self, topic: &Text, index: PartitionIndex) -> bool {
+        let first = TxnPartition { topic: topic.clone(), index, topic_id: TopicId::default() };
+        self.partitions.range(first..).next().is_some_and(|found| found.topic == *topic && found.index == index)
+    }
+
+    /// Returns whether a partition has yet to receive the marker of an earlier transaction.
+    pub fn has_deferred_marker(&self, partition: PartitionId) -> bool {
+        let producer = ProducerIdAndEpoch { id: ProducerId(i64::MIN), epoch: ProducerEpoch(i16::MIN) };
+        let first = (partition, Decision { producer, is_commit: false, version: i16::MIN });
+        self.deferred.range(first..).next().is_some_and(|(found, _)| *found == partition)
     }
 
     /// Fails with CONCURRENT_TRANSACTIONS while the transaction is being committed or aborted.
@@ -162,7 +226,7 @@ impl TxnMetadata {
     }
 
     /// Returns the state after adding partitions, which starts a transaction if none is ongoing.
-    pub fn add_partitions(&self, partitions: BTreeSet<(Text, i32)>, version: i16, now: WallMillis) -> Self {
+    pub fn add_partitions(&self, partitions: BTreeSet<TxnPartition>, version: i16, now: WallMillis) -> Self {
         let started = if self.state == TxnState::Ongoing { self.started } else { Some(now) };
         Self {
             previous_id: self.producer.id,
@@ -216,7 +280,7 @@ impl TxnMetadata {
 pub(crate) const MAX_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
 /// The ID and epoch of the producer that owns a transactional ID.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ProducerIdAndEpoch {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,

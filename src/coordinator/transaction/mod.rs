@@ -11,18 +11,21 @@
 //!
 //! Invariants:
 //! - The Prepare record decides a transaction's outcome, which never changes. Once that record is committed, the
-//!   current leader writes markers until every partition of the transaction has one.
+//!   current leader writes markers until every partition of the transaction has one. The marker for a partition that
+//!   is absent from the metadata is kept until the partition returns or its topic is purged (`deferred.rs`).
 //! - A transactional ID has one producer ID and epoch. A request with any other is fenced.
-//! - Only requests that find the transaction in a Prepare state have to wait. They wait here for up to one second,
-//!   whereas Kafka makes the client retry.
+//! - Only requests that find the transaction in a Prepare state, or that name a partition with a deferred marker, have
+//!   to wait. They wait here for up to one second, whereas Kafka makes the client retry.
 //!
 //! Transaction version 2 (KIP-890) bumps the epoch after each transaction, so that late requests cannot affect the next
 //! one. The request version shows whether a client supports this. A coordinator's abort always bumps the epoch.
 
 mod add;
+mod deferred;
 mod dispatch;
 mod end;
 mod env;
+mod hanging;
 mod init;
 mod listing;
 mod metadata;
@@ -34,5 +37,7 @@ mod tests;
 
 pub(crate) use dispatch::build_result;
 pub use env::{DelayedTxnReply, Env, MarkerRequest, TransactionSettings, TxnResponse};
+pub use hanging::{OpenTransaction, Verdict};
 pub use listing::TransactionFilter;
+pub use metadata::{PartitionId, ProducerIdAndEpoch};
 pub use shard::TxnCoordinatorShard;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::metadata::{ProducerIdAndEpoch, TxnMetadata, TxnState};
+use super::metadata::{Decision, DeferredMarkers, ProducerIdAndEpoch, TxnMetadata, TxnPartition, TxnState};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{ProducerEpoch, ProducerId};
+use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::wire::Text;
 use crate::wire::internal_topics::transaction_state::transaction_log::{
-    PartitionsSchema, TransactionLogKey, TransactionLogValue,
+    DeferredMarkerGroup, PartitionsSchema, TransactionLogKey, TransactionLogValue,
 };
 
 pub use crate::wire::internal_topics::transaction_state::TransactionRecord;
@@ -33,18 +33,20 @@ fn to_value(txn: &TxnMetadata) -> TransactionLogValue {
         transaction_last_update_timestamp_ms: txn.updated.0,
         transaction_start_timestamp_ms: txn.started.map_or(NONE.into(), |at| at.0),
         client_transaction_version: txn.version,
+        deferred_markers: group_deferred(&txn.deferred),
         ..Default::default()
     }
 }
 
-fn group_by_topic(partitions: &BTreeSet<(Text, i32)>) -> Vec<PartitionsSchema> {
+fn group_by_topic(partitions: &BTreeSet<TxnPartition>) -> Vec<PartitionsSchema> {
     let mut topics: Vec<PartitionsSchema> = Vec::new();
-    for (topic, partition) in partitions {
-        match topics.last_mut().filter(|last| last.topic == *topic) {
-            Some(last) => last.partition_ids.push(*partition),
+    for TxnPartition { topic, index, topic_id } in partitions {
+        match topics.last_mut().filter(|last| last.topic == *topic && last.topic_id == topic_id.0) {
+            Some(last) => last.partition_ids.push(index.0),
             None => topics.push(PartitionsSchema {
                 topic: topic.clone(),
-                partition_ids: vec![*partition],
+                partition_ids: vec![index.0],
+                topic_id: topic_id.0,
                 ..Default::default()
             }),
         }
@@ -52,12 +54,49 @@ fn group_by_topic(partitions: &BTreeSet<(Text, i32)>) -> Vec<PartitionsSchema> {
     topics
 }
 
+/// Groups consecutive markers that differ only in their partition, because every later record repeats them.
+fn group_deferred(deferred: &DeferredMarkers) -> Vec<DeferredMarkerGroup> {
+    let mut groups: Vec<DeferredMarkerGroup> = Vec::new();
+    for ((topic, index), decision) in deferred {
+        match groups.last_mut().filter(|last| last.topic_id == topic.0 && decision_of(last) == *decision) {
+            Some(last) => last.partition_ids.push(index.0),
+            None => groups.push(DeferredMarkerGroup {
+                producer_id: decision.producer.id.0,
+                producer_epoch: decision.producer.epoch.0,
+                is_commit: decision.is_commit,
+                transaction_version: decision.version,
+                topic_id: topic.0,
+                partition_ids: vec![index.0],
+                ..Default::default()
+            }),
+        }
+    }
+    groups
+}
+
+fn ungroup_deferred(groups: &[DeferredMarkerGroup]) -> DeferredMarkers {
+    let mut deferred = DeferredMarkers::new();
+    for group in groups {
+        let partitions = group.partition_ids.iter().map(|index| (TopicId(group.topic_id), PartitionIndex(*index)));
+        deferred.extend(partitions.map(|partition| (partition, decision_of(group))));
+    }
+    deferred
+}
+
+fn decision_of(group: &DeferredMarkerGroup) -> Decision {
+    let producer = ProducerIdAndEpoch { id: ProducerId(group.producer_id), epoch: ProducerEpoch(group.producer_epoch) };
+    Decision { producer, is_commit: group.is_commit, version: group.transaction_version }
+}
+
 /// Converts a record value to transaction metadata. Returns `None` for a state that Kafka never writes.
 pub(crate) fn from_value(value: TransactionLogValue) -> Option<TxnMetadata> {
     let topics = value.transaction_partitions.into_iter().flatten();
-    let partitions = topics.flat_map(|PartitionsSchema { topic, partition_ids, .. }| {
-        partition_ids.into_iter().map(move |partition| (topic.clone(), partition))
-    });
+    let mut partitions = BTreeSet::new();
+    for PartitionsSchema { topic, partition_ids, topic_id, .. } in topics {
+        let topic_id = TopicId(topic_id);
+        let indexes = partition_ids.into_iter().map(PartitionIndex);
+        partitions.extend(indexes.map(|index| TxnPartition { topic: topic.clone(), index, topic_id }));
+    }
     Some(TxnMetadata {
         producer: ProducerIdAndEpoch { id: ProducerId(value.producer_id), epoch: ProducerEpoch(value.producer_epoch) },
         previous_id: ProducerId(value.previous_producer_id),
@@ -65,7 +104,8 @@ pub(crate) fn from_value(value: TransactionLogValue) -> Option<TxnMetadata> {
         last_epoch: Some(ProducerEpoch(value.last_producer_epoch)).filter(|epoch| epoch.0 >= 0),
         timeout_ms: value.transaction_timeout_ms,
         state: TxnState::from_id(value.transaction_status)?,
-        partitions: partitions.collect(),
+        partitions,
+        deferred: ungroup_deferred(&value.deferred_markers),
         started: Some(WallMillis(value.transaction_start_timestamp_ms)).filter(|at| at.0 >= 0),
         updated: WallMillis(value.transaction_last_update_timestamp_ms),
         version: value.client_transaction_version,

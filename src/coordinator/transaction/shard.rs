@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::deferred::{DeferredProgress, is_present};
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
-use super::metadata::{TxnMetadata, TxnState};
+use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPartition, TxnState};
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;
-use crate::base::ids::Offset;
+use crate::base::ids::{Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::log::{collect_batch, write_in_chunks};
 use crate::coordinator::{AppendError, LogRecord};
+use crate::metadata::Image;
 use crate::record::{TransactionMarker, TxnOutcome};
 use crate::wire::{DecodeError, ErrorCode, Text, Writer};
 
 /// The delay before retrying a failed write to the `__transaction_state` log.
-const RETRY_BACKOFF_MS: u64 = 1_000;
+pub(super) const RETRY_BACKOFF_MS: u64 = 1_000;
 
 /// The transactional IDs of one `__transaction_state` partition, with their producers and transactions.
 ///
@@ -26,6 +28,8 @@ const RETRY_BACKOFF_MS: u64 = 1_000;
 #[derive(Default)]
 pub struct TxnCoordinatorShard {
     pub(super) by_id: BTreeMap<Text, TxnEntry>,
+    /// The transactional ID that owns each producer ID. A partition's leader knows only the latter.
+    pub(super) by_producer: BTreeMap<ProducerId, Text>,
     /// The next deadline of each transactional ID, earliest first.
     timers: BTreeSet<(Millis, Text)>,
     /// The time of the next check for expired IDs, or `None` if this broker does not lead the partition.
@@ -41,8 +45,15 @@ pub(super) struct TxnEntry {
     /// The log offset of the record that holds `transaction`.
     pub written_at: Offset,
     /// The partitions to which the commit or abort marker has not been written yet.
-    pub pending_markers: BTreeSet<(Text, i32)>,
-    /// The requests waiting for the transaction to complete. Empty unless it is being committed or aborted.
+    pending_markers: BTreeSet<PartitionId>,
+    /// The partitions that were absent when that marker was due. Their markers are deferred when the transaction
+    /// completes.
+    absent: Vec<PartitionId>,
+    pub progress: DeferredProgress,
+    /// The last committed transaction and its partitions, unless compaction has removed its records. It is kept only
+    /// with transaction version 2, in which the producer epoch identifies the transaction.
+    pub last_commit: Option<(Decision, BTreeSet<PartitionId>)>,
+    /// The requests waiting for the transaction to complete, or for a deferred marker to be written.
     pub waiting: Vec<PendingRequest>,
     /// When the transaction times out or, if aborting or completing it failed, when to try again.
     due: Option<Millis>,
@@ -51,20 +62,8 @@ pub(super) struct TxnEntry {
 }
 
 impl TxnEntry {
-    /// Returns the marker to write to the transaction's partitions, if the transaction is being committed or aborted.
-    fn marker(&self, coordinator_epoch: i32) -> Option<TransactionMarker> {
-        let TxnState::Prepare(outcome) = self.transaction.state else { return None };
-        Some(TransactionMarker {
-            producer: self.transaction.producer.id,
-            epoch: self.transaction.producer.epoch,
-            coordinator_epoch,
-            is_commit: outcome == TxnOutcome::Commit,
-            version: self.transaction.version,
-        })
-    }
-
     fn next_deadline(&self) -> Option<Millis> {
-        self.waiting.iter().map(|request| request.deadline).chain(self.due).min()
+        self.waiting.iter().map(|request| request.deadline).chain(self.due).chain(self.progress.retry_at).min()
     }
 }
 
@@ -91,6 +90,7 @@ impl TxnCoordinatorShard {
         for id in ids {
             self.resume(env, &id);
         }
+        self.update_all_deferred(env);
     }
 
     /// Returns the time at which `tick` must next be called.
@@ -106,10 +106,14 @@ impl TxnCoordinatorShard {
             if self.by_id.get(&id).and_then(|entry| entry.due).is_some_and(|due| due <= env.now) {
                 self.abort_or_complete(env, &id);
             }
+            if self.by_id.get(&id).and_then(|entry| entry.progress.retry_at).is_some_and(|at| at <= env.now) {
+                self.update_deferred(env, &id);
+            }
             self.reschedule(&id, env.now.plus(1));
         }
         if self.next_cleanup.is_some_and(|at| at <= env.now) {
             self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
+            self.update_all_deferred(env); // no event announces that a deleted topic was purged
             self.expire_ids(env);
         }
     }
@@ -141,13 +145,10 @@ impl TxnCoordinatorShard {
 
     /// Logs and applies a transactional ID's new state. Then starts its timeout or requests commit or abort markers.
     pub(super) fn write(&mut self, env: &mut Env<'_>, id: &Text, transaction: TxnMetadata) -> Result<(), AppendError> {
-        let record = records::to_record(id, Some(&transaction));
         let offset = match transaction.state {
             // Skip the size limit: the Ongoing record may have just fit, and the Prepare record is a few bytes larger.
-            TxnState::Prepare(_) | TxnState::Complete(_) => {
-                env.log.append_unlimited(LogRecord::from_encoded(record.encode(&mut Writer::new()))?)?
-            }
-            TxnState::Empty | TxnState::Ongoing => append(env, &[record])?,
+            TxnState::Prepare(_) | TxnState::Complete(_) => append_unlimited(env, id, &transaction)?,
+            TxnState::Empty | TxnState::Ongoing => append(env, &[records::to_record(id, Some(&transaction))])?,
         };
         let was_ongoing = self.by_id.get(id).is_some_and(|entry| entry.transaction.state == TxnState::Ongoing);
         let is_ongoing = transaction.state == TxnState::Ongoing;
@@ -158,25 +159,47 @@ impl TxnCoordinatorShard {
         Ok(())
     }
 
+    /// Logs and applies a record that leaves the current transaction as it is. Returns the record's offset.
+    pub(super) fn rewrite(&mut self, env: &mut Env<'_>, id: &Text, txn: TxnMetadata) -> Result<Offset, AppendError> {
+        let offset = append_unlimited(env, id, &txn)?;
+        self.apply(offset, id, txn);
+        Ok(offset)
+    }
+
     fn apply(&mut self, offset: Offset, id: &Text, transaction: TxnMetadata) {
+        let producer = transaction.producer.id;
         if let Some(entry) = self.by_id.get_mut(id) {
-            (entry.transaction, entry.written_at) = (transaction, offset);
+            let previous = std::mem::replace(&mut entry.transaction, transaction);
+            entry.written_at = offset;
+            if let Some(decision) = previous.decision().filter(|it| it.is_commit && it.version >= TXN_VERSION_2) {
+                entry.last_commit = Some((decision, previous.partitions.iter().map(TxnPartition::id).collect()));
+            }
+            if previous.producer.id != producer {
+                self.by_producer.remove(&previous.producer.id);
+                self.by_producer.insert(producer, id.clone());
+            }
             return;
         }
         let entry = TxnEntry {
             transaction,
             written_at: offset,
             pending_markers: BTreeSet::new(),
+            absent: Vec::new(),
+            progress: DeferredProgress::default(),
+            last_commit: None,
             waiting: Vec::new(),
             due: None,
             scheduled_at: None,
         };
         self.by_id.insert(id.clone(), entry);
+        self.by_producer.insert(producer, id.clone());
     }
 
     fn remove(&mut self, offset: Offset, id: &Text) {
         self.deleted_at = Some(offset);
-        if let Some(at) = self.by_id.remove(id).and_then(|entry| entry.scheduled_at) {
+        let Some(entry) = self.by_id.remove(id) else { return };
+        self.by_producer.remove(&entry.transaction.producer.id);
+        if let Some(at) = entry.scheduled_at {
             self.timers.remove(&(at, id.clone()));
         }
     }
@@ -190,15 +213,16 @@ impl TxnCoordinatorShard {
             let elapsed_ms = env.wall.0.saturating_sub(entry.transaction.started.unwrap_or(env.wall).0);
             env.now.plus(timeout_ms.saturating_sub(u64::try_from(elapsed_ms).unwrap_or(0)))
         });
-        if let Some(marker) = entry.marker(env.coordinator_epoch) {
-            entry.pending_markers.clone_from(&entry.transaction.partitions);
+        entry.absent = Vec::new();
+        if let Some(decision) = entry.transaction.decision() {
+            entry.pending_markers = marker_targets(env.image, &entry.transaction);
             if entry.pending_markers.is_empty() {
                 entry.due = Some(env.now); // a log written by Kafka can hold a Prepare record with no partitions
             } else {
                 env.markers.push(MarkerRequest {
                     transactional_id: id.clone(),
-                    marker,
-                    partitions: entry.pending_markers.iter().cloned().collect(),
+                    marker: decision.marker(env.coordinator_epoch),
+                    partitions: entry.pending_markers.iter().copied().collect(),
                     after: Some(entry.written_at),
                 });
             }
@@ -206,34 +230,45 @@ impl TxnCoordinatorShard {
         self.reschedule(id, env.now);
     }
 
-    /// Records that `partitions` no longer need the commit or abort marker, because it was written or they were
-    /// deleted. Completes the transaction once no partition needs the marker.
-    pub fn on_markers_written(
+    /// Records that a marker of a [`MarkerRequest`] was committed in the partitions `written`, and that the partitions
+    /// `absent` are not in the metadata. Completes the transaction once that holds for all of its partitions.
+    pub fn on_markers_sent(
         &mut self,
         env: &mut Env<'_>,
-        id: &str,
+        id: &Text,
         marker: &TransactionMarker,
-        partitions: &[(Text, i32)],
+        written: &[PartitionId],
+        absent: &[PartitionId],
     ) {
-        let Some((id, _)) = self.by_id.get_key_value(id) else { return };
-        let id = id.clone();
-        let Some(entry) = self.by_id.get_mut(&id).filter(|it| it.marker(env.coordinator_epoch) == Some(*marker)) else {
-            return; // the marker belongs to an earlier transaction
+        let decision = Decision::of_marker(marker);
+        let Some(entry) = self.by_id.get_mut(id).filter(|_| marker.coordinator_epoch == env.coordinator_epoch) else {
+            return;
         };
-        for partition in partitions {
+        if entry.progress.record(decision, written, absent) {
+            return self.update_deferred(env, id);
+        }
+        if entry.transaction.decision() != Some(decision) {
+            return; // the marker belongs to an earlier transaction
+        }
+        for partition in written {
             entry.pending_markers.remove(partition);
         }
+        entry.absent.extend(absent.iter().filter(|partition| entry.pending_markers.remove(partition)));
         if entry.pending_markers.is_empty() {
-            self.abort_or_complete(env, &id);
-            self.reschedule(&id, env.now);
+            self.abort_or_complete(env, id);
+            self.reschedule(id, env.now);
         }
     }
 
-    /// Logs CompleteCommit or CompleteAbort once all markers are written, and retries the requests that were waiting.
+    /// Logs CompleteCommit or CompleteAbort once each marker is written or deferred, and retries waiting requests.
     fn complete(&mut self, env: &mut Env<'_>, id: &Text, outcome: TxnOutcome) -> Result<(), AppendError> {
         let Some(entry) = self.by_id.get(id) else { return Ok(()) };
-        let completed = entry.transaction.complete(outcome, env.wall);
+        let mut completed = entry.transaction.complete(outcome, env.wall);
+        if let Some(decision) = entry.transaction.decision() {
+            completed.deferred.extend(entry.absent.iter().map(|partition| (*partition, decision)));
+        }
         self.write(env, id, completed)?;
+        self.update_deferred(env, id);
         self.retry_waiting(env, id);
         Ok(())
     }
@@ -241,8 +276,10 @@ impl TxnCoordinatorShard {
     /// Deletes the transactional IDs that have been unused for longer than `transactional.id.expiration.ms`.
     fn expire_ids(&mut self, env: &mut Env<'_>) {
         let cutoff = WallMillis(env.wall.0.saturating_sub(env.settings.id_expiration_ms));
-        let is_expired =
-            |txn: &TxnMetadata| matches!(txn.state, TxnState::Empty | TxnState::Complete(_)) && txn.updated <= cutoff;
+        let is_expired = |txn: &TxnMetadata| {
+            let is_finished = matches!(txn.state, TxnState::Empty | TxnState::Complete(_)) && txn.deferred.is_empty();
+            is_finished && txn.updated <= cutoff
+        };
         let expired = self.by_id.iter().filter(|(_, entry)| is_expired(&entry.transaction));
         let expired: Vec<Text> = expired.map(|(id, _)| id.clone()).collect();
         let delete = |chunk: &[Text]| {
@@ -265,6 +302,26 @@ impl TxnCoordinatorShard {
             next.map(|at| self.timers.insert((at, id.clone())));
         }
     }
+}
+
+/// Returns the partitions that need the marker of a transaction.
+fn marker_targets(image: &Image, txn: &TxnMetadata) -> BTreeSet<PartitionId> {
+    let mut targets = BTreeSet::new();
+    for partition in &txn.partitions {
+        if !partition.topic_id.0.is_zero() {
+            targets.insert(partition.id());
+        }
+        // If verification is switched off, the producer may have written unnoticed to a topic that took over the name.
+        // If that is a restored topic which awaits an earlier marker, this one would end the earlier transaction.
+        let by_name = image.topics().named(&partition.topic).map(|topic| (topic.id, partition.index));
+        targets.extend(by_name.filter(|target| is_present(image, *target) && !txn.has_deferred_marker(*target)));
+    }
+    targets
+}
+
+fn append_unlimited(env: &mut Env<'_>, id: &Text, txn: &TxnMetadata) -> Result<Offset, AppendError> {
+    let record = records::to_record(id, Some(txn)).encode(&mut Writer::new());
+    env.log.append_unlimited(LogRecord::from_encoded(record)?)
 }
 
 fn append(env: &mut Env<'_>, records: &[TransactionRecord]) -> Result<Offset, AppendError> {

@@ -3,5 +3,4 @@
 pub(crate) mod appends;
 pub(crate) mod coordinator_log;
 pub(crate) mod produce;
-mod restored;
 pub(crate) mod transactions;

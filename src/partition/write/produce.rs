@@ -208,15 +208,15 @@ impl PartitionInner {
         moment: Moment,
         after: &mut PostUnlock,
     ) -> Result<(Offset, Offset), PartitionError> {
-        // Leave any remaining disk space for checkpoints, without which no segment can be deleted. The aborts after a
-        // topic restore must come first, and are pending only if they could not be written.
-        if self.is_disk_full || self.must_abort_restored {
+        // Leave any remaining disk space for checkpoints, without which no segment can be deleted.
+        if self.is_disk_full {
             return Err(PartitionError::NoSpace);
         }
         let marks = self.watermarks();
         let appended = self.log.append(batches, epoch, moment.wall);
         let appended = self.on_appended(partition, appended, batches, marks, moment, after)?;
         partition.traffic.on_append(batches);
+        self.watch_transactions(partition, after);
         Ok((appended.base, appended.last))
     }
 

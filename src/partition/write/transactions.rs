@@ -22,8 +22,14 @@ use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{Moment, PartitionError};
 use crate::record::{AbortedTransaction, Batch, BatchHeader, EndTxnMarker, NO_SEQUENCE, TransactionMarker};
 use crate::replica::leader::Acks;
-use crate::replica::producers::{BatchInfo, ProducerRow, ProducerStamp, Producers, Rollback, Sequence};
+use crate::replica::producers::{
+    BatchInfo, ProducerRow, ProducerStamp, Producers, Rollback, Sequence, UnendedTransaction,
+};
 use crate::replica::verifications::VerificationGuard;
+
+/// How long an open transaction must have been idle before its leader queries the coordinators. Most
+/// transactions end much sooner. The value affects only the number of requests, and how long a transaction can hang.
+const OLD_TRANSACTION_IDLE_MS: u64 = 10_000;
 
 impl Partition {
     /// Appends a transaction marker and returns its leader epoch and offset. The transaction ends once that offset is
@@ -39,11 +45,22 @@ impl Partition {
         marker: &TransactionMarker,
     ) -> Result<(LeaderEpoch, Offset), PartitionError> {
         let moment = self.context.moment();
+        self.with_state(|state, after| state.append_marker_as_leader(self, marker, moment, after))
+    }
+
+    /// Like `append_marker`, but fails with `UnknownTransaction` if the transaction has ended or has grown since `open`
+    /// was read.
+    pub fn append_marker_if_unchanged(
+        self: &Arc<Self>,
+        open: UnendedTransaction,
+        marker: &TransactionMarker,
+    ) -> Result<(LeaderEpoch, Offset), PartitionError> {
+        let moment = self.context.moment();
         self.with_state(|state, after| {
-            let leader = state.active_leader(self, moment.now)?;
-            leader.may_append(Acks::All)?;
-            let epoch = leader.leader_epoch();
-            Ok((epoch, state.append_marker(self, marker, epoch, moment, after)?))
+            if state.producers.open_transaction(open.producer) != Some(open) {
+                return Err(PartitionError::UnknownTransaction);
+            }
+            state.append_marker_as_leader(self, marker, moment, after)
         })
     }
 
@@ -63,6 +80,9 @@ impl Partition {
 
     /// Starts verifying with the coordinator that this partition is in the producer's transaction. Returns a token for
     /// completing the check, or `None` if no check is needed. `first` is the batch's first sequence number.
+    ///
+    /// An open transaction needs no check, unless this leader took it over from an earlier one. It may then have ended
+    /// while the topic was deleted, and a batch with the same producer epoch may belong to the next transaction.
     pub fn begin_verification(
         &self,
         producer: ProducerId,
@@ -70,7 +90,8 @@ impl Partition {
         first: Option<Sequence>,
     ) -> Option<VerificationGuard> {
         let mut state = self.lock();
-        if state.producers.is_in_transaction(producer, epoch) {
+        let open = state.producers.open_transaction(producer);
+        if open.is_some_and(|open| open.epoch == epoch && !state.is_from_earlier_epoch(&open)) {
             return None;
         }
         state.verifications.start(producer, epoch, first)
@@ -78,8 +99,34 @@ impl Partition {
 
     /// Records the coordinator's confirmation that this partition is in the transaction. Has no effect if a marker or a
     /// batch of another producer epoch was appended since `guard` was created.
-    pub fn mark_verified(&self, guard: VerificationGuard) {
-        self.lock().verifications.confirm(guard);
+    ///
+    /// If the producer has an open transaction from an older epoch, returns that and records nothing. A new batch would
+    /// join it, so it must end first.
+    pub fn mark_verified(&self, guard: VerificationGuard) -> Option<UnendedTransaction> {
+        let mut state = self.lock();
+        let older = state.producers.open_transaction(guard.producer).filter(|open| open.epoch < guard.epoch);
+        if older.is_none() {
+            state.verifications.confirm(guard);
+        }
+        older
+    }
+
+    pub fn open_transaction(&self, producer: ProducerId) -> Option<UnendedTransaction> {
+        self.lock().producers.open_transaction(producer)
+    }
+
+    /// Returns whether this replica is the leader, and the transaction has appended nothing in this leader epoch.
+    pub(crate) fn is_from_earlier_epoch(&self, open: &UnendedTransaction) -> bool {
+        self.lock().is_from_earlier_epoch(open)
+    }
+
+    /// Returns the open transactions that have not written to this partition for a while, if this replica leads it.
+    pub(crate) fn old_transactions(&self) -> Vec<UnendedTransaction> {
+        let (now, state) = (self.context.now(), self.lock());
+        match state.role {
+            Role::Leading(_) => state.producers.idle_transactions(now, OLD_TRANSACTION_IDLE_MS),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the last batch of each known producer, ordered by producer id.
@@ -94,6 +141,24 @@ impl Partition {
 }
 
 impl PartitionInner {
+    fn is_from_earlier_epoch(&self, open: &UnendedTransaction) -> bool {
+        let epoch_start = self.log.epochs().last().map(|epoch| epoch.start);
+        matches!(self.role, Role::Leading(_)) && epoch_start.is_none_or(|start| open.last_offset < start)
+    }
+
+    fn append_marker_as_leader(
+        &mut self,
+        partition: &Arc<Partition>,
+        marker: &TransactionMarker,
+        moment: Moment,
+        after: &mut PostUnlock,
+    ) -> Result<(LeaderEpoch, Offset), PartitionError> {
+        let leader = self.active_leader(partition, moment.now)?;
+        leader.may_append(Acks::All)?;
+        let epoch = leader.leader_epoch();
+        Ok((epoch, self.append_marker(partition, marker, epoch, moment, after)?))
+    }
+
     fn append_marker(
         &mut self,
         partition: &Arc<Partition>,

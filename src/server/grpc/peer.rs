@@ -16,7 +16,10 @@ use crate::replication::{REPLICATE_PATH, ReplicationLeader};
 use crate::rpc::Streaming;
 use crate::rpc::peer::peer_server::{Peer, PeerServer};
 use crate::rpc::peer::registry_leader_server::{RegistryLeader, RegistryLeaderServer};
-use crate::rpc::peer::{KafkaRequest, KafkaResponse, RegistryReply, RegistryRequest};
+use crate::rpc::peer::{
+    CheckTransactionsReply, CheckTransactionsRequest, KafkaRequest, KafkaResponse, RegistryReply, RegistryRequest,
+    ResumeDeadLettersReply, ResumeDeadLettersRequest,
+};
 use crate::rpc::raft::raft_server::{Raft, RaftServer};
 use crate::rpc::raft::{
     AppendReply, AppendRequest, InstallPart, InstallReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
@@ -40,6 +43,24 @@ impl Peer for PeerService {
     async fn ask(&self, request: Request<KafkaRequest>) -> Result<Response<KafkaResponse>, Status> {
         let frame = self.broker.get()?.handle(request.into_inner()).await?;
         Ok(Response::new(KafkaResponse { frame }))
+    }
+
+    async fn check_transactions(
+        &self,
+        request: Request<CheckTransactionsRequest>,
+    ) -> Result<Response<CheckTransactionsReply>, Status> {
+        let (request, handler) = (request.into_inner(), self.broker.get()?);
+        let broker = handler.broker_for(&request.cluster_id)?;
+        broker.check_transactions(request).await.map(Response::new)
+    }
+
+    async fn resume_dead_letters(
+        &self,
+        request: Request<ResumeDeadLettersRequest>,
+    ) -> Result<Response<ResumeDeadLettersReply>, Status> {
+        let (request, handler) = (request.into_inner(), self.broker.get()?);
+        handler.broker_for(&request.cluster_id)?.resume_dead_letters(&request.partitions)?;
+        Ok(Response::new(ResumeDeadLettersReply {}))
     }
 }
 

@@ -432,6 +432,8 @@ pub(crate) struct CoordinatorSnapshot {
     sizes: Vec<(Text, usize)>,
     offsets: Vec<CommittedOffset>,
     states: Vec<&'static str>,
+    /// The number of deferred markers of each transaction coordinator.
+    deferred_markers: Vec<usize>,
 }
 
 impl CoordinatorSnapshot {
@@ -441,12 +443,13 @@ impl CoordinatorSnapshot {
             sizes: read_all(broker, GroupCoordinatorShard::group_sizes).await,
             offsets: read_all(broker, GroupCoordinatorShard::committed_offsets).await,
             states: read_all(broker, TxnCoordinatorShard::states).await,
+            deferred_markers: read_all(broker, |it: &TxnCoordinatorShard| vec![it.deferred_marker_count()]).await,
         }
     }
 }
 
 pub(crate) fn write_coordinators(
-    CoordinatorSnapshot { groups, states, .. }: CoordinatorSnapshot,
+    CoordinatorSnapshot { groups, states, deferred_markers, .. }: CoordinatorSnapshot,
     out: &mut Exposition,
 ) {
     let mut metric =
@@ -456,6 +459,8 @@ pub(crate) fn write_coordinators(
     }
     let mut metric = out.gauge("dohle_transactions", "Transactional ids that this broker coordinates, by state.");
     count_by_key(states).into_iter().for_each(|(state, count)| metric.sample(&[("state", &state)], count));
+    out.gauge("dohle_transaction_deferred_markers", "Transaction markers that wait for a deleted or stray topic.")
+        .value(deferred_markers.iter().sum::<usize>());
 }
 
 /// Calls `read` on every active coordinator of type `C` and concatenates the results. Waiting for a busy coordinator

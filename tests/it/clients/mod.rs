@@ -2,6 +2,7 @@
 //!
 //! - `librdkafka.rs`, `languages.rs`: basic client scenarios against one node.
 //! - `failover.rs`, `groups.rs`, `transactions.rs`, `exactly_once.rs`: clients while three nodes are killed in turn.
+//! - `hanging_transactions.rs`, `topic_restore.rs`: transactions and topics after accidents.
 //! - `disks.rs`, `file_systems.rs`, `recovery.rs`: failed and full disks, other file systems, and crash recovery.
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
@@ -24,6 +25,7 @@ mod first_programs;
 mod follower_fetch;
 mod group_commands;
 mod groups;
+mod hanging_transactions;
 mod languages;
 mod librdkafka;
 mod load;

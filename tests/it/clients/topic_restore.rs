@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use rdkafka::producer::Producer;
 use serde_json::json;
 
-use super::transactions::{TxnProducer, payload_counts, produce_numbers, send, txn_producer};
+use super::transactions::{begin_with, payload_counts, produce_numbers, read_committed_through};
 use super::{create_topic, delete_topic};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::kafka_api::WireClient;
 use crate::mounts;
-use crate::process::{TIMEOUT, poll_until};
+use crate::process::{TIMEOUT, http_text, poll_until};
 
 fn count(cluster: &Cluster) -> usize {
     payload_counts(&cluster.client(), "orders", "read_committed").into_values().sum()
@@ -90,34 +90,28 @@ fn records_survive_a_crash_of_all_nodes_and_the_loss_of_two_replicas() {
 }
 
 #[test]
-fn transaction_that_was_open_at_the_deletion_is_aborted_and_a_later_one_is_not() {
-    let mut cluster = Cluster::start(1, &[]);
+fn transactions_that_were_open_at_the_deletion_keep_their_outcomes() {
+    let mut cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
     create_topic(&cluster.client(), "orders", (1, 1), &[]);
-    let begin = |producer: &TxnProducer, payload| {
-        producer.begin_transaction().unwrap();
-        send(producer, "orders", payload).unwrap();
-        producer.flush(TIMEOUT).unwrap();
-    };
-    let [active, idle] = ["active", "idle"].map(|id| txn_producer(&cluster.client(), id).unwrap());
-    begin(&active, "aborted");
-    begin(&idle, "aborted, and its producer never returns");
+    let ids = ["aborted early", "committed early", "committed late"];
+    let [aborted, early, late] = ids.map(|id| begin_with(&cluster.client(), id, "orders", id));
     delete(&mut cluster, 1);
-    for (id, producer) in [("active", &active), ("idle", &idle)] {
-        producer.abort_transaction(TIMEOUT).unwrap();
-        let state = || json(&cluster, 1, &format!("transaction describe {id}")).to_string();
-        poll_until("the marker is dropped", state, |state| state.contains("CompleteAbort"));
-    }
-    json(&cluster, 1, "topic restore orders");
-
-    // A new instance has the same producer id. The restart makes a new leader check the open transactions again.
-    let active = txn_producer(&cluster.client(), "active").unwrap();
-    begin(&active, "committed");
+    aborted.abort_transaction(TIMEOUT).unwrap();
+    early.commit_transaction(TIMEOUT).unwrap();
+    let deferred = |cluster: &Cluster, count| {
+        let line = format!("dohle_transaction_deferred_markers {count}\n");
+        poll_until(&line, || http_text(cluster.admin(1), "/metrics").unwrap().1, |text| text.contains(&line));
+    };
+    deferred(&cluster, 2);
     cluster.kill(1);
     cluster.restart(1);
-    active.commit_transaction(TIMEOUT).unwrap();
-    let read = || Vec::from_iter(payload_counts(&cluster.client(), "orders", "read_committed").into_keys());
-    poll_until("the commit is visible", read, |payloads| !payloads.is_empty());
-    assert_eq!(read(), ["committed"]);
+    json(&cluster, 1, "topic restore orders");
+
+    // A new instance has the same producer id, so its marker would also end a transaction that had stayed open.
+    begin_with(&cluster.client(), ids[0], "orders", "next").commit_transaction(TIMEOUT).unwrap();
+    late.commit_transaction(TIMEOUT).unwrap();
+    assert_eq!(read_committed_through(&cluster.client(), "orders", "next"), [ids[1], ids[2], "next"]);
+    deferred(&cluster, 0);
 }
 
 #[test]

@@ -51,6 +51,21 @@ pub(super) fn send(producer: &TxnProducer, topic: &str, payload: &str) -> KafkaR
     producer.send(BaseRecord::<(), _>::to(topic).payload(payload)).map_err(|(error, _)| error)
 }
 
+/// Starts a producer, and writes one record in a transaction that it leaves open.
+pub(super) fn begin_with(client: &ClientConfig, id: &str, topic: &str, payload: &str) -> TxnProducer {
+    let producer = txn_producer(client, id).unwrap();
+    producer.begin_transaction().unwrap();
+    send(&producer, topic, payload).unwrap();
+    producer.flush(TIMEOUT).unwrap();
+    producer
+}
+
+/// Waits until `read_committed` consumers see the record `last`, and returns all payloads that they see, sorted.
+pub(super) fn read_committed_through(client: &ClientConfig, topic: &str, last: &str) -> Vec<String> {
+    let read = || payload_counts(client, topic, "read_committed");
+    poll_until("the last record is visible", read, |payloads| payloads.contains_key(last)).into_keys().collect()
+}
+
 /// Reads a topic to its end and returns how often each payload occurs.
 pub(super) fn payload_counts(client: &ClientConfig, topic: &str, isolation: &str) -> BTreeMap<String, usize> {
     let mut config = client.clone();

@@ -24,7 +24,7 @@ use dohle::wire::messages::share_acknowledge::{
 use dohle::wire::messages::share_fetch::{FetchPartition, FetchTopic, ShareFetchRequest};
 use dohle::wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
-use super::admin::{SET, alter, change, create, topic};
+use super::admin::{SET, alter, change, create, topic, topic_on};
 use super::coordinators::group_coordinator;
 use super::wire::WireClient;
 use crate::cluster::Cluster;
@@ -265,8 +265,10 @@ impl Drop for SetOnDrop<'_> {
 fn busy_workers_get_every_record_and_no_confirmed_one_again_while_nodes_are_killed() {
     const RECORDS: usize = 3_000;
     let mut cluster = start(3, &["group.share.delivery.count.limit=10"]);
+    // Produce before joining, because the member sends no heartbeats and its session could expire in the meantime.
+    let mut producer = Worker::connect(&cluster, leader(&cluster, 1), "producer");
+    producer.wire.produce_many(producer.topic_id, RECORDS - 10, b"job");
     let mut first = Worker::join(&cluster, 1, "first");
-    (10..RECORDS).for_each(|_| first.wire.produce(first.topic_id, 0, b"job"));
     assert_eq!(first.fetch(1), [(0, 1)]);
     let (topic_id, addresses) = (first.topic_id, &[1, 2, 3].map(|node| cluster.kafka(node).to_owned()));
     drop(first);
@@ -359,6 +361,64 @@ fn a_compacted_dead_letter_topic_accepts_records_without_keys() {
     let finished = || start_offset_and_lag(cluster.kafka(1), GROUP, TOPIC).0;
     poll_until("the records are finished", finished, |start| *start == 2);
     assert_eq!(run("topic consume dlq.jobs --print key"), "jobs-0-0\njobs-0-1\n");
+}
+
+#[test]
+fn dead_letters_are_written_after_their_members_and_their_leader_are_gone() {
+    let mut cluster = start(3, &["auto.leader.rebalance.enable=false"]);
+    let source = leader(&cluster, 1);
+    let destination = source % 3 + 1;
+    create(&mut WireClient::connect(cluster.kafka(source)), vec![topic_on("dlq.jobs", &[destination as i32])], false);
+    json(&cluster, source, "config set --topic dlq.jobs errors.deadletterqueue.group.enable=true");
+    json(&cluster, source, "config set --group workers errors.deadletterqueue.topic.name=dlq.jobs");
+    let mut worker = Worker::join(&cluster, source, "worker");
+    assert_eq!(worker.fetch(2).len(), 2);
+    cluster.stop(destination);
+    assert_eq!(worker.acknowledge(0, &[REJECT, REJECT]), ErrorCode::None);
+    let leave = || heartbeat(&cluster, source, "worker", -1).error_code;
+    poll_until("the member leaves", leave, |code| !code.is_retriable());
+
+    let request = DeleteGroupsRequest { groups_names: vec![GROUP.into()], ..Default::default() };
+    let delete = |cluster: &Cluster| {
+        let send = || coordinator(cluster, source).call_latest(&request).results[0].error_code;
+        poll_until("the coordinator responds", send, |code| !code.is_retriable())
+    };
+    assert_eq!(delete(&cluster), ErrorCode::NonEmptyGroup);
+    let (_, output) = dohle(&cluster, source, "group reset workers --to-latest --topic jobs --execute --yes");
+    assert!(output.contains("must also have written its dead letters"), "{output}");
+
+    cluster.kill(source);
+    [source, destination].into_iter().for_each(|node| cluster.launch(node));
+    [source, destination].into_iter().for_each(|node| cluster.wait_ready(node));
+    let finished = || start_offset_and_lag(cluster.kafka(source), GROUP, TOPIC).0;
+    poll_until("the records are finished", finished, |start| *start == 2);
+    assert_eq!(dohle(&cluster, source, "topic consume dlq.jobs").1.lines().count(), 2);
+    assert_eq!(delete(&cluster), ErrorCode::None);
+}
+
+#[test]
+fn new_records_are_delivered_at_offsets_that_the_log_has_lost() {
+    let mut cluster = start(1, &[]);
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(10).len(), 10);
+    assert_eq!(worker.acknowledge(0, &[ACCEPT; 7]), ErrorCode::None);
+    assert_eq!(worker.acknowledge(8, &[ACCEPT; 2]), ErrorCode::None);
+
+    // Keep five of the ten batches. The log then grows past the old offsets before any member fetches.
+    cluster.kill(1);
+    let segment = cluster.partition_dir(1, "jobs-0").join("00000000000000000000.log");
+    let bytes = std::fs::read(&segment).unwrap();
+    std::fs::write(&segment, &bytes[..bytes.len() / 2]).unwrap();
+    cluster.restart(1);
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    (5..12).for_each(|_| worker.wire.produce(worker.topic_id, 0, b"new job"));
+    assert_eq!(worker.fetch(10), Vec::from_iter((5..12).map(|offset| (offset, 1))));
+    assert_eq!(worker.acknowledge(5, &[ACCEPT; 3]), ErrorCode::None);
+
+    // The next leader must not discard the state again.
+    cluster.kill(1);
+    cluster.restart(1);
+    assert_eq!(Worker::join(&cluster, 1, "worker").fetch(1), [(8, 1)]);
 }
 
 #[test]

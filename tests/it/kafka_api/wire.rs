@@ -154,6 +154,20 @@ impl WireClient {
         let response = self.call_latest(&produce_request(topic_id, index, batch(value)));
         assert_eq!(response.responses[0].partition_responses[0].error_code, ErrorCode::None, "{response:?}");
     }
+
+    /// Appends `count` batches of one record to the first partition, with several requests in flight.
+    pub fn produce_many(&mut self, topic_id: Uuid, count: usize, value: &[u8]) {
+        const IN_FLIGHT: usize = 50;
+        let (version, request) = (ApiKey::Produce.entry().versions.last, produce_request(topic_id, 0, batch(value)));
+        for sent in (0..count).step_by(IN_FLIGHT) {
+            let first_id = self.correlation_id + 1;
+            (sent..count.min(sent + IN_FLIGHT)).for_each(|_| self.send(version, &request));
+            for id in first_id..=self.correlation_id {
+                let response = self.read_response_to::<ProduceRequest>(version, id);
+                assert_eq!(response.responses[0].partition_responses[0].error_code, ErrorCode::None, "{response:?}");
+            }
+        }
+    }
 }
 
 pub fn header(api: ApiKey, version: i16, correlation_id: i32) -> RequestHeader {

@@ -105,7 +105,9 @@ fn read_committed_stops_at_the_first_open_transaction_and_lists_aborted_ones() {
     let next = cluster.broker(2).partition(0);
     cluster.broker(2).produce_committed(0, 1, 10);
     assert_eq!(read_committed(&next, 0), (9, vec![(2, 3, 7)]));
-    assert_eq!(next.begin_verification(ONE, EPOCH, None), None, "the transaction is already open");
+    let guard = next.begin_verification(ONE, EPOCH, None).expect("a new leader should check an open transaction");
+    assert_eq!(next.mark_verified(guard), None);
+    assert_eq!(next.begin_verification(ONE, EPOCH, None), None, "one check is enough");
     assert_eq!(end_txn(&cluster, 2, &marker(ONE, false)), Offset(12));
     cluster.converge(0, 2);
     cluster.kill(NodeId(3));
@@ -144,6 +146,28 @@ fn a_transaction_must_be_verified_before_its_first_append() {
     assert_eq!(produce(EPOCH, 2), Ok(Offset(3)), "a duplicate should return the original offset");
     assert_eq!(produce(EPOCH, 4), Err(PartitionError::UnknownTransaction));
     assert_eq!(leader.log_ends().end, Offset(6), "rejected batches should not be appended");
+}
+
+#[test]
+fn a_hanging_transaction_ends_before_the_next_epoch_and_only_if_it_has_not_grown() {
+    let cluster = Cluster::new(1);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    let leader = cluster.broker(1).partition(0);
+    append(&leader, ONE, 0).unwrap();
+    let outdated = leader.open_transaction(ONE).unwrap();
+    append(&leader, ONE, 2).unwrap();
+    let abort = marker(ONE, false);
+    assert_eq!(leader.append_marker_if_unchanged(outdated, &abort), Err(PartitionError::UnknownTransaction));
+
+    let next = ProducerEpoch(EPOCH.0 + 1);
+    let verify = || leader.mark_verified(leader.begin_verification(ONE, next, None).expect("not verified yet"));
+    let produce = || leader.produce(vec![txn_batch(ONE, next, 0)], Acks::Leader).map(|produced| produced.base);
+    let hanging = verify().expect("the older transaction should be reported");
+    assert_eq!(produce(), Err(PartitionError::UnknownTransaction));
+    leader.append_marker_if_unchanged(hanging, &abort).unwrap();
+    assert_eq!((verify(), produce()), (None, Ok(Offset(5))));
+    assert_eq!(leader.append_marker_if_unchanged(hanging, &abort), Err(PartitionError::UnknownTransaction));
 }
 
 #[test]

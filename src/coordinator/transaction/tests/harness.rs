@@ -9,13 +9,17 @@ use crate::coordinator::RequestId;
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
 use crate::coordinator::transaction::metadata::ProducerIdAndEpoch;
 use crate::coordinator::transaction::*;
-use crate::metadata::partitions::Partition;
+use crate::metadata::deleted::Deletion;
+use crate::metadata::partitions::{Partition, PartitionState};
+use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
 use crate::wire::messages::{add_offsets_to_txn::*, add_partitions_to_txn::*, end_txn::*, init_producer_id::*};
 use crate::wire::{ErrorCode, Text};
 
 pub(crate) const ID: &str = "copier";
 pub(crate) const TIMEOUT_MS: i32 = 60_000;
+pub(crate) const ORDERS: TopicId = TopicId(Uuid([1; 16]));
+pub(crate) const OFFSETS: TopicId = TopicId(Uuid([2; 16]));
 pub(crate) const DAY: u64 = 24 * 60 * 60 * 1000;
 
 /// The wall-clock time at which each test starts.
@@ -137,12 +141,42 @@ impl TestShard {
     }
 
     /// Tells the coordinator that the markers of all durably decided transactions were written, and returns them.
+    /// The partitions of deleted topics are reported as absent.
     pub fn write_markers(&mut self) -> Vec<MarkerRequest> {
         let ready = self.ready_markers();
         for MarkerRequest { transactional_id, marker, partitions, .. } in &ready {
-            self.with(|transactions, env| transactions.on_markers_written(env, transactional_id, marker, partitions));
+            let is_present = |(topic, _): &PartitionId| self.image.topics().get(*topic).is_some();
+            let (written, absent): (Vec<_>, Vec<_>) = partitions.iter().copied().partition(is_present);
+            self.with(|transactions, env| {
+                transactions.on_markers_sent(env, transactional_id, marker, &written, &absent)
+            });
         }
         ready
+    }
+
+    /// Applies a metadata record, and notifies the coordinator that the topics have changed.
+    pub fn change_topics(&mut self, record: &MetadataRecord) {
+        self.image.apply(MetadataIndex(2), record);
+        self.with(TxnCoordinatorShard::update_all_deferred);
+    }
+
+    pub fn delete(&mut self, topic: TopicId) {
+        let deletion = Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(i64::MAX) };
+        self.change_topics(&MetadataRecord::TopicSoftDeleted { topic, deletion });
+    }
+
+    pub fn restore(&mut self, topic: TopicId) {
+        let mut changes = Vec::new();
+        for (partition, old) in self.image.restorable().get(topic).unwrap().topic.partitions() {
+            let state = PartitionState { partition_epoch: old.state.partition_epoch.next(), ..old.state };
+            changes.push(PartitionChange { partition, state });
+        }
+        self.change_topics(&MetadataRecord::TopicRestored { topic, changes });
+    }
+
+    pub fn create_orders(&mut self, topic: TopicId) {
+        create_topic(&mut self.image, topic, "orders", 3);
+        self.with(TxnCoordinatorShard::update_all_deferred);
     }
 
     fn send(&mut self, act: impl FnOnce(&mut TxnCoordinatorShard, &mut Env<'_>, RequestId)) -> RequestId {
@@ -270,12 +304,14 @@ pub(crate) fn replay_log(records: &[LogEntry]) -> TxnCoordinatorShard {
 
 fn image() -> Image {
     let mut image = Image::default();
-    for (topic, name, partitions) in [(1, "orders", 3), (2, "__consumer_offsets", 50)] {
-        let topic = TopicId(Uuid([topic; 16]));
-        let partition = Partition { replicas: [NodeId(1)].into(), state: Default::default() };
-        let (first, partitions) = (PartitionIndex(0), vec![partition; partitions]);
-        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.to_owned() });
-        image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first, partitions });
-    }
+    create_topic(&mut image, ORDERS, "orders", 3);
+    create_topic(&mut image, OFFSETS, "__consumer_offsets", 50);
     image
+}
+
+fn create_topic(image: &mut Image, topic: TopicId, name: &str, partitions: usize) {
+    let partition = Partition { replicas: [NodeId(1)].into(), state: Default::default() };
+    let (first, partitions) = (PartitionIndex(0), vec![partition; partitions]);
+    image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.to_owned() });
+    image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first, partitions });
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::harness::producer;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{ProducerEpoch, ProducerId};
-use crate::coordinator::transaction::metadata::{TxnMetadata, TxnState};
+use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::coordinator::transaction::metadata::{TxnMetadata, TxnPartition, TxnState};
 use crate::coordinator::transaction::records::{TransactionRecord, from_value, to_record};
 use crate::record::TxnOutcome;
 use crate::wire::Writer;
@@ -32,8 +32,8 @@ fn empty() -> TxnMetadata {
 }
 
 fn ongoing(version: i16) -> TxnMetadata {
-    let partitions = [("orders".into(), 0)].into();
-    let txn = empty().add_partitions(partitions, version, WallMillis(START + 1));
+    let partitions = [TxnPartition { topic: "orders".into(), index: PartitionIndex(0), topic_id: TopicId::default() }];
+    let txn = empty().add_partitions(partitions.into(), version, WallMillis(START + 1));
     TxnMetadata { updated: WallMillis(START + 2), ..txn }
 }
 

@@ -1,6 +1,8 @@
 //! Scenario tests and randomized tests of the transaction coordinator.
 
 mod codes;
+mod deferred;
+mod hanging;
 mod harness;
 mod listing;
 mod log;

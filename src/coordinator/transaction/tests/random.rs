@@ -14,7 +14,7 @@ use crate::coordinator::log::collect_batch;
 use crate::coordinator::tests::fixtures::{compact, for_seeds};
 use crate::coordinator::transaction::metadata::{ProducerIdAndEpoch, TxnMetadata};
 use crate::coordinator::transaction::records::to_record;
-use crate::coordinator::transaction::{MarkerRequest, TxnCoordinatorShard};
+use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinatorShard};
 use crate::coordinator::{AppendError, CoordinatorLog, RequestId};
 use crate::record::TransactionMarker;
 use crate::wire::{ErrorCode, Text, Writer};
@@ -235,7 +235,7 @@ impl World {
             for partition in now {
                 self.apply_marker(&ready.marker, &partition);
                 let id = ready.transactional_id.clone();
-                self.shard.with(|it, env| it.on_markers_written(env, &id, &ready.marker, &[partition]));
+                self.shard.with(|it, env| it.on_markers_sent(env, &id, &ready.marker, &[partition], &[]));
             }
             if !ready.partitions.is_empty() {
                 self.shard.markers.push(MarkerRequest { after: None, ..ready });
@@ -243,9 +243,9 @@ impl World {
         }
     }
 
-    fn apply_marker(&mut self, marker: &TransactionMarker, (topic, index): &(Text, i32)) {
-        assert_eq!(*topic, "orders");
-        let partition = self.partitions.entry((marker.producer, *index)).or_default();
+    fn apply_marker(&mut self, marker: &TransactionMarker, (topic, index): &PartitionId) {
+        assert_eq!(*topic, ORDERS);
+        let partition = self.partitions.entry((marker.producer, index.0)).or_default();
         let is_newer = marker.epoch.0 > partition.epoch;
         let is_allowed =
             is_newer || marker.epoch.0 == partition.epoch && (marker.version < 2 || partition.open.is_none());

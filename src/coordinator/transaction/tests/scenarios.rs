@@ -21,8 +21,8 @@ fn transaction_is_complete_when_all_partitions_have_their_markers() {
 
     let [written] = &shard.markers[..] else { panic!("expected one marker request: {:?}", shard.markers) };
     assert_eq!((written.marker.epoch, written.marker.is_commit, written.marker.version), (second.epoch, true, 2));
-    let partitions: Vec<_> = written.partitions.iter().map(|(topic, index)| (topic.as_str(), *index)).collect();
-    assert_eq!(partitions, [("__consumer_offsets", 3), ("orders", 0), ("orders", 1)]);
+    let partitions: Vec<_> = written.partitions.iter().map(|(topic, index)| (*topic, index.0)).collect();
+    assert_eq!(partitions, [(ORDERS, 0), (ORDERS, 1), (OFFSETS, 3)]);
     shard.write_markers();
     assert_eq!((shard.result(next), shard.state().as_str()), (Some(Ok(None)), "Ongoing"));
 }
@@ -180,12 +180,12 @@ fn markers_are_resent_after_a_failover() {
     shard.fail_over();
     let new = shard.markers[0].clone();
     assert_eq!((new.marker.coordinator_epoch, &new.partitions), (old.marker.coordinator_epoch + 1, &old.partitions));
-    shard.with(|transactions, env| transactions.on_markers_written(env, ID, &old.marker, &old.partitions));
+    shard.with(|transactions, env| transactions.on_markers_sent(env, &ID.into(), &old.marker, &old.partitions, &[]));
     assert_eq!(shard.state(), "PrepareAbort", "markers of the previous coordinator should be ignored");
     for partition in &new.partitions {
         assert_eq!(shard.state(), "PrepareAbort");
         let partition = std::slice::from_ref(partition);
-        shard.with(|transactions, env| transactions.on_markers_written(env, ID, &new.marker, partition));
+        shard.with(|transactions, env| transactions.on_markers_sent(env, &ID.into(), &new.marker, partition, &[]));
     }
     assert_eq!(shard.state(), "CompleteAbort");
 }

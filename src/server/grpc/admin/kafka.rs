@@ -75,7 +75,14 @@ impl AdminServices {
 
 impl From<ClientError> for Status {
     fn from(error: ClientError) -> Self {
-        Self::new(to_code(&error), error.to_string())
+        let hint = match error.code() {
+            Some(ErrorCode::NonEmptyGroup) => {
+                "\nhint: a group must have no members, and a share group must also have written its dead letters; \
+                 run `dohle explain group GROUP`"
+            }
+            _ => "",
+        };
+        Self::new(to_code(&error), format!("{error}{hint}"))
     }
 }
 

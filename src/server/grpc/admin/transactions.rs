@@ -10,17 +10,19 @@ use tracing::info;
 use super::AdminServices;
 use super::session::{RelaySession, log_outcome, not_found};
 use crate::base::clock::WallMillis;
+use crate::base::ids::ProducerId;
 use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::broker::TRANSACTION_STATE;
-use crate::client::{ClientError, Coordinator, TransactionView, TxnStartOffsets};
-use crate::metadata::acls::{Operation, ResourceType};
+use crate::client::{ClientError, Coordinator, TopicPartition, TransactionView, TxnStartOffsets};
+use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::rpc::ResponseStream;
 use crate::rpc::admin::transactions_server::Transactions;
 use crate::rpc::admin::{
     AbortTransactionRequest, DescribeTransactionRequest, ListTransactionsRequest, TransactionDetails,
-    TransactionPartition, TransactionSummary,
+    TransactionPartition, TransactionSummary, UnknownTransaction,
 };
 use crate::wire::Text;
+use crate::wire::messages::describe_producers::ProducerState;
 
 #[tonic::async_trait]
 impl Transactions for AdminServices {
@@ -59,6 +61,12 @@ async fn describe(session: RelaySession, request: DescribeTransactionRequest) ->
 }
 
 async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Result<TransactionSummary, Status> {
+    if let Some(unknown) = &request.unknown {
+        if !request.transactional_id.is_empty() {
+            return Err(Status::invalid_argument("give either a transactional id or a producer id, but not both"));
+        }
+        return Box::pin(abort_unknown(&session, unknown, request.validate_only)).await;
+    }
     let before = require_transaction(&session, Operation::Write, &request.transactional_id).await?;
     if !request.validate_only {
         let fence = async |coordinator: &Coordinator| coordinator.fence(&before.id).await;
@@ -79,6 +87,89 @@ async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Resul
         log_outcome(session.cluster.with_txn_coordinator(&before.id, RELAY_RETRY_TIMEOUT, fence), log).await?;
     }
     Ok(to_summary(&before, session.now()))
+}
+
+/// Aborts a producer's hanging transactions in all partitions of one topic.
+async fn abort_unknown(
+    session: &RelaySession,
+    UnknownTransaction { producer_id, topic }: &UnknownTransaction,
+    validate_only: bool,
+) -> Result<TransactionSummary, Status> {
+    session.require(Operation::Alter, ResourceType::Cluster, CLUSTER_NAME)?;
+    session.require(Operation::Read, ResourceType::Topic, topic)?;
+    // The coordinators hide the ids that the caller may not describe, so a live transaction would seem to hang.
+    session.require(Operation::Describe, ResourceType::TransactionalId, "*")?;
+    let producer = ProducerId(*producer_id);
+    let found = session.image.topics().named(topic).ok_or_else(|| not_found("topic", topic, &[]))?;
+
+    let name = Text::from(topic.as_str());
+    let partitions: Vec<_> = found.partitions().map(|(index, _)| TopicPartition::new(&name, index)).collect();
+    let mut open = Vec::new();
+    for (partition, start) in session.cluster.txn_start_offsets(producer, &partitions).await? {
+        if start?.is_some() {
+            open.extend(session.cluster.open_transaction(producer, &partition).await?.map(|state| (partition, state)));
+        }
+    }
+    if open.is_empty() {
+        return Err(Status::not_found(format!("producer {producer} has no open transaction in topic {topic}")));
+    }
+    // Query the coordinators last. A transaction that was open before and is not live now has certainly ended.
+    let owner = find_owner(session, producer).await?;
+    let is_live = |(partition, state): &(TopicPartition, ProducerState)| {
+        owner.as_ref().is_some_and(|owner| will_end(owner, partition, state))
+    };
+    open.retain(|transaction| !is_live(transaction));
+    if open.is_empty() {
+        let id = owner.map(|owner| owner.id.escape_debug().to_string()).unwrap_or_default();
+        return Err(Status::failed_precondition(format!(
+            "the transaction of producer {producer} does not hang, so its coordinator decides the outcome\n\
+             hint: run `dohle transaction abort {id}`"
+        )));
+    }
+
+    if !validate_only {
+        session.begin_change("the transaction may have been aborted in some partitions".to_owned());
+        let write_markers = async {
+            for (partition, state) in &open {
+                session.cluster.write_abort_marker(partition, state).await?;
+            }
+            Ok::<(), ClientError>(())
+        };
+        let log = |outcome| {
+            info!(
+                event = "admin.unknown_transaction_aborted",
+                producer_id,
+                topic,
+                partitions = open.len(),
+                outcome,
+                principal = %session.caller.principal,
+                address = %session.caller.address,
+                "aborted a hanging transaction whose outcome was unknown"
+            );
+        };
+        log_outcome(write_markers, log).await?;
+    }
+    let (state, partitions) = ("Unknown".to_owned(), open.len() as u32);
+    Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
+}
+
+/// Describes the transactional id that has this producer id. Fails unless every coordinator is available.
+async fn find_owner(session: &RelaySession, producer: ProducerId) -> Result<Option<TransactionView>, Status> {
+    let Some(state_topic) = session.image.topics().named(TRANSACTION_STATE.name) else { return Ok(None) };
+    if state_topic.partitions().any(|(_, partition)| partition.state.leader.is_none()) {
+        return Err(Status::unavailable(
+            "a transaction coordinator is unavailable, and may know the outcome\nhint: run `dohle status`",
+        ));
+    }
+    let find = async |coordinator: &Coordinator| coordinator.transactions_of(producer).await;
+    Ok(session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, find).await?.pop())
+}
+
+/// Returns whether the transaction that is open in a partition is the current one of its transactional id.
+fn will_end(owner: &TransactionView, partition: &TopicPartition, open: &ProducerState) -> bool {
+    // Ending a transaction may bump the epoch, so the epochs are compared only while it is ongoing.
+    let is_newer = owner.state == "Ongoing" && i32::from(owner.epoch) > open.producer_epoch;
+    owner.partitions.contains(partition) && !is_newer
 }
 
 /// Describes a transactional id on which the caller may perform `operation`.
@@ -155,8 +246,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::base::ids::{Offset, PartitionIndex, ProducerId};
-    use crate::client::TopicPartition;
+    use crate::base::ids::{Offset, PartitionIndex};
 
     const NOW: WallMillis = WallMillis(100_000);
 

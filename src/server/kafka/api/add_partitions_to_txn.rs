@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use futures_util::future::{Either, join_all, ready};
 
-use crate::base::ids::PartitionIndex;
+use crate::base::ids::{PartitionIndex, Uuid};
 use crate::coordinator::transaction::build_result;
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::coordinator::TXN_WRITE;
@@ -74,8 +74,10 @@ fn from_legacy(request: AddPartitionsToTxnRequest) -> AddPartitionsToTxnTransact
 
 fn add(
     context: &Rc<RequestContext>,
-    txn: AddPartitionsToTxnTransaction,
+    mut txn: AddPartitionsToTxnTransaction,
 ) -> impl Future<Output = AddPartitionsToTxnResult> + use<> {
+    // Access is checked by name. The topic id is an extension that only brokers may use.
+    txn.topics.iter_mut().for_each(|topic| topic.topic_id = Uuid::ZERO);
     if let Some(result) = check_access(context, &txn) {
         return Either::Left(ready(result));
     }

@@ -2,14 +2,16 @@
 //! which later records were delivered. Creates the group if it does not exist.
 //!
 //! Errors:
-//! - NON_EMPTY_GROUP, and GROUP_ID_NOT_FOUND if the id belongs to another type of group.
+//! - NON_EMPTY_GROUP, also while the partitions have dead letters pending.
+//! - GROUP_ID_NOT_FOUND if the id belongs to another type of group.
 //! - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, GROUP_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION.
 //! - For a partition: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST for a negative offset.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::base::ids::PartitionIndex;
+use crate::base::ids::{Offset, PartitionIndex};
+use crate::coordinator::share::StartPosition;
 use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::share::READ_TOPIC;
@@ -46,8 +48,9 @@ async fn alter(
                 Err(error) => error.code(),
                 Ok(None) => ErrorCode::UnknownTopicOrPartition,
                 Ok(_) if partition.start_offset < 0 => ErrorCode::InvalidRequest,
-                Ok(_) => {
-                    offsets.insert((topic_id, partition_index), partition.start_offset);
+                Ok(Some(assigned)) => {
+                    let (offset, epoch) = (Offset(partition.start_offset), assigned.state.leader_epoch);
+                    offsets.insert((topic_id, partition_index), StartPosition { offset, epoch });
                     ErrorCode::None
                 }
             };

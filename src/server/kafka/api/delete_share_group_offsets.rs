@@ -2,7 +2,7 @@
 //! members. If the group consumes such a topic again, it starts at `share.auto.offset.reset`.
 //!
 //! Errors:
-//! - NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND.
+//! - GROUP_ID_NOT_FOUND, and NON_EMPTY_GROUP, also while the topics have dead letters pending.
 //! - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, GROUP_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION.
 //! - For a topic: TOPIC_AUTHORIZATION_FAILED, and UNKNOWN_TOPIC_OR_PARTITION, also if the group has no state for it.
 
@@ -40,7 +40,7 @@ async fn delete(
         request.topics.iter().map(|it| view.topic(TopicRef::Name(&it.topic_name)).map(|it| it.id.0)).collect();
     let deleted =
         broker.delete_share_state(&request.group_id, Some(ids.iter().flatten().copied().collect()), version).await;
-    let deleted = deleted.ok_or(ErrorCode::CoordinatorNotAvailable)?;
+    let deleted = deleted.ok_or(ErrorCode::CoordinatorNotAvailable)??;
     let responses = request.topics.into_iter().zip(ids).map(|(topic, id)| {
         let mut response = ResponseTopic { topic_name: topic.topic_name, ..Default::default() };
         match id {

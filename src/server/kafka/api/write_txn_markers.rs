@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use crate::base::ids::Uuid;
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
@@ -23,6 +24,8 @@ pub(crate) async fn handle(
     context: Rc<RequestContext>,
     mut request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {
+    // A client selects topics by name. The topic id is an extension that only brokers may use.
+    request.markers.iter_mut().flat_map(|marker| &mut marker.topics).for_each(|topic| topic.topic_id = Uuid::ZERO);
     request.markers.iter_mut().for_each(dedup_partitions);
     let is_operator = context.access().is_granted(Operation::Alter, Resource::Cluster);
     let permission = if is_operator { Permission::cluster(Operation::Alter) } else { NEEDS };

@@ -86,7 +86,10 @@ impl CommitOrder {
         let mut violations = Vec::new();
         for (partition, batch) in self.read_committed(hosts, image, TRANSACTION_STATE.name) {
             for (id, value) in transactions_in(&batch) {
-                violations.extend(self.check_completion(&id));
+                // A coordinator may repeat a Prepare record, to confirm its leadership or to drop a deferred marker.
+                if ![PREPARE_COMMIT, PREPARE_ABORT].contains(&value.transaction_status) {
+                    violations.extend(self.check_completion(&id));
+                }
                 self.record_decision(image, &partition, id, &value);
             }
         }

@@ -1,0 +1,118 @@
+//! Makes a partition's leader write pending dead letters, even if their group has no session on that broker.
+//!
+//! A leader loads a group's state only when a member fetches, so a new leader does not know which groups have dead
+//! letters pending. The share coordinator does, and sends it a reminder every few seconds until they are written.
+//! Reminders need no retries, and a leader that is too busy can ignore them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures_util::future::{join_all, pending};
+use tokio::sync::Notify;
+use tonic::Status;
+
+use super::session::CLOSING_GROUPS;
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::broker::Broker;
+use crate::broker::peers::connections::parse_topic_id;
+use crate::coordinator::share::PartitionKey;
+use crate::partition::Partition;
+use crate::rpc::peer::{PendingDeadLetters, ResumeDeadLettersRequest};
+use crate::wire::Text;
+
+/// The most partitions in one request. A group id has up to 32 KiB, so this keeps the request below the peer limit.
+const MAX_REMINDERS_PER_REQUEST: usize = 500;
+
+/// The reminders that this broker's share coordinators have requested. It is a set, so a slow leader cannot make it
+/// grow beyond the coordinators' state.
+#[derive(Default)]
+pub struct ReminderQueue {
+    queued: Mutex<BTreeSet<(Text, PartitionKey)>>,
+    pushed: Notify,
+}
+
+impl ReminderQueue {
+    pub(super) fn push(&self, reminders: Vec<(Text, PartitionKey)>) {
+        if !reminders.is_empty() {
+            self.queued.lock().unwrap_or_else(PoisonError::into_inner).extend(reminders);
+            self.pushed.notify_one();
+        }
+    }
+
+    async fn take(&self) -> BTreeSet<(Text, PartitionKey)> {
+        self.pushed.notified().await;
+        std::mem::take(&mut *self.queued.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Sends the queued reminders for as long as the broker runs.
+pub(in crate::broker) async fn send_reminders(broker: Broker, queue: Arc<ReminderQueue>) {
+    let handle = broker.clone();
+    let send = async move {
+        loop {
+            let by_leader = group_by_leader(&handle, queue.take().await);
+            join_all(by_leader.into_iter().map(|(leader, partitions)| remind(&handle, leader, partitions))).await;
+        }
+    };
+    broker.run_on_reactor(Box::pin(send)).await;
+    pending().await
+}
+
+/// Groups reminders by their partition's leader, and drops those of partitions that have none.
+fn group_by_leader(
+    broker: &Broker,
+    reminders: BTreeSet<(Text, PartitionKey)>,
+) -> BTreeMap<NodeId, Vec<PendingDeadLetters>> {
+    let (image, mut by_leader) = (broker.image(), BTreeMap::<_, Vec<_>>::new());
+    for (group, (topic, partition)) in reminders {
+        let assigned = image.topics().get(TopicId(topic)).and_then(|it| it.partition(PartitionIndex(partition)));
+        let Some(leader) = assigned.and_then(|assigned| assigned.state.leader) else { continue };
+        let entry = PendingDeadLetters { group: group.to_string(), topic_id: topic.0.to_vec().into(), partition };
+        by_leader.entry(leader).or_default().push(entry);
+    }
+    by_leader
+}
+
+async fn remind(broker: &Broker, leader: NodeId, mut partitions: Vec<PendingDeadLetters>) {
+    // A leader has room for a limited number of groups. Start anywhere, so that it is not always the same ones.
+    let first = broker.world().entropy.next_u64() as usize % partitions.len().max(1);
+    partitions.rotate_left(first);
+    if leader == broker.node() {
+        return drop(broker.resume_dead_letters(&partitions));
+    }
+    for part in partitions.chunks(MAX_REMINDERS_PER_REQUEST) {
+        let request = ResumeDeadLettersRequest { cluster_id: broker.cluster_id_bytes(), partitions: part.to_vec() };
+        let call = broker.call_peer(leader, |mut client| async move { client.resume_dead_letters(request).await });
+        if call.await.is_none() {
+            return;
+        }
+    }
+}
+
+impl Broker {
+    /// Loads the groups' state of these partitions, so that the groups' tasks write their dead letters.
+    pub(crate) fn resume_dead_letters(&self, partitions: &[PendingDeadLetters]) -> Result<(), Status> {
+        for entry in partitions {
+            if let Ok(replica) = self.partition(parse_topic_id(&entry.topic_id)?, PartitionIndex(entry.partition)) {
+                self.load_for_dead_letters(&Text::from(entry.group.as_str()), &replica);
+            }
+        }
+        Ok(())
+    }
+
+    fn load_for_dead_letters(&self, group_id: &Text, replica: &Arc<Partition>) {
+        let Ok(leader_epoch) = replica.require_leader() else { return };
+        let shares = &self.0.shares;
+        let mut groups = shares.lock();
+        // Dead letters that cannot be written must not use up the room for groups that have members. A group without
+        // sessions is unloaded after a while, so the others get their turn.
+        if !groups.contains_key(group_id) && groups.len() >= shares.session_count() + CLOSING_GROUPS / 2 {
+            return;
+        }
+        let group = self.find_or_start_group(&mut groups, group_id);
+        let mut state = group.lock();
+        if let Some(partition) = self.track_partition(&group, &mut state, replica, leader_epoch) {
+            partition.expects_dead_letters = true;
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Ends transactions that have ended at their coordinator, but are still open in a partition.
+//!
+//! Such a transaction *hangs*, and blocks all `read_committed` consumers of the partition. The leader cannot
+//! distinguish it from a slow transaction, so it checks every transaction that has been idle for a while. It knows only
+//! the producer id, so it queries all coordinators (`coordinator/transaction/hanging.rs`).
+//!
+//! The response describes some moment after the request. The leader therefore appends the marker only if the producer
+//! has appended nothing in the meantime, which could belong to its next transaction.
+//!
+//! A coordinator responds with an abort if it knows of no commit. That is certain for a transaction that was written in
+//! the current leader epoch, because a log cannot lose a marker without an election. An older one may have committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use tonic::Status;
+use tracing::warn;
+
+use crate::base::ids::{NodeId, PartitionIndex, ProducerEpoch, ProducerId};
+use crate::broker::peers::connections::parse_topic_id;
+use crate::broker::{Broker, TRANSACTION_STATE};
+use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict};
+use crate::partition::Partition;
+use crate::record::TransactionMarker;
+use crate::replica::producers::UnendedTransaction;
+use crate::rpc::peer::{
+    self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
+};
+
+/// The most transactions in one request. A coordinator handles a request in one step, during which its clients wait.
+const MAX_TRANSACTIONS_PER_REQUEST: usize = 1_000;
+
+/// The most transactions with an unknown outcome that one request logs. The others are logged once these have ended.
+const MAX_LOGGED_UNKNOWN: usize = 10;
+
+/// An open transaction, with the partition that it is open in.
+pub(in crate::broker) type LocalTransaction = (Arc<Partition>, UnendedTransaction);
+
+/// The treatment of a transaction that has ended, but may have been committed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::broker) enum IfUncertain {
+    /// Log it, and leave the decision to the operator.
+    LeaveOpen,
+    /// Abort it, because its producer has begun a new transaction in the partition. The marker of that transaction
+    /// would end this one too, and could expose records that were aborted.
+    Abort,
+}
+
+impl Broker {
+    /// Queries the coordinators about these transactions, and ends those that hang. After any failure, a transaction
+    /// stays open, and the next maintenance run of its partition tries again.
+    pub(in crate::broker) async fn end_hanging(&self, transactions: Vec<LocalTransaction>, if_uncertain: IfUncertain) {
+        for part in transactions.chunks(MAX_TRANSACTIONS_PER_REQUEST) {
+            let (known, have_all_responded) = self.query_coordinators(part).await;
+            let (mut ended, mut unknown) = (Vec::new(), Vec::new());
+            for (position, transaction @ (partition, open)) in (0..).zip(part) {
+                let may_abort = || if_uncertain == IfUncertain::Abort || !partition.is_from_earlier_epoch(open);
+                match known.get(&position) {
+                    Some(Some(outcome)) if outcome.is_commit || may_abort() => {
+                        ended.push(self.apply_outcome(transaction, *outcome));
+                    }
+                    Some(Some(_)) => unknown.push(transaction),
+                    None if have_all_responded => unknown.push(transaction),
+                    Some(None) | None => {}
+                }
+            }
+            unknown.into_iter().take(MAX_LOGGED_UNKNOWN).for_each(log_unknown);
+            join_all(ended).await;
+        }
+    }
+
+    /// Returns the outcomes of the transactions that some coordinator knows, by their positions. Also returns whether
+    /// every coordinator has responded.
+    async fn query_coordinators(&self, open: &[LocalTransaction]) -> (BTreeMap<u32, Option<TransactionOutcome>>, bool) {
+        let (leaders, coordinator_count) = self.find_txn_coordinators();
+        let transactions = open.iter().map(to_proto).collect();
+        let request = CheckTransactionsRequest { cluster_id: self.cluster_id_bytes(), transactions };
+        let replies = join_all(leaders.into_iter().map(|node| self.send_check(node, request.clone()))).await;
+
+        let (mut coordinators, mut known) = (BTreeSet::new(), BTreeMap::new());
+        for reply in replies.into_iter().flatten() {
+            coordinators.extend(reply.coordinators);
+            known.extend(reply.known.into_iter().map(|transaction| (transaction.position, transaction.outcome)));
+        }
+        (known, coordinators.len() == coordinator_count)
+    }
+
+    /// Returns the brokers that lead partitions of `__transaction_state`, and the number of its partitions.
+    fn find_txn_coordinators(&self) -> (BTreeSet<NodeId>, usize) {
+        let image = self.image();
+        let Some(topic) = image.topics().named(TRANSACTION_STATE.name) else { return (BTreeSet::new(), 0) };
+        let mut leaders = BTreeSet::new();
+        leaders.extend(topic.partitions().filter_map(|(_, partition)| partition.state.leader));
+        (leaders, topic.partition_count())
+    }
+
+    async fn send_check(&self, node: NodeId, request: CheckTransactionsRequest) -> Option<CheckTransactionsReply> {
+        if node == self.node() {
+            return self.check_transactions(request).await.ok();
+        }
+        self.call_peer(node, |mut client| async move { client.check_transactions(request).await }).await
+    }
+
+    async fn apply_outcome(&self, (partition, open): &LocalTransaction, outcome: TransactionOutcome) {
+        let Ok(epoch) = i16::try_from(outcome.producer_epoch) else { return };
+        let marker = TransactionMarker {
+            producer: open.producer,
+            epoch: ProducerEpoch(epoch),
+            coordinator_epoch: outcome.coordinator_epoch,
+            is_commit: outcome.is_commit,
+            version: i16::try_from(outcome.transaction_version).unwrap_or(i16::MAX),
+        };
+        if self.append_marker_if_unchanged(partition, *open, marker).await.is_ok() {
+            warn!(
+                event = "transaction.hanging_ended",
+                topic = %partition.name,
+                partition = %partition.index,
+                producer_id = open.producer.0,
+                first_offset = %open.first_offset,
+                outcome = if marker.is_commit { "commit" } else { "abort" },
+                "wrote the marker of a transaction that had ended but was still open in this partition"
+            );
+        }
+    }
+
+    /// Handles the request of a partition's leader, with all transaction coordinators of this broker.
+    pub(crate) async fn check_transactions(
+        &self,
+        request: CheckTransactionsRequest,
+    ) -> Result<CheckTransactionsReply, Status> {
+        if request.transactions.len() > MAX_TRANSACTIONS_PER_REQUEST {
+            return Err(Status::invalid_argument("the request has too many transactions"));
+        }
+        let open = Arc::new(request.transactions.iter().map(from_proto).collect::<Result<Vec<_>, _>>()?);
+        // A coordinator that is still loading would make the request wait, so it is left out.
+        let mut shards = self.coordinators::<TxnCoordinatorShard>();
+        shards.retain(|shard| shard.check_active().is_ok());
+        let mut results = Vec::new();
+        for shard in &shards {
+            let open = Arc::clone(&open);
+            results.push(shard.submit(move |transactions, env| transactions.check_open(env, &open)));
+        }
+
+        let mut reply = CheckTransactionsReply::default();
+        for (shard, result) in shards.iter().zip(join_all(results).await) {
+            let Ok(Ok(verdicts)) = result else { continue };
+            reply.coordinators.push(shard.partition.index.0);
+            reply.known.extend((0..).zip(verdicts).filter_map(|(position, verdict)| to_known(position, verdict)));
+        }
+        Ok(reply)
+    }
+}
+
+fn log_unknown((partition, open): &LocalTransaction) {
+    // The transaction may have ended in the ordinary way while the request was in flight.
+    if partition.open_transaction(open.producer) != Some(*open) {
+        return;
+    }
+    warn!(
+        event = "transaction.outcome_unknown",
+        topic = %partition.name,
+        partition = %partition.index,
+        producer_id = open.producer.0,
+        first_offset = %open.first_offset,
+        "found a hanging transaction whose outcome is unknown; end it with `dohle transaction abort --producer-id`"
+    );
+}
+
+fn to_proto((partition, open): &LocalTransaction) -> proto::OpenTransaction {
+    proto::OpenTransaction {
+        topic_id: partition.topic.0.0.to_vec().into(),
+        partition: partition.index.0,
+        producer_id: open.producer.0,
+        producer_epoch: open.epoch.0.into(),
+    }
+}
+
+fn from_proto(open: &proto::OpenTransaction) -> Result<OpenTransaction, Status> {
+    let epoch = i16::try_from(open.producer_epoch);
+    let epoch = epoch.map_err(|_| Status::invalid_argument("a producer epoch is out of range"))?;
+    Ok(OpenTransaction {
+        partition: (parse_topic_id(&open.topic_id)?, PartitionIndex(open.partition)),
+        producer: ProducerIdAndEpoch { id: ProducerId(open.producer_id), epoch: ProducerEpoch(epoch) },
+    })
+}
+
+fn to_known(position: u32, verdict: Verdict) -> Option<KnownTransaction> {
+    let outcome = match verdict {
+        Verdict::Unknown => return None,
+        Verdict::Pending => None,
+        Verdict::Ended(marker) => Some(TransactionOutcome {
+            is_commit: marker.is_commit,
+            producer_epoch: marker.epoch.0.into(),
+            coordinator_epoch: marker.coordinator_epoch,
+            transaction_version: marker.version.into(),
+        }),
+    };
+    Some(KnownTransaction { position, outcome })
+}

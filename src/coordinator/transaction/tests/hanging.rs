@@ -1,0 +1,75 @@
+//! Tests of the verdicts on transactions that a leader reports as open.
+
+use super::harness::*;
+use crate::base::ids::PartitionIndex;
+use crate::coordinator::Reply;
+use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdict};
+
+/// Checks a transaction in a partition of `orders`, and describes the verdict.
+fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
+    let open = OpenTransaction { partition: (ORDERS, PartitionIndex(index)), producer };
+    let end = shard.log.end();
+    let Reply { response, after } = shard.with(|transactions, env| transactions.check_open(env, &[open]));
+    match response.unwrap()[0] {
+        Verdict::Ended(marker) => {
+            assert_eq!(after, Some(end), "only a new commit proves that the coordinator has not been replaced");
+            format!("{} in epoch {}", if marker.is_commit { "commit" } else { "abort" }, marker.epoch)
+        }
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_transaction_is_left_alone_until_its_markers_are_written() {
+    let mut shard = TestShard::new();
+    let current = shard.new_producer();
+    shard.add(current, &[0]).unwrap();
+    assert_eq!(verdict(&mut shard, current, 0), "Pending");
+    shard.end(current, true).unwrap();
+    assert_eq!(verdict(&mut shard, current, 0), "Pending");
+
+    shard.delete(ORDERS);
+    shard.write_markers();
+    assert_eq!(verdict(&mut shard, current, 0), "Pending");
+    shard.restore(ORDERS);
+    assert_eq!(verdict(&mut shard, current, 0), "Pending");
+}
+
+#[test]
+fn a_commit_is_reported_only_for_the_epoch_and_the_partitions_that_it_covered() {
+    let mut shard = TestShard::new();
+    let first = shard.new_producer();
+    let (second, third) = (first.bump(), first.bump().bump());
+    for (producer, is_commit) in [(first, false), (second, true)] {
+        shard.add(producer, &[0]).unwrap();
+        shard.end(producer, is_commit).unwrap();
+        shard.write_markers();
+    }
+    shard.add(third, &[0]).unwrap();
+    shard.fail_over();
+    assert_eq!(verdict(&mut shard, second, 0), "commit in epoch 2");
+    assert_eq!(verdict(&mut shard, second, 1), "abort in epoch 1");
+    assert_eq!(verdict(&mut shard, first, 0), "abort in epoch 0");
+    assert_eq!(verdict(&mut shard, third, 1), "abort in epoch 2");
+    assert_eq!((verdict(&mut shard, third, 0).as_str(), shard.state().as_str()), ("Pending", "Ongoing"));
+}
+
+#[test]
+fn a_commit_without_an_epoch_bump_proves_nothing_about_an_open_transaction() {
+    let mut shard = TestShard::new();
+    let current = shard.new_producer();
+    shard.send_add(3, ID, current, &[0], false);
+    shard.send_end(3, ID, current, true);
+    shard.write_markers();
+    assert_eq!(verdict(&mut shard, current, 0), "abort in epoch 0");
+}
+
+#[test]
+fn a_coordinator_decides_nothing_about_producers_and_epochs_that_it_does_not_know() {
+    let mut shard = TestShard::new();
+    let current = shard.new_producer();
+    assert_eq!(verdict(&mut shard, producer(7, 0), 0), "Unknown");
+    assert_eq!(verdict(&mut shard, current.bump(), 0), "Unknown");
+    shard.advance(8 * DAY);
+    assert_eq!(verdict(&mut shard, current, 0), "Unknown");
+}

@@ -1,0 +1,154 @@
+//! Tests of transactions that have ended at their coordinator, but are still open in a partition.
+
+use std::fs;
+
+use dohle::base::ids::{ProducerEpoch, ProducerId};
+use dohle::record::BatchBuilder;
+use dohle::wire::ErrorCode;
+use dohle::wire::messages::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::Producer;
+use rdkafka::{Offset, TopicPartitionList};
+use serde_json::Value;
+
+use super::create_topic;
+use super::transactions::{begin_with, produce_numbers, read_committed_through, txn_producer};
+use crate::cluster::Cluster;
+use crate::health::{dohle, json, json_at};
+use crate::kafka_api::wire::{WireClient, now, produce_request};
+use crate::process::{TIMEOUT, poll_until};
+
+const TOPIC: &str = "payments";
+
+fn wait_for_state(cluster: &Cluster, id: &str, state: &str) {
+    let describe = || json_at(cluster.admin(1), &format!("transaction describe {id}"));
+    poll_until(state, describe, |transaction| transaction["state"] == state);
+}
+
+/// Aborts a transaction. Then kills the node, and removes the marker from the log as a power loss could. Returns the
+/// producer id.
+fn lose_marker(cluster: &mut Cluster) -> i64 {
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
+    let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
+    let without_marker = fs::read(&segment).unwrap();
+
+    producer.abort_transaction(TIMEOUT).unwrap();
+    wait_for_state(cluster, "billing", "CompleteAbort");
+    let producer_id = json(cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap();
+    cluster.kill(1);
+    fs::write(segment, without_marker).unwrap();
+    producer_id
+}
+
+#[test]
+fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one() {
+    let mut cluster = Cluster::start(1, &[]);
+    lose_marker(&mut cluster);
+    cluster.restart(1);
+    begin_with(&cluster.client(), "billing", TOPIC, "committed").commit_transaction(TIMEOUT).unwrap();
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
+}
+
+#[test]
+fn a_late_batch_is_aborted_without_an_operator_and_a_slow_transaction_is_not() {
+    let mut cluster = Cluster::start(1, &["transaction.partition.verification.enable=false"]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let slow = begin_with(&cluster.client(), "slow", TOPIC, "slow");
+    let _idle = txn_producer(&cluster.client(), "billing").unwrap();
+    let producer_id = json(&cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap();
+    let member: BaseConsumer = cluster.client().set("group.id", "readers").create().unwrap();
+    let committed_offset = || {
+        let mut partitions = TopicPartitionList::new();
+        partitions.add_partition(TOPIC, 0);
+        member.committed_offsets(partitions, TIMEOUT).unwrap().elements()[0].offset()
+    };
+    assert_eq!(committed_offset(), Offset::Invalid);
+    write_outside_transaction(&cluster, producer_id);
+
+    let events = [(); 2].map(|()| cluster.wait_for_event(1, "transaction.hanging_ended"));
+    assert!(events.iter().all(|it| it["producer_id"] == producer_id && it["outcome"] == "abort"), "{events:?}");
+    slow.commit_transaction(TIMEOUT).unwrap();
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "slow"), ["slow"]);
+    assert_eq!(committed_offset(), Offset::Invalid, "the query would wait while a transaction has pending offsets");
+}
+
+/// Writes a transactional record and a transactional offset, without adding their partitions to a transaction.
+fn write_outside_transaction(cluster: &Cluster, producer_id: i64) {
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let builder = BatchBuilder::transactional(ProducerId(producer_id), ProducerEpoch(0), 0);
+    let batch = builder.record(now(), None, Some(b"late"), &[]).build();
+    let bytes = batch.parts().map(|part| &part[..]).concat().into();
+    let mut produce = produce_request(wire.topic_id(TOPIC), 0, bytes);
+    (produce.transactional_id, produce.topic_data[0].name) = (Some("billing".into()), TOPIC.into());
+    assert_eq!(wire.call(11, &produce).responses[0].partition_responses[0].error_code, ErrorCode::None);
+
+    let partitions = vec![TxnOffsetCommitRequestPartition { committed_offset: 7, ..Default::default() }];
+    let commit = TxnOffsetCommitRequest {
+        transactional_id: "billing".into(),
+        group_id: "readers".into(),
+        producer_id,
+        topics: vec![TxnOffsetCommitRequestTopic { name: TOPIC.into(), partitions, ..Default::default() }],
+        ..Default::default()
+    };
+    assert_eq!(wire.call(3, &commit).topics[0].partitions[0].error_code, ErrorCode::None);
+}
+
+#[test]
+fn only_an_operator_ends_a_transaction_whose_outcome_is_unknown() {
+    let mut cluster = Cluster::start(1, &[]);
+    let producer_id = lose_marker(&mut cluster);
+    cluster.restart(1);
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    assert_eq!(cluster.wait_for_event(1, "transaction.outcome_unknown")["producer_id"], producer_id);
+
+    let abort = format!("transaction abort --producer-id {producer_id} --topic {TOPIC}");
+    json(&cluster, 1, &format!("{abort} --dry-run"));
+    assert_eq!(json(&cluster, 1, &format!("{abort} --yes"))["partitions"], 1);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
+    let (code, output) = dohle(&cluster, 1, &format!("{abort} --yes"));
+    assert!(code == Some(4) && output.contains("has no open transaction"), "{output}");
+}
+
+#[test]
+fn a_live_transaction_is_not_aborted_by_producer_id() {
+    let cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let _producer = begin_with(&cluster.client(), "billing", TOPIC, "open");
+    let producer_id = json(&cluster, 1, "transaction describe billing")["producer_id"].take();
+    let (code, output) =
+        dohle(&cluster, 1, &format!("transaction abort --producer-id {producer_id} --topic {TOPIC} -y"));
+    assert!(code == Some(5) && output.contains("dohle transaction abort billing"), "{output}");
+}
+
+#[test]
+fn an_adopted_topic_gets_the_marker_of_a_transaction_that_ended_while_it_was_a_stray() {
+    let mut cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), "earlier", (1, 1), &[]);
+    begin_with(&cluster.client(), "billing", "earlier", "first").commit_transaction(TIMEOUT).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup").display().to_string();
+    json(&cluster, 1, &format!("metadata backup {backup}"));
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    drop(begin_with(&cluster.client(), "billing", TOPIC, "aborted"));
+    cluster.stop(1);
+
+    let data = cluster.data_directory(1).display().to_string();
+    let (code, output) = dohle(&cluster, 1, &format!("metadata restore {backup} --data-dir {data} --yes"));
+    assert_eq!(code, Some(0), "{output}");
+    cluster.restart(1);
+    json(&cluster, 1, "transaction abort billing --yes");
+    let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
+    let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
+    let (code, output) = dohle(&cluster, 1, &format!("stray adopt {}", strays[0]["topic_id"].as_str().unwrap()));
+    assert_eq!(code, Some(0), "{output}");
+
+    // The coordinator sends the marker that it has kept. It does not wait for the leader's query.
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
+    assert!(!cluster.log(1).iter().any(|line| line.contains("transaction.hanging_ended")));
+    begin_with(&cluster.client(), "billing", TOPIC, "committed").commit_transaction(TIMEOUT).unwrap();
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["0", "committed"]);
+}
