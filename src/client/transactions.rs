@@ -45,17 +45,7 @@ pub(crate) type TxnStartOffsets = BTreeMap<TopicPartition, Result<Option<Offset>
 impl Coordinator {
     /// Lists this coordinator's transactional ids.
     pub async fn transactional_ids(&self) -> Result<Vec<Text>, ClientError> {
-        self.list_transactions(&ListTransactionsRequest::default()).await
-    }
-
-    /// Describes the transactional id that has this producer id, if this coordinator has one.
-    pub(crate) async fn transactions_of(&self, producer: ProducerId) -> Result<Vec<TransactionView>, ClientError> {
-        let request = ListTransactionsRequest { producer_id_filters: vec![producer.0], ..Default::default() };
-        self.describe_transactions(self.list_transactions(&request).await?).await
-    }
-
-    async fn list_transactions(&self, request: &ListTransactionsRequest) -> Result<Vec<Text>, ClientError> {
-        let response = self.0.call(request, REQUEST_TIMEOUT).await?;
+        let response = self.0.call(&ListTransactionsRequest::default(), REQUEST_TIMEOUT).await?;
         check_code("ListTransactions", response.error_code)?;
         Ok(response.transaction_states.into_iter().map(|transaction| transaction.transactional_id).collect())
     }
@@ -144,12 +134,14 @@ impl KafkaCluster {
         Ok(open.find(|state| state.producer_id == producer.0))
     }
 
-    /// Aborts the transaction that [`Self::open_transaction`] has returned, without involving its coordinator.
-    pub(crate) async fn write_abort_marker(
+    /// Aborts the transaction that [`Self::open_transaction`] has returned, if its leader confirms that it hangs.
+    /// Returns whether it does.
+    pub(crate) async fn abort_if_hanging(
         &self,
         partition: &TopicPartition,
         open: &ProducerState,
-    ) -> Result<(), ClientError> {
+        validate_only: bool,
+    ) -> Result<bool, ClientError> {
         let partition_indexes = vec![partition.index.0];
         let topic = WritableTxnMarkerTopic { name: partition.topic.clone(), partition_indexes, ..Default::default() };
         // With these epochs the marker fences no producer, and is rejected if a newer epoch has written in the
@@ -159,13 +151,18 @@ impl KafkaCluster {
             producer_epoch: i16::try_from(open.producer_epoch).unwrap_or(i16::MAX),
             coordinator_epoch: open.coordinator_epoch,
             transaction_result: false,
+            if_hanging: true,
+            validate_only,
             topics: vec![topic],
             ..Default::default()
         };
         let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
         let markers = self.dial_leader(partition).await?.call(&request, REQUEST_TIMEOUT).await?.markers;
         let mut results = markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
-        check_code(partition, results.next().ok_or(ClientError::NoResponse)?.error_code)
+        match results.next().ok_or(ClientError::NoResponse)?.error_code {
+            ErrorCode::ConcurrentTransactions | ErrorCode::InvalidTxnState => Ok(false),
+            code => check_code(partition, code).map(|()| true),
+        }
     }
 
     async fn dial_leader(&self, partition: &TopicPartition) -> Result<BrokerConnection, ClientError> {

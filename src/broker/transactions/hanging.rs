@@ -7,8 +7,8 @@
 //! The response describes some moment after the request. The leader therefore appends the marker only if the producer
 //! has appended nothing in the meantime, which could belong to its next transaction.
 //!
-//! A coordinator responds with an abort if it knows of no commit. That is certain for a transaction that was written in
-//! the current leader epoch, because a log cannot lose a marker without an election. An older one may have committed.
+//! A coordinator responds with an abort if it knows of no commit. That is certain for a transaction that began in the
+//! current leader epoch, because a log cannot lose a marker without an election. An older one may have committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,12 +21,13 @@ use crate::base::ids::{NodeId, PartitionIndex, ProducerEpoch, ProducerId};
 use crate::broker::peers::connections::parse_topic_id;
 use crate::broker::{Broker, TRANSACTION_STATE};
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict};
-use crate::partition::Partition;
+use crate::partition::{Partition, PartitionError};
 use crate::record::TransactionMarker;
 use crate::replica::producers::UnendedTransaction;
 use crate::rpc::peer::{
     self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
 };
+use crate::wire::ErrorCode;
 
 /// The most transactions in one request. A coordinator handles a request in one step, during which its clients wait.
 const MAX_TRANSACTIONS_PER_REQUEST: usize = 1_000;
@@ -55,7 +56,7 @@ impl Broker {
             let (known, have_all_responded) = self.query_coordinators(part).await;
             let (mut ended, mut unknown) = (Vec::new(), Vec::new());
             for (position, transaction @ (partition, open)) in (0..).zip(part) {
-                let may_abort = || if_uncertain == IfUncertain::Abort || !partition.is_from_earlier_epoch(open);
+                let may_abort = || if_uncertain == IfUncertain::Abort || partition.is_in_own_epoch(open.first_offset);
                 match known.get(&position) {
                     Some(Some(outcome)) if outcome.is_commit || may_abort() => {
                         ended.push(self.apply_outcome(transaction, *outcome));
@@ -68,6 +69,25 @@ impl Broker {
             unknown.into_iter().take(MAX_LOGGED_UNKNOWN).for_each(log_unknown);
             join_all(ended).await;
         }
+    }
+
+    /// Appends an operator's marker, unless a coordinator is going to end the transaction or may know its outcome.
+    pub(super) async fn end_if_hanging(
+        &self,
+        partition: &Arc<Partition>,
+        marker: TransactionMarker,
+        validate_only: bool,
+    ) -> Result<(), PartitionError> {
+        partition.require_leader()?;
+        let open = partition.open_transaction(marker.producer).ok_or(PartitionError::UnknownTransaction)?;
+        let (known, have_all_responded) = self.query_coordinators(&[(Arc::clone(partition), open)]).await;
+        match known.get(&0) {
+            Some(Some(outcome)) if !outcome.is_commit => {}
+            None if have_all_responded => {}
+            Some(_) => return Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions }),
+            None => return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable }),
+        }
+        if validate_only { Ok(()) } else { self.append_marker_if_unchanged(partition, open, marker).await }
     }
 
     /// Returns the outcomes of the transactions that some coordinator knows, by their positions. Also returns whether

@@ -82,11 +82,16 @@ impl Broker {
             is_commit: request.transaction_result,
             version: request.transaction_version.into(),
         };
+        let WritableTxnMarker { if_hanging, validate_only, .. } = request;
         let topics = join_all(request.topics.into_iter().map(
             async |WritableTxnMarkerTopic { name, partition_indexes, topic_id, .. }| {
                 let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
-                    let partition = (TopicId(topic_id), PartitionIndex(partition_index));
-                    let written = self.append_marker(&name, partition, marker).await;
+                    let (id, index) = (TopicId(topic_id), PartitionIndex(partition_index));
+                    let written = match if_hanging.then(|| self.find_partition(&name, (id, index))) {
+                        None => self.append_marker(&name, (id, index), marker).await,
+                        Some(Ok(partition)) => Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await,
+                        Some(Err(error)) => Err(error),
+                    };
                     let to_code = |error: PartitionError| error.logged_code(API, client, &name, partition_index);
                     let error_code = written.map_or_else(to_code, |()| ErrorCode::None);
                     WritableTxnMarkerPartitionResult { partition_index, error_code, ..Default::default() }
@@ -97,7 +102,7 @@ impl Broker {
         WritableTxnMarkerResult { producer_id: request.producer_id, topics: topics.await, ..Default::default() }
     }
 
-    /// Appends a marker to one partition and waits for it to commit. If the topic id is zero, `name` selects the topic.
+    /// Appends a marker to one partition and waits for it to commit.
     async fn append_marker(
         &self,
         name: &str,
@@ -107,10 +112,15 @@ impl Broker {
         if name == CONSUMER_OFFSETS.name {
             return self.append_offsets_marker(index, marker, || true).await;
         }
-        let id = if id.0.is_zero() { self.image().topics().named(name).map(|topic| topic.id) } else { Some(id) };
-        let partition = self.partition(id.ok_or(PartitionError::UnknownTopicOrPartition)?, index)?;
+        let partition = self.find_partition(name, (id, index))?;
         let (epoch, at) = partition.append_marker(&marker)?;
         wait_for_commit(&partition, epoch, at).await
+    }
+
+    /// Returns the local replica of a partition. If the topic id is zero, `name` selects the topic.
+    fn find_partition(&self, name: &str, (id, index): PartitionId) -> Result<Arc<Partition>, PartitionError> {
+        let id = if id.0.is_zero() { self.image().topics().named(name).map(|topic| topic.id) } else { Some(id) };
+        self.partition(id.ok_or(PartitionError::UnknownTopicOrPartition)?, index)
     }
 
     /// Appends a marker if `open` still describes its producer's transaction, and waits for the marker to commit.

@@ -81,8 +81,8 @@ impl Partition {
     /// Starts verifying with the coordinator that this partition is in the producer's transaction. Returns a token for
     /// completing the check, or `None` if no check is needed. `first` is the batch's first sequence number.
     ///
-    /// An open transaction needs no check, unless this leader took it over from an earlier one. It may then have ended
-    /// while the topic was deleted, and a batch with the same producer epoch may belong to the next transaction.
+    /// An open transaction needs no check if this leader has appended to it. Otherwise it may have ended while the
+    /// topic was deleted, and a batch with the same producer epoch may belong to the next transaction.
     pub fn begin_verification(
         &self,
         producer: ProducerId,
@@ -91,7 +91,7 @@ impl Partition {
     ) -> Option<VerificationGuard> {
         let mut state = self.lock();
         let open = state.producers.open_transaction(producer);
-        if open.is_some_and(|open| open.epoch == epoch && !state.is_from_earlier_epoch(&open)) {
+        if open.is_some_and(|open| open.epoch == epoch && state.is_in_own_epoch(open.last_offset)) {
             return None;
         }
         state.verifications.start(producer, epoch, first)
@@ -115,9 +115,9 @@ impl Partition {
         self.lock().producers.open_transaction(producer)
     }
 
-    /// Returns whether this replica is the leader, and the transaction has appended nothing in this leader epoch.
-    pub(crate) fn is_from_earlier_epoch(&self, open: &UnendedTransaction) -> bool {
-        self.lock().is_from_earlier_epoch(open)
+    /// Returns whether this replica is the leader, and appended the batch at `offset` in its current leader epoch.
+    pub(crate) fn is_in_own_epoch(&self, offset: Offset) -> bool {
+        self.lock().is_in_own_epoch(offset)
     }
 
     /// Returns the open transactions that have not written to this partition for a while, if this replica leads it.
@@ -141,9 +141,8 @@ impl Partition {
 }
 
 impl PartitionInner {
-    fn is_from_earlier_epoch(&self, open: &UnendedTransaction) -> bool {
-        let epoch_start = self.log.epochs().last().map(|epoch| epoch.start);
-        matches!(self.role, Role::Leading(_)) && epoch_start.is_none_or(|start| open.last_offset < start)
+    fn is_in_own_epoch(&self, offset: Offset) -> bool {
+        matches!(self.role, Role::Leading(_)) && self.log.epochs().last().is_some_and(|epoch| offset >= epoch.start)
     }
 
     fn append_marker_as_leader(

@@ -120,7 +120,7 @@ fn a_live_transaction_is_not_aborted_by_producer_id() {
     let producer_id = json(&cluster, 1, "transaction describe billing")["producer_id"].take();
     let (code, output) =
         dohle(&cluster, 1, &format!("transaction abort --producer-id {producer_id} --topic {TOPIC} -y"));
-    assert!(code == Some(5) && output.contains("dohle transaction abort billing"), "{output}");
+    assert!(code == Some(5) && output.contains("does not hang"), "{output}");
 }
 
 #[test]

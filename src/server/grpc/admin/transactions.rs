@@ -97,8 +97,6 @@ async fn abort_unknown(
 ) -> Result<TransactionSummary, Status> {
     session.require(Operation::Alter, ResourceType::Cluster, CLUSTER_NAME)?;
     session.require(Operation::Read, ResourceType::Topic, topic)?;
-    // The coordinators hide the ids that the caller may not describe, so a live transaction would seem to hang.
-    session.require(Operation::Describe, ResourceType::TransactionalId, "*")?;
     let producer = ProducerId(*producer_id);
     let found = session.image.topics().named(topic).ok_or_else(|| not_found("topic", topic, &[]))?;
 
@@ -113,63 +111,49 @@ async fn abort_unknown(
     if open.is_empty() {
         return Err(Status::not_found(format!("producer {producer} has no open transaction in topic {topic}")));
     }
-    // Query the coordinators last. A transaction that was open before and is not live now has certainly ended.
-    let owner = find_owner(session, producer).await?;
-    let is_live = |(partition, state): &(TopicPartition, ProducerState)| {
-        owner.as_ref().is_some_and(|owner| will_end(owner, partition, state))
-    };
-    open.retain(|transaction| !is_live(transaction));
-    if open.is_empty() {
-        let id = owner.map(|owner| owner.id.escape_debug().to_string()).unwrap_or_default();
+
+    let hanging = abort_each(session, open, true).await?;
+    if hanging.is_empty() {
         return Err(Status::failed_precondition(format!(
             "the transaction of producer {producer} does not hang, so its coordinator decides the outcome\n\
-             hint: run `dohle transaction abort {id}`"
+             hint: find its transactional id with `dohle transaction list`, and abort that"
         )));
     }
-
+    let mut partitions = hanging.len();
     if !validate_only {
         session.begin_change("the transaction may have been aborted in some partitions".to_owned());
-        let write_markers = async {
-            for (partition, state) in &open {
-                session.cluster.write_abort_marker(partition, state).await?;
-            }
-            Ok::<(), ClientError>(())
-        };
-        let log = |outcome| {
+        let log = move |outcome| {
             info!(
                 event = "admin.unknown_transaction_aborted",
                 producer_id,
                 topic,
-                partitions = open.len(),
+                partitions,
                 outcome,
                 principal = %session.caller.principal,
                 address = %session.caller.address,
                 "aborted a hanging transaction whose outcome was unknown"
             );
         };
-        log_outcome(write_markers, log).await?;
+        partitions = log_outcome(abort_each(session, hanging, false), log).await?.len();
     }
-    let (state, partitions) = ("Unknown".to_owned(), open.len() as u32);
+    let (state, partitions) = ("Unknown".to_owned(), partitions as u32);
     Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
 }
 
-/// Describes the transactional id that has this producer id. Fails unless every coordinator is available.
-async fn find_owner(session: &RelaySession, producer: ProducerId) -> Result<Option<TransactionView>, Status> {
-    let Some(state_topic) = session.image.topics().named(TRANSACTION_STATE.name) else { return Ok(None) };
-    if state_topic.partitions().any(|(_, partition)| partition.state.leader.is_none()) {
-        return Err(Status::unavailable(
-            "a transaction coordinator is unavailable, and may know the outcome\nhint: run `dohle status`",
-        ));
+/// Aborts those of the open transactions that hang, and returns them. Each leader makes that check itself, because only
+/// it can do so atomically with the marker.
+async fn abort_each(
+    session: &RelaySession,
+    open: Vec<(TopicPartition, ProducerState)>,
+    validate_only: bool,
+) -> Result<Vec<(TopicPartition, ProducerState)>, ClientError> {
+    let mut hanging = Vec::new();
+    for (partition, state) in open {
+        if session.cluster.abort_if_hanging(&partition, &state, validate_only).await? {
+            hanging.push((partition, state));
+        }
     }
-    let find = async |coordinator: &Coordinator| coordinator.transactions_of(producer).await;
-    Ok(session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, find).await?.pop())
-}
-
-/// Returns whether the transaction that is open in a partition is the current one of its transactional id.
-fn will_end(owner: &TransactionView, partition: &TopicPartition, open: &ProducerState) -> bool {
-    // Ending a transaction may bump the epoch, so the epochs are compared only while it is ongoing.
-    let is_newer = owner.state == "Ongoing" && i32::from(owner.epoch) > open.producer_epoch;
-    owner.partitions.contains(partition) && !is_newer
+    Ok(hanging)
 }
 
 /// Describes a transactional id on which the caller may perform `operation`.

@@ -4,7 +4,8 @@
 //!
 //! Errors (per partition): UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, INVALID_PRODUCER_EPOCH,
 //! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT; CLUSTER_AUTHORIZATION_FAILED unless the client has ALTER or
-//! CLUSTER_ACTION on the cluster.
+//! CLUSTER_ACTION on the cluster. With the tag that `dohle transaction abort` sends, also CONCURRENT_TRANSACTIONS or
+//! INVALID_TXN_STATE if the transaction does not hang, and COORDINATOR_NOT_AVAILABLE.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
