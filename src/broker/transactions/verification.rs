@@ -90,6 +90,13 @@ impl Broker {
                 Box::pin(self.end_hanging(hanging, IfUncertain::Abort)).await;
             }
         }
+
+        // A client would retry a coordinator's error at this broker, although the leader may be able to verify it.
+        for (partition, code) in partitions.iter().zip(&mut codes) {
+            if code.is_retriable() && partition.require_leader().is_err() {
+                *code = ErrorCode::NotLeaderOrFollower;
+            }
+        }
         codes
     }
 

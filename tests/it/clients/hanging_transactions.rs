@@ -8,6 +8,7 @@ use dohle::wire::ErrorCode;
 use dohle::wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
+use dohle::wire::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::Producer;
 use rdkafka::{Offset, TopicPartitionList};
@@ -121,6 +122,19 @@ fn a_live_transaction_is_not_aborted_by_producer_id() {
     let (code, output) =
         dohle(&cluster, 1, &format!("transaction abort --producer-id {producer_id} --topic {TOPIC} -y"));
     assert!(code == Some(5) && output.contains("does not hang"), "{output}");
+}
+
+#[test]
+fn one_request_checks_only_one_partition_for_a_hanging_transaction() {
+    let cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let topic = WritableTxnMarkerTopic { name: TOPIC.into(), partition_indexes: vec![0], ..Default::default() };
+    let marker = WritableTxnMarker { if_hanging: true, topics: vec![topic], ..Default::default() };
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    for (count, expected) in [(1, ErrorCode::InvalidTxnState), (2, ErrorCode::InvalidRequest)] {
+        let request = WriteTxnMarkersRequest { markers: vec![marker.clone(); count], ..Default::default() };
+        assert_eq!(wire.call_latest(&request).markers[0].topics[0].partitions[0].error_code, expected);
+    }
 }
 
 #[test]

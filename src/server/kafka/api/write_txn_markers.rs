@@ -5,7 +5,8 @@
 //! Errors (per partition): UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, INVALID_PRODUCER_EPOCH,
 //! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT; CLUSTER_AUTHORIZATION_FAILED unless the client has ALTER or
 //! CLUSTER_ACTION on the cluster. With the tag that `dohle transaction abort` sends, also CONCURRENT_TRANSACTIONS or
-//! INVALID_TXN_STATE if the transaction does not hang, and COORDINATOR_NOT_AVAILABLE.
+//! INVALID_TXN_STATE if the transaction does not hang, COORDINATOR_NOT_AVAILABLE, and INVALID_REQUEST for more than
+//! one partition.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -30,13 +31,20 @@ pub(crate) async fn handle(
     request.markers.iter_mut().for_each(dedup_partitions);
     let is_operator = context.access().is_granted(Operation::Alter, Resource::Cluster);
     let permission = if is_operator { Permission::cluster(Operation::Alter) } else { NEEDS };
-    match context.authorize_one_with(permission, Resource::Cluster) {
-        Ok(authorized) => context.broker(&authorized).write_markers(request, context.client_id()).await,
-        Err(error) => {
-            let markers = request.markers.into_iter().map(|marker| error_result(marker, error.code)).collect();
-            WriteTxnMarkersResponse { markers, ..Default::default() }
-        }
-    }
+    let error_code = match context.authorize_one_with(permission, Resource::Cluster) {
+        Ok(_) if has_too_many_checks(&request) => ErrorCode::InvalidRequest,
+        Ok(authorized) => return context.broker(&authorized).write_markers(request, context.client_id()).await,
+        Err(error) => error.code,
+    };
+    let markers = request.markers.into_iter().map(|marker| error_result(marker, error_code)).collect();
+    WriteTxnMarkersResponse { markers, ..Default::default() }
+}
+
+/// Returns whether the request checks more than one partition for a hanging transaction. Each check involves all
+/// coordinators of the cluster.
+fn has_too_many_checks(request: &WriteTxnMarkersRequest) -> bool {
+    let topics = request.markers.iter().filter(|marker| marker.if_hanging).flat_map(|marker| &marker.topics);
+    topics.map(|topic| topic.partition_indexes.len()).sum::<usize>() > 1
 }
 
 /// Removes duplicate partitions, because each entry appends a batch and one marker per partition is enough.
