@@ -45,7 +45,7 @@ impl DeferredProgress {
 }
 
 impl TxnCoordinatorShard {
-    /// Runs [`Self::update_deferred`] for all transactional IDs. Call this when topics or partitions have appeared.
+    /// Sends or drops the deferred markers of all transactional IDs. Call this when topics or partitions have changed.
     pub fn update_all_deferred(&mut self, env: &mut Env<'_>) {
         let waiting = self.by_id.iter().filter(|(_, entry)| !entry.transaction.deferred.is_empty());
         let ids: Vec<Text> = waiting.map(|(id, _)| id.clone()).collect();
