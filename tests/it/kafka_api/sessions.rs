@@ -51,22 +51,6 @@ fn record_sizes(response: &FetchResponse) -> Vec<(i32, usize)> {
 }
 
 #[test]
-fn a_leader_does_not_name_itself_to_a_consumer_in_its_rack() {
-    let mut cluster = Cluster::start(1, &["broker.rack=near"]);
-    let topic = create(&mut WireClient::connect(cluster.kafka(1)), "orders", 1);
-    cluster.stop(1);
-    cluster.restart(1);
-    let mut wire = WireClient::connect(cluster.kafka(1));
-    let mut stale = fetch((0, -1), topic, &[(0, 0)]);
-    stale.topics[0].partitions[0].current_leader_epoch = 0;
-    for (rack, hint) in [("near", -1), ("far", 1), ("", 1)] {
-        let response = wire.call_latest(&FetchRequest { rack_id: rack.into(), ..stale.clone() });
-        let partition = &response.responses[0].partitions[0];
-        assert_eq!((partition.error_code, partition.current_leader.leader_id), (ErrorCode::FencedLeaderEpoch, hint));
-    }
-}
-
-#[test]
 fn find_coordinator_does_not_wait_behind_a_fetch() {
     let cluster = Cluster::start(1, &[]);
     let mut wire = WireClient::connect(&cluster.bootstrap());

@@ -221,8 +221,7 @@ impl PendingFetch {
                     let topic = topic_id(&view, key);
                     let name = view.topic_by_id(topic).map_or("", |topic| &topic.name);
                     let error_code = partitions::report_error(context, name, key.index, &error);
-                    let leader = hints.leader(topic, index, &error);
-                    error_entry(index, error_code, leader.filter(|(node, _)| may_name_leader(context, &params, *node)))
+                    error_entry(index, error_code, hints.leader(topic, index, &error))
                 },
                 |fetched| success_entry(context, index, fetched, params.isolation),
             );
@@ -244,15 +243,6 @@ impl PendingFetch {
         let node_endpoints = hints.into_endpoints().into_iter().map(node_endpoint).collect();
         FetchResponse { session_id, responses, node_endpoints, ..Default::default() }
     }
-}
-
-/// Returns whether an error may name `leader` as the partition's leader.
-///
-/// A consumer in this broker's rack may have read from it as a follower. If this broker has become the leader, the
-/// error makes librdkafka return to the old leader, while the hint makes it record the new one on another thread. It
-/// can then fetch from the old leader for ever. Without the hint, it refreshes its metadata and finds the new leader.
-fn may_name_leader(context: &RequestContext, params: &FetchParams, leader: NodeId) -> bool {
-    params.replicas != ReplicaChoice::Local || leader != context.listener_context().node()
 }
 
 /// Completes when the client has sent more than `count` FindCoordinator requests on this connection.
