@@ -52,15 +52,15 @@ const FAULTS_END: Duration = Duration::from_secs(30);
 /// lose the write.
 const WRITER_CRASH_PERCENT: u64 = 10;
 const WRITES_END: Duration = Duration::from_secs(40);
-/// A run with deliberate nondeterminism can be short, because the client already retries during the first election.
+/// A run with deliberate nondeterminism can be short, because the nondeterminism delays each of hundreds of writes.
 const NONDETERMINISTIC_WRITES_END: Duration = Duration::from_secs(5);
 
 /// A deliberate source of nondeterminism, used to verify that the simulator notices when two runs of a seed differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Nondeterminism {
-    /// The client tries the nodes in the iteration order of a randomly keyed hash set.
+    /// The client derives its pauses from the iteration order of a randomly keyed hash set.
     HashOrder,
-    /// The client derives its retry delay from the real clock.
+    /// The client derives its pauses from the real clock.
     RealClock,
 }
 
@@ -339,20 +339,20 @@ async fn run_client(cluster: Arc<Cluster>, defect: Option<Nondeterminism>) -> tu
         let response = timeout(Duration::from_millis(200), write(&mut connections[slot], NODES[slot], number)).await;
         match response {
             Ok(Ok(0)) => {
-                slot = next_node(slot, defect);
-                sleep(retry_delay(defect)).await;
+                slot = (slot + 1) % NODES.len();
+                pause(5, defect).await;
             }
             Ok(Ok(index)) => {
                 trace.event(format_args!("acknowledged {number} at {index}"));
                 cluster.acknowledge(number, MetadataIndex(index));
                 number += 1;
-                sleep(Duration::from_millis(10)).await;
+                pause(10, defect).await;
             }
             Ok(Err(_)) | Err(_) => {
                 connections[slot] = None;
-                slot = next_node(slot, defect);
+                slot = (slot + 1) % NODES.len();
                 number += 1;
-                sleep(retry_delay(defect)).await;
+                pause(5, defect).await;
             }
         }
     }
@@ -360,23 +360,23 @@ async fn run_client(cluster: Arc<Cluster>, defect: Option<Nondeterminism>) -> tu
     Ok(())
 }
 
-fn next_node(slot: usize, defect: Option<Nondeterminism>) -> usize {
-    if defect == Some(Nondeterminism::HashOrder) {
-        let others: std::collections::HashSet<usize> = (0..NODES.len()).filter(|other| *other != slot).collect();
-        return others.into_iter().next().expect("there are two other nodes");
-    }
-    (slot + 1) % NODES.len()
-}
-
-fn retry_delay(defect: Option<Nondeterminism>) -> Duration {
-    let extra = if defect == Some(Nondeterminism::RealClock) {
-        let real =
-            std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the system time is after 1970");
-        u64::from(real.subsec_micros() % 16)
-    } else {
-        0
+/// Waits between two of the client's requests.
+///
+/// The deliberate nondeterminism changes every pause. If it changed only the few retries, two runs would often reach
+/// the leader at the same moment by chance, and write the same trace.
+async fn pause(millis: u64, defect: Option<Nondeterminism>) {
+    let extra_millis = match defect {
+        None => 0,
+        Some(Nondeterminism::HashOrder) => {
+            let delays: std::collections::HashSet<u64> = (0..16).collect();
+            delays.into_iter().next().expect("the set is not empty")
+        }
+        Some(Nondeterminism::RealClock) => {
+            let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+            u64::from(since_epoch.expect("the system time is after 1970").subsec_micros() % 16)
+        }
     };
-    Duration::from_millis(5 + extra)
+    sleep(Duration::from_millis(millis + extra_millis)).await;
 }
 
 async fn write(connection: &mut Option<turmoil::net::TcpStream>, node: &str, number: u64) -> io::Result<u64> {
