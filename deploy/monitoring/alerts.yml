@@ -39,6 +39,23 @@ groups:
           summary: "A log directory of {{ $labels.instance }} has failed."
           description: "Search the node's log for the event log_dir.failed."
 
+      - alert: DohleLogDirectoryStalled
+        expr: dohle_stalled_log_dirs{job="dohle"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A log directory of {{ $labels.instance }} does not respond."
+          description: "Other nodes take over where possible. Check the disk, and run `dohle explain cluster`."
+
+      - alert: DohleReplicaDamaged
+        expr: dohle_damaged_replicas{job="dohle"} > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have a damaged log."
+          description: "They have not been repaired from another replica. Run `dohle explain cluster`."
+
       - alert: DohleUncleanLeaderElection
         expr: increase(kafka_controller_controllerstats_uncleanleaderelections_total{job="dohle"}[10m]) > 0
         labels:

@@ -12,13 +12,19 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::ids::Uuid;
 
 pub trait Disk: Send + Sync + 'static {
     /// Opens or creates a file, depending on the mode.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
+
+    /// Keeps a file of this disk open until the handle is dropped. A disk that limits its open files may close it
+    /// earlier, even if it has unsynced data.
+    fn keep_open(&self, file: &Arc<dyn File>) -> KeptFile {
+        KeptFile::new(file, Arc::clone(file))
+    }
 
     /// Creates a file that only its owner can access, and fails if it exists. If possible, the file gets the owner of
     /// `template`, so that a service can still read a file that an administrator has replaced.
@@ -62,6 +68,24 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns how many files and sockets the process may have open, or `None` if there is no limit.
     fn max_open_files(&self) -> Option<usize> {
         None
+    }
+}
+
+/// A handle to a file that its disk keeps open. See [`Disk::keep_open`].
+pub struct KeptFile {
+    file: Weak<dyn File>,
+    _owner: Box<dyn Send + Sync>,
+}
+
+impl KeptFile {
+    /// Creates a handle. `owner` is the value that keeps the file open, and is dropped with the handle.
+    pub fn new(file: &Arc<dyn File>, owner: impl Send + Sync + 'static) -> Self {
+        Self { file: Arc::downgrade(file), _owner: Box::new(owner) }
+    }
+
+    /// Returns the file, or `None` if the disk has closed it.
+    pub fn get(&self) -> Option<Arc<dyn File>> {
+        self.file.upgrade()
     }
 }
 
@@ -194,6 +218,11 @@ pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
+}
+
+/// Returns whether a call ran out of file descriptors or memory, neither of which is a disk failure.
+pub(crate) fn is_out_of_resources(error: &io::Error) -> bool {
+    is_out_of_files(error) || error.kind() == io::ErrorKind::OutOfMemory
 }
 
 /// A file or subdirectory in a directory listing.

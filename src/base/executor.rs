@@ -10,6 +10,7 @@
 use std::any::Any;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -35,6 +36,11 @@ pub trait Executor: Send + Sync + 'static {
     /// Creates a worker that runs jobs one at a time, in submission order. Workers with the same name share threads.
     /// A job waits for the job of another worker only while the operating system refuses new threads.
     fn worker(&self, name: &'static str) -> Arc<dyn Worker>;
+
+    /// Creates a worker whose jobs use only the disk that holds `dir`. The simulator delays them while that disk hangs.
+    fn disk_worker(&self, name: &'static str, _dir: &Path) -> Arc<dyn Worker> {
+        self.worker(name)
+    }
 
     /// Returns how many reactors (threads with their own async runtime) can run in parallel.
     fn cores(&self) -> usize;

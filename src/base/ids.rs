@@ -101,9 +101,43 @@ pub struct LogEnd {
 
 impl LogEnd {
     pub(crate) const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
-    /// The value that a broker reports as a replica's log end if the replica's directory is missing. It is used after a
-    /// metadata recovery (`quorum recover` or `metadata restore`), and after a deleted topic is restored.
-    pub(crate) const MISSING: Self = Self { epoch: LeaderEpoch(-2), offset: Offset(0) };
+}
+
+/// The completeness of a replica's log, as far as its broker knows. A greater value deserves more trust.
+///
+/// A log's state only falls while its replica is outside the ISR. It is intact again once the replica has rejoined.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum LogState {
+    /// The log is, or may be, on a disk that has failed or does not respond. It may be complete.
+    Unreadable,
+    /// The log is gone. A new log that replaces it has the same state.
+    Missing,
+    /// There is evidence that the log lost records, such as a reboot or an end below its saved high watermark.
+    Truncated,
+    /// The log was not synced when its process stopped. Nothing shows that it lost records, but nothing disproves it.
+    MaybeTruncated,
+    /// The log has every record that it has acknowledged.
+    Intact,
+}
+
+impl LogState {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Unreadable, Self::Missing, Self::Truncated, Self::MaybeTruncated, Self::Intact];
+
+    /// Returns the name that is used in files and in the output of commands.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Unreadable => "unreadable",
+            Self::Missing => "missing",
+            Self::Truncated => "truncated",
+            Self::MaybeTruncated => "possibly-truncated",
+            Self::Intact => "intact",
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|state| state.name() == name)
+    }
 }
 
 impl LeaderEpoch {
@@ -290,7 +324,7 @@ impl fmt::Display for ClusterIdentity {
     }
 }
 
-pub(crate) const UUID_TEXT_LEN: usize = 22;
+const UUID_TEXT_LEN: usize = 22;
 
 impl Uuid {
     /// The value that Kafka uses for a missing id.
@@ -298,11 +332,6 @@ impl Uuid {
 
     pub fn is_zero(self) -> bool {
         self == Self::ZERO
-    }
-
-    /// Returns whether two ids match in most bytes, which suggests that one is a corrupted copy of the other.
-    pub(crate) fn resembles(self, other: Self) -> bool {
-        self.0.iter().zip(other.0).filter(|(one, other)| *one == other).count() > self.0.len() / 2
     }
 }
 

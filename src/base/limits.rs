@@ -283,7 +283,7 @@ pub(crate) const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
 /// Maximum number of rejected batches that a connection remembers in order to stop later batches overtaking them.
 pub(crate) const MAX_SEQUENCE_GAPS: usize = 4_096;
 
-/// Timeout for one attempt to send a command to a controller. The next attempt uses another controller.
+/// Timeout for one attempt to send a command to a controller that is not known to be the active one.
 pub(crate) const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a broker waits for an active controller before it reports that there is none.
@@ -335,12 +335,6 @@ pub(crate) const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 /// How long ListOffsets waits for the active controller to confirm that this broker's metadata is current.
 pub(crate) const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often high watermarks and recovery points are written to the checkpoint files.
-pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// How long a flush may take before the broker warns about it. Producers time out after as long by default.
-pub(crate) const FLUSH_STALL_WARNING: Duration = Duration::from_secs(30);
-
 /// A full log directory becomes usable again once this percentage of its disk, or `MIN_FREE_BYTES`, is free.
 pub(crate) const MIN_FREE_PERCENT: u64 = 5;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
@@ -352,8 +346,6 @@ pub(crate) const MAX_LOG_MOVE_STEP_BYTES: u64 = 4 << 20;
 pub(crate) const LOG_MOVE_FILE_COST: u64 = 256 << 10;
 /// A move is abandoned after this many of its steps have failed.
 pub(crate) const LOG_MOVE_ATTEMPTS: u32 = 5;
-/// How often a broker checks whether the replicas that it is rebuilding have caught up.
-pub(crate) const REBUILD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Disk space reserved so that the metadata store can open on a full disk. On opening, RocksDB flushes up to 24 MiB of
 /// recovered writes and preallocates a 4 MiB manifest. Later it preallocates an 18 MiB write-ahead log.
@@ -369,10 +361,6 @@ pub(crate) const FLUSH_INTERVAL_MS: u64 = 1_000;
 pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
 /// How long a broker waits for the directories of new partitions to be created before it publishes new metadata.
 pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
-
-/// Threads that flush logs. With `durability=fsync`, producers wait for these threads, and concurrent flushes share
-/// one write of the file system's journal.
-pub(crate) const FLUSH_THREADS: usize = 32;
 
 /// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
 pub(crate) const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
@@ -537,9 +525,6 @@ pub(crate) const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
 /// Maximum number of uncommitted records per coordinator. Further writes are rejected.
 pub(crate) const MAX_UNCOMMITTED_RECORDS: i64 = 100_000;
 
-/// Threads that load coordinators.
-pub(crate) const COORDINATOR_LOAD_THREADS: usize = 2;
-
 /// How often a follower of a coordinator's partition replays new records, to be ready to take over.
 pub(crate) const STANDBY_REPLAY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -637,9 +622,6 @@ pub(crate) const MAX_PARTITIONS_PER_FRAME: usize = 4096;
 
 /// How long a high watermark update may be delayed to batch it with other updates or with records.
 pub(crate) const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
-
-/// Maximum number of concurrent disk reads per replication connection.
-pub(crate) const MAX_REPLICATION_COLD_READS: usize = 4;
 /// The size of a SASL response that the client accepts. SCRAM messages have a few hundred bytes.
 pub(crate) const MAX_CLIENT_LOGIN_RESPONSE_BYTES: usize = 64 * 1024;
 

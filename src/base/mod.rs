@@ -20,6 +20,7 @@ pub mod disk;
 pub mod entropy;
 pub mod executor;
 pub mod network;
+pub mod read_origin;
 pub mod store;
 
 pub mod world;

@@ -20,7 +20,7 @@ pub enum Mutant {
     TruncateToHighWatermark,
     /// Planted bug: records are committed while the ISR is smaller than `min.insync.replicas`. See replication rule R7.
     MinIsrSkipped,
-    /// Planted bug: a broker that has lost unsynced data stays in the ISR (KIP-966).
+    /// Planted bug: a broker that has lost unsynced data reports its logs as intact (KIP-966).
     MachineCrashUnnoticed,
     /// Planted bug: a flush reports success without syncing.
     FlushWithoutSync,
@@ -136,10 +136,14 @@ pub enum Mutant {
     FollowerServesUncommitted,
     /// Planted bug: a replica is removed from its old log directory before its copy is durable.
     MovedLogNotSynced,
+    /// Planted bug: of several copies of a log, the oldest is used, such as the obsolete one on a repaired disk.
+    OldestCopyChosen,
+    /// Planted bug: a broker does not report that a disk has stalled, so the replicas on it keep leading.
+    StalledDiskIgnored,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 63] = [
+    pub const ALL: [Self; 65] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -203,6 +207,8 @@ impl Mutant {
         Self::DeadLettersForgotten,
         Self::FollowerServesUncommitted,
         Self::MovedLogNotSynced,
+        Self::OldestCopyChosen,
+        Self::StalledDiskIgnored,
     ];
 
     /// Returns whether this mutant is enabled.

@@ -1,7 +1,7 @@
 //! The `Broker` handle, which API handlers use. It also applies new metadata and performs controlled shutdown.
 
-use std::io;
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -19,17 +19,17 @@ use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
 use super::peers::suspect_wait::wait_for_suspects;
 use super::share::ShareGroups;
-use super::storage::directory_queue::Disposal;
-use super::storage::log_dirs::{LogDirReport, LogDirs};
+use super::storage::directory_queue::DirectoryQueue;
+use super::storage::disk_workers::DiskWorkers;
+use super::storage::log_dirs::{DiskIndex, DiskStatus, LogDirReport, LogDirs};
 use super::storage::relocation_state::LogMoves;
-use super::storage::wiped_replicas::warn_about_wiped;
 use crate::base::World;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
+    BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
 };
 use crate::base::limits::{LEADER_TRANSFER_TIMEOUT, MAX_DIRECTORY_WAIT, METADATA_BROKER_WAIT, PRODUCER_IDS_TIMEOUT};
-use crate::config::{ResolvedConfig, key};
+use crate::config::ResolvedConfig;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::registry::Registry;
@@ -75,15 +75,16 @@ pub(super) struct Inner {
     /// The broker epoch, which is `None` until this process has registered.
     pub(super) epoch: watch::Sender<Option<BrokerEpoch>>,
     pub(super) stopping: watch::Sender<bool>,
-    pub(super) join_info: JoinInfo,
+    /// This process's registration, as it is sent to the controller.
+    pub(super) registration: Registration,
     pub(super) node: ResolvedConfig,
     pub(super) producer_ids: Arc<ProducerIds>,
     /// Held while an internal topic is being created, so that concurrent requests wait instead of also creating it.
     pub(super) creating_internal_topics: Mutex<()>,
-    /// The workers that open and remove logs, in the order of the metadata changes that require it.
+    /// The workers that apply metadata to the partitions. At startup, they also open the logs.
     pub(super) openers: Vec<Arc<dyn Worker>>,
-    /// The worker that deletes the files of removed partitions, which can be slow.
-    pub(super) remover: Arc<dyn Worker>,
+    /// The workers of each log directory.
+    pub(super) disks: Vec<DiskWorkers>,
 }
 
 impl Broker {
@@ -184,7 +185,7 @@ impl Broker {
     }
 
     fn is_this_incarnation(&self, node: &Node) -> bool {
-        node.registration.incarnation == self.0.join_info.registration.incarnation
+        node.registration.incarnation == self.0.registration.incarnation
     }
 
     /// Returns the registration of this process, if `image` contains it.
@@ -229,7 +230,7 @@ impl Broker {
             self.wait_for_index(index).await;
             // A client that has created partitions should find them ready.
             if matches!(command, Command::CreateTopics(_) | Command::CreatePartitions(_) | Command::AdoptStrays(_)) {
-                self.0.partitions.directories.wait_until_idle().await;
+                self.0.partitions.wait_for_opens().await;
             }
         };
         drop(timeout(max_wait, applied).await);
@@ -326,23 +327,22 @@ impl Broker {
                 true => (Arc::clone(&old), delta),
                 false => (Arc::default(), Delta::between(&Image::default(), &new)),
             };
-            let directories = &self.0.partitions.directories;
-            let was_idle = directories.is_idle();
+            let idle_queues: Vec<_> = self.0.partitions.responsive_queues().filter(|it| it.is_idle()).collect();
             {
                 let mut applied = self.0.applied.lock().await;
                 *applied = Arc::clone(&new);
                 self.reconcile(before, Arc::clone(&new), delta).await;
             }
-            directories.enable();
-            if topics.any && was_idle && std::mem::take(may_wait) {
-                drop(timeout(MAX_DIRECTORY_WAIT, directories.wait_until_idle()).await);
+            if topics.any && is_registered(&old) && !idle_queues.is_empty() && std::mem::take(may_wait) {
+                let settled = join_all(idle_queues.into_iter().map(DirectoryQueue::wait_until_idle));
+                drop(timeout(MAX_DIRECTORY_WAIT, settled).await);
             }
         }
         self.publish(Some(new), &topics);
     }
 
     /// Publishes the `new` metadata image, if any, and updates the coordinators and replication.
-    fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
+    pub(super) fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
         let image = new.clone().unwrap_or_else(|| self.image());
         self.0.groups.sync_shards(&image, &self.0.partitions, &self.0.image);
         self.0.transactions.sync_shards(&image, &self.0.partitions, &self.0.image);
@@ -358,13 +358,6 @@ impl Broker {
         self.0.schemas.on_metadata(topics);
     }
 
-    /// Retries opening the partitions that failed because their disk was full.
-    pub(super) fn retry_no_space_opens(&self) {
-        for key in self.0.partitions.no_space_replicas() {
-            self.0.partitions.directories.push_open(key);
-        }
-    }
-
     /// Updates the partitions to match a new image. Logs are opened and recovered on several threads, and each
     /// partition starts serving as soon as its own log is open.
     async fn reconcile(&self, old: Arc<Image>, new: Arc<Image>, delta: Delta) {
@@ -378,7 +371,7 @@ impl Broker {
         let (image, changes) = (Arc::clone(&new), Arc::clone(&delta));
         let prepare = move || {
             if is_start {
-                warn_about_wiped(&image, broker.node(), &broker.0.log_dirs);
+                broker.begin_run(&image);
             }
             broker.0.partitions.remove_deleted(&image, &changes);
             broker.0.partitions.configure(&image, &changes);
@@ -395,33 +388,24 @@ impl Broker {
         if acquired > 0 {
             info!(event = "broker.leadership_acquired", partitions = acquired, "this broker became a partition leader");
         }
-        let (broker, image) = (self.clone(), Arc::clone(&new));
+        let broker = self.clone();
         let finish = move || {
             broker.0.partitions.apply_node_changes(&old, &new, &delta);
             if is_start {
-                broker.0.partitions.remove_strays(&new, broker.0.link.cluster().recovery);
+                broker.0.partitions.finish_loading(&new);
             }
         };
         openers[0].call(finish).await;
-        self.0.log_dirs.mark_loaded();
-        self.clean_log_dirs(image).await;
     }
 
-    /// Starts background jobs that delete the files of removed partitions and scan for unassigned (stray) replicas.
-    async fn clean_log_dirs(&self, image: Arc<Image>) {
-        let directories = &self.0.partitions.directories;
-        for (key, name) in self.0.log_dirs.purged_unmoved(&image) {
-            directories.push_removal(key, &name, Disposal::DeleteIfUnmoved);
+    /// Prepares the disks for opening the logs, once `image` has this process's registration. Blocks on disk I/O.
+    fn begin_run(&self, image: &Image) {
+        let Some(me) = self.registration_in(image) else { return };
+        self.0.log_dirs.begin_run(image, me);
+        if self.0.log_dirs.all_failed() {
+            self.abort("all log directories have failed");
         }
-        // The queue may be about to move a restored topic's replicas back, which the scan would report as strays.
-        if directories.is_idle() && self.0.log_dirs.take_stray_review(&image) {
-            let log_dirs = Arc::clone(&self.0.log_dirs);
-            self.0.remover.submit(Box::new(move || log_dirs.review_strays(&image))).await;
-        }
-        if self.0.log_dirs.has_discarded() {
-            let log_dirs = Arc::clone(&self.0.log_dirs);
-            self.0.remover.submit(Box::new(move || log_dirs.remove_discarded())).await;
-        }
+        self.0.partitions.settle_all(image, |disk, cause| self.fail_log_dir(disk, cause));
     }
 
     /// Performs a controlled shutdown, in which the controller moves this broker's leaderships to other brokers. Waits
@@ -449,41 +433,25 @@ impl Broker {
         self.0.partitions.all().iter().filter(|partition| partition.epoch_if_leader().is_some()).count()
     }
 
-    /// Records the broker epoch and shutdown state in every log directory. Blocks on disk I/O.
-    pub(super) fn record_run(&self, epoch: BrokerEpoch, stopped_cleanly: bool) {
-        self.0.log_dirs.record_run(epoch, None, stopped_cleanly);
-        self.write_checkpoints_for(std::iter::empty());
-    }
-
-    pub(super) fn write_checkpoints(&self) {
-        if let Some((dir, cause)) = self.0.log_dirs.find_missing() {
-            self.fail_log_dir(dir, &cause);
-        }
-        let image = self.image();
-        if let Some(me) = self.registration_in(&image) {
-            self.0.log_dirs.record_run(me.epoch, Some(&image), false);
-        }
-        self.write_checkpoints_for(self.0.partitions.all().iter());
-    }
-
-    /// Writes the checkpoints of these partitions. Returns the log directories in which the write failed.
-    pub(super) fn write_checkpoints_for<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<&Path> {
-        let failed = self.0.log_dirs.checkpoint(partitions);
-        for (dir, error) in &failed {
-            if let LogError::NoSpace { .. } = error {
-                self.0.context.full_log_dirs.mark_full(dir);
-                continue;
-            }
-            warn!(
-                event = "log.checkpoint_failed",
-                %error,
-                "failed to write a checkpoint; the next start may be slower"
-            );
-            if !error.is_retriable() {
-                self.fail_log_dir(dir, error);
+    /// Handles the result of writing a disk's checkpoint. Returns whether it was written.
+    pub(super) fn check_checkpoint(&self, disk: DiskIndex, written: Result<(), LogError>) -> bool {
+        let Err(error) = written else { return true };
+        match error {
+            LogError::NoSpace { .. } => self.0.context.full_log_dirs.mark_full(&self.0.log_dirs.dirs()[disk].path),
+            LogError::Failed { .. } => {}
+            error => {
+                warn!(event = "log.checkpoint_failed", %error, "failed to write a checkpoint");
+                if !error.is_retriable() {
+                    self.fail_log_dir(disk, &error.to_string());
+                }
             }
         }
-        failed.into_iter().map(|(dir, _)| dir).collect()
+        false
+    }
+
+    /// Returns the workers of the disk that holds a partition.
+    pub(super) fn workers_of(&self, partition: &Partition) -> &DiskWorkers {
+        &self.0.disks[self.0.log_dirs.disk_of(partition)]
     }
 
     /// Fails if the partition's log directory is full. Call this before work that must not fail halfway.
@@ -494,36 +462,34 @@ impl Broker {
         }
     }
 
-    /// Checks whether full log directories have free space again, and resumes their followers either way. A follower
-    /// must learn the leader's log start offset before it can free space by deleting old records. Blocks on disk I/O.
-    pub(super) fn recheck_full_dirs(&self) {
-        let full_log_dirs = &self.0.context.full_log_dirs;
-        for dir in &full_log_dirs.full() {
-            if self.0.log_dirs.has_free_space(dir) {
-                full_log_dirs.mark_available(dir);
-            }
-            let partitions = self.0.partitions.all();
-            partitions.iter().filter(|partition| *partition.log_dir() == **dir).for_each(Partition::on_space_freed);
+    /// Checks whether a full log directory has free space again, and resumes its followers either way. A follower must
+    /// learn the leader's log start offset before it can free space by deleting old records. Blocks on disk I/O.
+    pub(super) fn recheck_full_dir(&self, disk: DiskIndex) {
+        let (full_log_dirs, dir) = (&self.0.context.full_log_dirs, &self.0.log_dirs.dirs()[disk]);
+        if !full_log_dirs.is_full(&dir.path) || !dir.is_usable() {
+            return;
         }
+        if dir.has_free_space().unwrap_or(false) {
+            full_log_dirs.mark_available(&dir.path);
+        }
+        self.0.log_dirs.replicas_on(disk).iter().for_each(Partition::on_space_freed);
     }
 
     /// Marks a log directory as failed after a write or sync error, because the kernel may have silently dropped its
     /// dirty pages. The directory is never trusted or written again, and its leaderships move to other brokers. The
     /// node stops if no other log directory is left. Blocks on disk I/O.
-    pub(super) fn fail_log_dir(&self, dir: &Path, cause: &LogError) {
+    pub(super) fn fail_log_dir(&self, disk: DiskIndex, cause: &str) {
         // Mark the directory as failed first. A partition that is being opened concurrently then either sees the
         // failure itself, or is in the partition table when `fail_dir` takes it offline.
-        if !self.0.log_dirs.fail(dir, &cause.to_string()) {
+        if !self.0.log_dirs.fail(disk, cause) {
             return;
         }
-        if self.settings().boolean(key!("dohle.log.dir.rebuild.enable")) {
-            self.0.log_dirs.plan_rebuilds(dir, &self.partitions());
-        }
-        self.0.partitions.fail_dir(dir, cause);
-        self.0.context.full_log_dirs.remove(dir);
-        self.mark_untrusted();
-        let dir = dir.display();
-        error!(event = "log_dir.failed", %dir, %cause, "a log directory failed; repair the disk and restart");
+        let path = &self.0.log_dirs.dirs()[disk].path;
+        self.0.partitions.fail_dir(disk, cause);
+        self.0.context.full_log_dirs.remove(path);
+        self.0.log_dirs.write_session();
+        let dir = path.display();
+        error!(event = "log_dir.failed", %dir, cause, "a log directory failed; repair the disk and restart");
         if self.0.log_dirs.all_failed() {
             self.abort(&format!("all log directories have failed: {cause}"));
         }
@@ -532,17 +498,6 @@ impl Broker {
     /// Stops the node because of a fatal error.
     pub(super) fn abort(&self, reason: &str) {
         self.world().executor.failure().report(reason.to_owned());
-    }
-
-    /// Saves a disk failure marker, so that the next start recovers the logs as after a crash. Blocks on disk I/O.
-    pub(super) fn mark_untrusted(&self) {
-        if let Some(Err(error)) = self.epoch().map(|epoch| (self.0.join_info.mark_untrusted)(epoch)) {
-            error!(
-                event = "log_dir.failure_not_recorded",
-                %error,
-                "failed to save the disk failure marker; the next start will not know that a disk failed"
-            );
-        }
     }
 
     /// Returns whether this `Partition` instance is still in the broker's partition table.
@@ -574,65 +529,22 @@ impl Broker {
         self.0.log_dirs.failed_count()
     }
 
-    /// Describes each log directory and its partitions. Blocks on disk I/O.
+    /// Describes each log directory and its partitions.
     pub(crate) fn log_dirs(&self) -> Vec<LogDirReport> {
         self.0.log_dirs.report(&self.0.partitions.all(), &self.log_moves())
     }
 
-    pub(super) fn close_logs(&self) -> Option<BrokerEpoch> {
-        // Logs that were never opened are still as the previous process left them, possibly after a crash.
-        let all_opened =
-            self.0.log_dirs.is_loaded() && self.0.partitions.directories.is_idle() && !self.0.log_dirs.has_unmoved();
-        let partitions = self.0.partitions.all();
-        let mut all_closed = true;
-        for partition in &partitions {
-            if let Err(error) = partition.close() {
-                let (topic, index) = (&partition.name, partition.index);
-                warn!(event = "log.close_failed", topic = %topic, partition = %index, %error, "failed to close a log");
-                if matches!(error, PartitionError::Storage(_)) {
-                    self.mark_untrusted(); // the kernel may have dropped the records that it failed to write
-                }
-                all_closed = false;
-            }
-        }
-        self.write_checkpoints();
-        // Offline replicas were not closed: while there are any, the next start must recover the logs.
-        let is_healthy = !self.0.log_dirs.any_failed() && self.offline_replicas().is_empty();
-        let epoch = self.epoch().filter(|_| all_opened && all_closed && is_healthy)?;
-        self.record_run(epoch, true);
-        self.0.log_dirs.mark_clean_stop(epoch);
-        Some(epoch)
+    /// Returns the health of each log directory. Does no I/O and takes no partition lock.
+    pub(crate) fn disk_statuses(&self) -> Vec<DiskStatus> {
+        self.0.log_dirs.statuses()
     }
-}
 
-/// Processes the queue of partition directories to create or remove, for as long as the broker runs.
-pub(super) async fn process_directory_queue(broker: Broker) {
-    let (queue, worker) = (&broker.0.partitions.directories, broker.world().executor.worker("log-directories"));
-    loop {
-        queue.wait_for_work().await;
-        let (image, (removals, opens)) = {
-            let applied = broker.0.applied.lock().await;
-            (Arc::clone(&applied), queue.start_batch())
-        };
-        let (partitions, handle) = (Arc::clone(&broker.0.partitions), broker.clone());
-        let opened = worker.call(move || {
-            for (key, (name, disposal)) in removals {
-                if let Some((dir, cause)) = partitions.remove_files(&image, key, &name, disposal) {
-                    handle.fail_log_dir(&dir, &cause);
-                }
-            }
-            Vec::from_iter(opens.into_iter().filter_map(|key| partitions.open_queued(&image, key)))
-        });
-        let opened = opened.await;
-        {
-            let applied = broker.0.applied.lock().await;
-            let (partitions, image) = (Arc::clone(&broker.0.partitions), Arc::clone(&applied));
-            broker.0.openers[0].call(move || partitions.install(&image, opened)).await;
-        }
-        broker.publish(None, &ChangedTopics::default());
-        queue.finish_batch();
-        let image = Arc::clone(&*broker.0.applied.lock().await);
-        broker.clean_log_dirs(image).await;
+    pub(crate) fn watch_stalled_disks(&self) -> watch::Receiver<BTreeSet<PathBuf>> {
+        self.0.log_dirs.watch_stalled()
+    }
+
+    pub(crate) fn damaged_replicas(&self) -> usize {
+        self.0.partitions.damaged_count()
     }
 }
 
@@ -645,35 +557,3 @@ fn changed_topics(old: &Image, new: &Image, delta: &Delta) -> ChangedTopics {
         deleted: deleted.filter_map(|(id, _)| Some((*id, Arc::clone(&old.topics().get(*id)?.name)))).collect(),
     }
 }
-
-/// The information that a broker needs to register with the controller.
-#[derive(Clone)]
-pub struct JoinInfo {
-    pub registration: Registration,
-    /// The broker epoch of the previous process, as stored on disk.
-    pub previous_epoch: Option<BrokerEpoch>,
-    /// Persists the new broker epoch. Called before anything is written in that epoch.
-    pub save_epoch: EpochWriter,
-    /// Used instead of `save_epoch` if the logs may contain partial writes. It makes the next start repeat log
-    /// recovery, unless this process stops cleanly.
-    pub save_unrecovered: EpochWriter,
-    /// Records that this process's writes are unreliable, so that the next start recovers as after a machine crash.
-    pub mark_untrusted: EpochWriter,
-}
-
-impl JoinInfo {
-    /// Adds directory ids to the broker's registration. If one of these directories is missing at the next start, the
-    /// controller assumes that any replica on this node may have lost records.
-    pub(crate) fn with_directories(mut self, ids: impl Iterator<Item = DirectoryId>) -> Self {
-        let known = &mut self.registration.directories;
-        for id in ids {
-            if !known.contains(&id) {
-                known.push(id);
-            }
-        }
-        self
-    }
-}
-
-/// A callback that persists a broker epoch. It blocks on disk I/O.
-pub type EpochWriter = Arc<dyn Fn(BrokerEpoch) -> io::Result<()> + Send + Sync>;

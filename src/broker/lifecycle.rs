@@ -11,23 +11,24 @@ use super::controller_client::link::ControllerLink;
 use super::controller_client::producer_ids::ProducerIds;
 use super::controller_client::{metadata_feed, session};
 use super::coordinators::{Coordinators, GroupContext};
-use super::handle::{Broker, Inner, JoinInfo, process_directory_queue};
+use super::handle::{Broker, Inner};
 use super::partitions::Partitions;
 use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
 use super::share::{ReminderQueue, ShareGroups, send_reminders};
-use super::storage::log_dirs::LogDirs;
-use super::storage::log_moves;
-use super::storage::low_space::purge_when_low;
+use super::storage::disk_workers::DiskWorkers;
+use super::storage::log_dirs::{LogDirs, LogDirsOwner, PreviousRun};
+use super::storage::{disk_tasks, log_moves};
 use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
 use super::{coordinators, effects, transactions};
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
-use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{ClusterIdentity, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{LOG_RECOVERY_THREADS, SHUTDOWN_NOTICE_TIMEOUT};
 use crate::config::ResolvedConfig;
-use crate::log::{DirMeta, LastShutdown, LogError};
+use crate::log::{DirMeta, LogError};
 use crate::metadata::Image;
+use crate::metadata::nodes::Registration;
 use crate::partition::{BrokerContext, Partition};
 use crate::replication::{BrokerView, ReplicationFollower, ReplicationLeader};
 
@@ -36,22 +37,21 @@ pub struct BrokerIdentity {
     pub node: NodeId,
     pub cluster: ClusterIdentity,
     pub directory: DirMeta,
-    /// The node's data directory. It holds a copy of each log directory's id, in case that directory's disk fails.
+    /// The node's data directory. It holds the record of each run, and the ids of the log directories.
     pub data_dir: PathBuf,
     pub log_dirs: Vec<PathBuf>,
-    pub last_run: LastShutdown,
-    /// The previous run's broker epoch and whether it stopped cleanly. Used to detect old copies of log directories.
-    pub expected_last_run: Option<(BrokerEpoch, bool)>,
+    pub previous_run: PreviousRun,
     /// The peer addresses of the controllers that are known at startup.
     pub controllers: Vec<String>,
-    pub join_info: JoinInfo,
+    /// The registration to send, to which the broker adds the ids of its log directories.
+    pub registration: Registration,
 }
 
 /// A started broker and its background tasks. Dropping it cancels the tasks.
 pub struct RunningBroker {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 9],
+    _tasks: [Task; 8],
 }
 
 impl RunningBroker {
@@ -63,23 +63,20 @@ impl RunningBroker {
         reactors: &[Arc<dyn Reactor>],
     ) -> Result<Self, LogError> {
         let context = Arc::new(BrokerContext::new(identity.node, world.clone()).with_reactors(reactors));
-        let dirs = &identity.log_dirs;
-        let log_dirs = LogDirs::open(world, dirs, &identity.directory, identity.last_run)?;
-        let mut log_dirs = log_dirs.with_saved_ids(&identity.data_dir).with_relocations_resolved(&identity.data_dir);
-        let mut join_info = identity.join_info.with_directories(log_dirs.ids());
-        if log_dirs.load_last_run(identity.cluster, identity.expected_last_run) {
-            // A log directory is outdated. Omit the epoch, so the controller assumes replicas may lack records.
-            join_info.previous_epoch = None;
+        let BrokerIdentity { directory: meta, cluster, data_dir, previous_run, mut registration, .. } = identity;
+        let previous_epoch = previous_run.epoch;
+        let owner = LogDirsOwner { meta, cluster, data_dir, previous_run };
+        let log_dirs = Arc::new(LogDirs::open(world, &identity.log_dirs, owner)?);
+        for id in log_dirs.ids() {
+            if !registration.directories.contains(&id) {
+                registration.directories.push(id);
+            }
         }
-        if log_dirs.may_be_torn() {
-            join_info.save_epoch = Arc::clone(&join_info.save_unrecovered);
-        }
-        let log_dirs = Arc::new(log_dirs);
         let partitions = Arc::new(Partitions::new(Arc::clone(&context), Arc::clone(&log_dirs), node.clone()));
         let image = watch::Sender::new(Arc::new(Image::default()));
         let view: Arc<dyn BrokerView> =
             Arc::new(ReplicationView { image: image.subscribe(), partitions: Arc::clone(&partitions) });
-        let incarnation = join_info.registration.incarnation;
+        let incarnation = registration.incarnation;
         let (producer_ids, completions) = (Arc::new(ProducerIds::default()), Arc::new(CompletionQueue::default()));
         let transactions = TransactionContext {
             settings: transaction_settings(node),
@@ -105,21 +102,20 @@ impl RunningBroker {
             shares: ShareGroups::new(node),
             epoch: watch::Sender::new(None),
             stopping: watch::Sender::new(false),
-            join_info: join_info.clone(),
+            registration,
             node: node.clone(),
             creating_internal_topics: Mutex::default(),
             producer_ids,
             openers: (0..LOG_RECOVERY_THREADS).map(|_| world.executor.worker("log-open")).collect(),
-            remover: world.executor.worker("log-remove"),
+            disks: log_dirs.dirs().iter().map(|dir| DiskWorkers::new(&*world.executor, &dir.path)).collect(),
             context,
             log_dirs,
         }));
-        let session = world.executor.spawn("broker.session", Box::pin(session::run(broker.clone(), join_info)));
+        let session = world.executor.spawn("broker.session", Box::pin(session::run(broker.clone(), previous_epoch)));
         let essential = |name, task| world.executor.spawn_essential(name, task);
         let tasks = [
             essential("broker.feed", Box::pin(metadata_feed::follow(broker.clone()))),
-            essential("broker.directories", Box::pin(process_directory_queue(broker.clone()))),
-            essential("broker.low_space", Box::pin(purge_when_low(broker.clone()))),
+            essential("broker.disks", Box::pin(disk_tasks::run(broker.clone()))),
             essential("broker.log_moves", Box::pin(log_moves::run(broker.clone()))),
             essential("broker.effects", Box::pin(effects::run(broker.clone()))),
             essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
@@ -130,9 +126,8 @@ impl RunningBroker {
         Ok(Self { broker, session, _tasks: tasks })
     }
 
-    /// Ends the controller sessions and closes every log, so that the next start needs no recovery. Returns the broker
-    /// epoch if the shutdown was clean.
-    pub async fn stop(self) -> Option<BrokerEpoch> {
+    /// Ends the controller sessions and closes every log, so that the next start needs no recovery.
+    pub async fn stop(self) {
         let Self { broker, session, _tasks } = self;
         broker.0.stopping.send_replace(true);
         // Wait for the leaderships to move now, because the quorum may be lost once this node has stopped.
@@ -143,7 +138,7 @@ impl RunningBroker {
         drop(timeout(SHUTDOWN_NOTICE_TIMEOUT, handed_over).await);
         drop(_tasks);
         let worker = broker.0.context.world.executor.worker("log-close");
-        worker.call(move || broker.close_logs()).await
+        worker.call(move || broker.0.log_dirs.close_all()).await;
     }
 }
 

@@ -24,15 +24,21 @@ mod handle;
 mod share;
 mod transactions;
 
+#[cfg(test)]
+mod election_check;
+
 pub use controller_client::link::{ControllerLink, SubmitError};
 pub use coordinators::{CONSUMER_OFFSETS, HostedCoordinator, InternalTopic, Shard, TRANSACTION_STATE};
 pub(crate) use coordinators::{GroupReport, RegistryAppendError, RegistrySnapshot, check_schemas_topic};
-pub use handle::{Broker, EpochWriter, JoinInfo};
+pub use handle::Broker;
 pub use lifecycle::{BrokerIdentity, RunningBroker};
 pub use partitions::{OfflineReplica, Partitions};
 pub(crate) use share::{Acquisition, Confirmation, SessionGuard, ShareSession};
+pub use storage::directory_queue::DirectoryWork;
 pub(crate) use storage::log_dirs::LogDirReport;
-pub use storage::log_dirs::{LogDirs, MissingLogDir, check_for_missing_log_dirs};
+pub use storage::log_dirs::{
+    LogDirs, LogDirsOwner, MissingLogDir, PreviousRun, Relocation, check_for_missing_log_dirs,
+};
 pub(crate) use storage::relocation_state::LogMove;
 pub use storage::relocation_state::MoveError;
 pub(crate) use transactions::{TransactionClaim, offset_commit_error};

@@ -1,26 +1,31 @@
 //! The table of this broker's partitions. Metadata changes open and remove partitions, and set their roles.
 //!
-//! Every replica that is assigned to this broker is in the table, in the directory queue, or offline. The cost of
-//! applying metadata is proportional to the size of the change.
+//! Every replica that is assigned to this broker is in the table, in a directory queue, offline, or missing. The cost
+//! of applying metadata is proportional to the size of the change.
+
+mod reports;
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
+use futures_util::future::join_all;
 use tokio::sync::watch;
-use tracing::{error, info};
+use tracing::{error, warn};
 
-use super::storage::directory_queue::{DirectoryQueue, Disposal, PartitionKey};
-use super::storage::log_dirs::LogDirs;
-use super::storage::wiped_replicas::check_not_wiped;
-use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, RecoveryId, TopicId};
+use super::storage::copies::PartitionKey;
+use super::storage::directory_queue::{DirectoryQueue, DirectoryWork};
+use super::storage::log_dirs::{DiskIndex, LogDirs, OpenError, OpenOutcome, OpenRequest};
+use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
-use crate::config::ResolvedConfig;
+use crate::config::{ResolvedConfig, key};
+use crate::controller::ReplicaHealth;
 use crate::log::LogError;
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::nodes::{LogEnds, Node};
+use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
@@ -34,24 +39,36 @@ pub struct Partitions {
     context: Arc<BrokerContext>,
     log_dirs: Arc<LogDirs>,
     node: ResolvedConfig,
-    pub(super) directories: DirectoryQueue,
+    /// The directory queue of each disk.
+    queues: Vec<DirectoryQueue>,
+    /// Set once startup has tried to open every replica. Until then, logs are opened without the queues.
+    is_loaded: AtomicBool,
     table: RwLock<BTreeMap<PartitionKey, Arc<Partition>>>,
     offline: watch::Sender<BTreeMap<PartitionKey, OfflineReplica>>,
-    /// The local partitions that have no leader. The value is true if the partition's directory is missing.
-    leaderless: Mutex<BTreeMap<PartitionKey, bool>>,
+    watched: Mutex<Watched>,
     /// The traffic of removed partitions, kept so that broker-wide totals never decrease.
     traffic_of_deleted: Mutex<TrafficCounts>,
 }
 
-/// The result of opening a log in the background.
-pub(super) struct OpenedLog {
-    key: PartitionKey,
-    name: Arc<str>,
-    result: OpenResult,
+/// The replicas that reports to the controller are about. These sets are normally empty, which keeps reporting cheap.
+#[derive(Default)]
+struct Watched {
+    leaderless: BTreeSet<PartitionKey>,
+    /// The replicas whose log is gone and has not been replaced yet.
+    missing: BTreeSet<PartitionKey>,
+    damaged: BTreeSet<PartitionKey>,
+    /// The replicas that the metadata shows as offline or impaired.
+    flagged: BTreeSet<PartitionKey>,
 }
 
-/// The result of opening a partition: `None` if its directory is missing and must not be created yet.
-type OpenResult = Result<Option<Arc<Partition>>, PartitionError>;
+/// The outcome of one batch of a directory queue.
+pub struct Batch {
+    opened: Vec<(PartitionKey, Result<OpenOutcome, OpenError>)>,
+    /// The partitions whose replicas were closed.
+    released: Vec<PartitionKey>,
+    /// Whether the batch has left files for `LogDirs::remove_discarded` to delete.
+    pub has_discarded: bool,
+}
 
 /// The settings of one topic, which are resolved only once for all logs that are opened together.
 type SettingsCache = OnceCell<TopicSettings>;
@@ -68,20 +85,19 @@ pub struct OfflineReplica {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum OfflineCause {
-    /// The log directory is full. Opening is retried, and the replica is not reported to the controller.
-    NoSpace,
-    /// The log could not be opened, or its log directory has failed.
+    /// Opening is retried soon, for example because the disk is full. The replica is not reported to the controller.
+    Delayed,
+    /// The log could not be opened, is about to be rebuilt, or its log directory has failed.
     Unusable,
-    /// The log is newer than the cluster metadata. The log is kept even if the metadata removes the replica.
-    NewerThanMetadata,
     /// The log failed while in use. The broker must restart, because reopening the log now would skip recovery.
     FailedInUse,
 }
 
 impl Partitions {
     pub fn new(context: Arc<BrokerContext>, log_dirs: Arc<LogDirs>, node: ResolvedConfig) -> Self {
-        let (directories, table, offline, leaderless, traffic_of_deleted) = Default::default();
-        Self { context, log_dirs, node, directories, table, offline, leaderless, traffic_of_deleted }
+        let queues = log_dirs.dirs().iter().map(|_| DirectoryQueue::default()).collect();
+        let (is_loaded, table, offline, watched, traffic_of_deleted) = Default::default();
+        Self { context, log_dirs, node, queues, is_loaded, table, offline, watched, traffic_of_deleted }
     }
 
     pub fn get(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<Partition>> {
@@ -97,25 +113,20 @@ impl Partitions {
         self.offline.borrow().values().cloned().collect()
     }
 
-    /// Returns the offline replicas to report to the controller, which excludes those that only lack disk space.
-    pub fn failed_replicas(&self) -> Vec<PartitionKey> {
-        self.offline_keys(|replica| replica.cause != OfflineCause::NoSpace)
+    /// Queues the replicas whose opening was delayed.
+    pub fn retry_delayed_opens(&self) {
+        let offline = self.offline.borrow();
+        let delayed = offline.iter().filter(|(_, replica)| replica.cause == OfflineCause::Delayed);
+        let delayed: Vec<PartitionKey> = delayed.map(|(key, _)| *key).collect();
+        drop(offline);
+        delayed.into_iter().for_each(|key| self.revisit(key));
     }
 
-    /// Returns the replicas that are offline only because their disk is full. Opening them is retried.
-    pub fn no_space_replicas(&self) -> Vec<PartitionKey> {
-        self.offline_keys(|replica| replica.cause == OfflineCause::NoSpace)
+    fn offline_cause(&self, key: PartitionKey) -> Option<OfflineCause> {
+        self.offline.borrow().get(&key).map(|replica| replica.cause)
     }
 
-    fn offline_keys(&self, filter: impl Fn(&OfflineReplica) -> bool) -> Vec<PartitionKey> {
-        self.offline.borrow().iter().filter(|(_, replica)| filter(replica)).map(|(key, _)| *key).collect()
-    }
-
-    fn needs_restart(&self, key: PartitionKey) -> bool {
-        self.offline.borrow().get(&key).is_some_and(|replica| replica.cause == OfflineCause::FailedInUse)
-    }
-
-    /// Subscribes to changes in the set of offline replicas.
+    /// Subscribes to the events after which a report to the controller may have changed.
     pub(super) fn watch_offline(&self) -> watch::Receiver<BTreeMap<PartitionKey, OfflineReplica>> {
         self.offline.subscribe()
     }
@@ -134,13 +145,58 @@ impl Partitions {
         self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// Removes the partitions of deleted topics. This is the first step in applying new metadata. Blocks on disk I/O.
+    pub fn queue(&self, disk: DiskIndex) -> &DirectoryQueue {
+        &self.queues[disk]
+    }
+
+    /// Returns the queues of the disks that respond. Waiting for any other could take as long as its stall.
+    pub(super) fn responsive_queues(&self) -> impl Iterator<Item = &DirectoryQueue> {
+        self.queues.iter().enumerate().filter(|(disk, _)| !self.log_dirs.is_stalled(*disk)).map(|(_, queue)| queue)
+    }
+
+    /// Waits until the disks that respond have opened all logs in their queues.
+    pub(super) async fn wait_for_opens(&self) {
+        let mut stalled = self.log_dirs.watch_stalled();
+        loop {
+            tokio::select! {
+                biased;
+                _ = join_all(self.responsive_queues().map(DirectoryQueue::wait_for_opens)) => return,
+                _ = stalled.changed() => {}
+            }
+        }
+    }
+
+    /// Offers the new logs that are waiting for a stalled disk to the other disks.
+    pub(crate) fn bypass(&self, disk: DiskIndex) {
+        let pending = self.queues[disk].pending_opens();
+        pending.into_iter().filter(|key| !self.log_dirs.has_copy(*key)).for_each(|key| self.revisit(key));
+    }
+
+    /// Puts all copies where they belong, before startup opens the logs. Blocks on disk I/O.
+    pub fn settle_all(&self, image: &Image, fail_disk: impl Fn(DiskIndex, &str)) {
+        let settles = self.log_dirs.keys(None);
+        for disk in 0..self.queues.len() {
+            self.run_batch(disk, image, DirectoryWork { settles: settles.clone(), ..Default::default() }, &fail_disk);
+        }
+    }
+
+    /// Records that startup has tried to open every replica.
+    pub fn finish_loading(&self, image: &Image) {
+        self.is_loaded.store(true, Ordering::Release);
+        self.log_dirs.review(image);
+    }
+
+    /// Removes the partitions of deleted topics. This is the first step in applying new metadata.
     pub fn remove_deleted(&self, image: &Image, delta: &Delta) {
-        for id in delta.topics.iter().filter(|(_, changed)| changed.deleted).map(|(id, _)| id) {
+        let deleted = delta.topics.iter().filter(|(_, changed)| changed.deleted).map(|(id, _)| *id);
+        for id in deleted {
             // A topic that still exists was restored by the same batch of records.
-            let is_kept = image.restorable().get(*id).is_some() || image.topics().get(*id).is_some();
-            let keys = (*id, PartitionIndex(0))..=(*id, PartitionIndex(i32::MAX));
-            self.remove_all(image, keys, if is_kept { Disposal::Keep } else { Disposal::Delete });
+            let may_return = image.restorable().get(id).is_some() || image.topics().get(id).is_some();
+            self.remove_all((id, PartitionIndex(0))..=(id, PartitionIndex(i32::MAX)), may_return);
+            self.log_dirs.keys(Some(id)).into_iter().for_each(|key| self.settle_later(key));
+        }
+        for id in self.log_dirs.take_changed_topics(image) {
+            self.log_dirs.keys(Some(id)).into_iter().for_each(|key| self.settle_later(key));
         }
     }
 
@@ -180,33 +236,6 @@ impl Partitions {
         new_leaders
     }
 
-    /// Deletes or moves aside replicas that are not assigned to this broker. Runs once, after startup opens the logs.
-    pub fn remove_strays(&self, image: &Image, recovery: RecoveryId) {
-        // Match by topic name, because the topic id in an offline replica's directory may be damaged.
-        let is_in_use = |name: &str, index| {
-            let topic = image.topics().named(name).map(|topic| topic.id);
-            topic.is_some_and(|id| self.get(id, index).is_some() || self.offline_reason(id, index).is_some())
-        };
-        self.log_dirs.remove_unassigned(image, self.context.me, recovery, is_in_use);
-    }
-
-    /// Returns the local log end offset and epoch of each replicated partition that has no leader in `image`.
-    pub(super) fn leaderless_log_ends(&self, image: &Image) -> LogEnds {
-        let log_end = |(&(topic, index), &is_missing): (&PartitionKey, &bool)| {
-            // The controller must not take the end of a rebuilt log for everything that this broker has.
-            let known = image.topics().get(topic).filter(|it| !self.log_dirs.has_failed_log(&it.name, index))?;
-            let assigned = known.partition(index).filter(|it| it.state.leader.is_none())?;
-            let end = self.get(topic, index).map(|it| it.end_with_epoch()).or(is_missing.then_some(LogEnd::MISSING))?;
-            Some(((topic, index), (assigned.state.leader_epoch, end)))
-        };
-        let leaderless = self.leaderless().clone();
-        leaderless.iter().filter_map(log_end).collect()
-    }
-
-    fn leaderless(&self) -> MutexGuard<'_, BTreeMap<PartitionKey, bool>> {
-        self.leaderless.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Tells the local partitions about brokers whose status changed, for example because they were fenced.
     pub(crate) fn apply_node_changes(&self, old: &Image, new: &Image, delta: &Delta) {
         for node in &delta.nodes {
@@ -214,259 +243,333 @@ impl Partitions {
         }
     }
 
+    fn watched(&self) -> MutexGuard<'_, Watched> {
+        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Gives a replica its role, and returns whether it has become the leader.
     fn assign(&self, image: &Image, topic: &Topic, index: PartitionIndex, settings: &SettingsCache) -> bool {
-        let Some(role) = target_role(image, topic, index, self.context.me) else {
-            self.remove_all(image, (topic.id, index)..=(topic.id, index), Disposal::Delete);
+        let (key, me) = ((topic.id, index), self.context.me);
+        let Some((assigned, role)) = topic.partition(index).zip(target_role(image, topic, index, me)) else {
+            if self.log_dirs.has_copy(key) {
+                self.settle_later(key);
+            }
+            self.remove_all(key..=key, false);
             return false;
         };
-        let (key, name) = ((topic.id, index), &topic.name);
-        if self.needs_restart(key) {
-            return false;
+        {
+            let mut watched = self.watched();
+            set_member(&mut watched.leaderless, key, assigned.state.leader.is_none());
+            set_member(&mut watched.flagged, key, ReplicaHealth::recorded(assigned, me) != ReplicaHealth::Online);
         }
-        let is_compared = |it: &Assigned| it.replicas.len() > 1 || it.awaits_recovery() || it.awaits_restore();
-        let reports_log_end = topic.partition(index).is_some_and(is_compared);
-        match role {
-            TargetRole::Wait if reports_log_end => self.leaderless().insert(key, false),
-            _ => self.leaderless().remove(&key),
-        };
         let partition = match self.get(topic.id, index) {
-            None if self.directories.push_open(key) => None,
-            None => self.insert(key, name, self.open(image, topic, index, settings)),
+            Some(partition) if self.may_rebuild(assigned) && self.log_dirs.can_rebuild(&partition) => {
+                self.retire_damaged(&partition);
+                None
+            }
+            None if self.is_loaded.load(Ordering::Acquire) => {
+                self.revisit(key);
+                None
+            }
+            None => self.open(image, key, None, settings).and_then(|opened| self.insert(key, &topic.name, opened)),
             known => known,
         };
         let Some(partition) = partition else { return false };
         let was_leader = partition.epoch_if_leader().is_some();
+        self.note_membership(&partition, assigned);
         if let Err(error) = partition.apply_role(&role) {
-            log_failure(name, index, &error);
+            log_failure(&topic.name, index, &error);
         }
         !was_leader && partition.epoch_if_leader().is_some()
     }
 
-    /// Opens a log that was queued for opening. Skips logs that are already open or no longer assigned to this node.
-    pub(super) fn open_queued(&self, image: &Image, key: PartitionKey) -> Option<OpenedLog> {
-        let topic = image.topics().get(key.0)?;
-        topic.partition(key.1)?.position(self.context.me)?;
-        // A failing partition moves atomically from the table to the offline set, so check the table first.
-        if self.get(key.0, key.1).is_some() || self.needs_restart(key) {
-            return None;
+    /// Records that a replica in the ISR has every committed record. It has joined with the log that it has open: a
+    /// registration removes the broker from all ISRs, and a log is replaced only while its replica is outside.
+    fn note_membership(&self, partition: &Partition, assigned: &Assigned) {
+        if assigned.is_in(self.context.me, assigned.state.isr) {
+            self.log_dirs.mark_intact(partition);
         }
-        let result = self.open(image, topic, key.1, &OnceCell::new());
-        Some(OpenedLog { key, name: Arc::clone(&topic.name), result })
     }
 
-    /// Registers logs that were opened in the background as replicas. The metadata may have changed in the meantime.
-    pub(super) fn install(&self, image: &Image, opened: Vec<OpenedLog>) {
+    /// Returns whether another replica can supply all committed records, and the controller knows that this one is out.
+    fn may_rebuild(&self, assigned: &Assigned) -> bool {
+        assigned.is_in(self.context.me, assigned.state.offline) && self.has_source(assigned)
+    }
+
+    /// Returns whether rebuilds are enabled, and another replica leads and is not impaired.
+    fn has_source(&self, assigned: &Assigned) -> bool {
+        let is_source = |leader| leader != self.context.me && !assigned.is_in(leader, assigned.state.impaired);
+        assigned.state.leader.is_some_and(is_source) && self.node.boolean(key!("dohle.log.dir.rebuild.enable"))
+    }
+
+    /// Closes a damaged replica, after which it is rebuilt.
+    fn retire_damaged(&self, partition: &Arc<Partition>) {
+        if self.take_offline(partition, "the log is damaged, and is about to be rebuilt", OfflineCause::Unusable) {
+            partition.mark_removed();
+            self.close_later(partition);
+        }
+    }
+
+    /// Queues a partition's copies for being settled, on every disk that has one.
+    fn settle_later(&self, key: PartitionKey) {
+        self.disks_for(key).into_iter().for_each(|disk| self.queues[disk].push_settle(key));
+    }
+
+    /// Queues a partition's copies for being settled, and its log for being opened if it is assigned and not open.
+    pub fn revisit(&self, key: PartitionKey) {
+        self.disks_for(key).into_iter().for_each(|disk| self.queues[disk].push_open(key));
+    }
+
+    /// Returns the disks that have files of a partition or, if there are none, the disk for a new log.
+    fn disks_for(&self, key: PartitionKey) -> Vec<DiskIndex> {
+        let mut disks = self.log_dirs.disks_with(key);
+        if disks.is_empty() {
+            let queued: Vec<usize> = self.queues.iter().map(DirectoryQueue::open_count).collect();
+            disks.extend(self.log_dirs.choose_disk(&self.context.full_log_dirs, |disk| queued[disk]));
+        }
+        disks
+    }
+
+    /// Fails the waiting clients of a replica that has left the table, and queues its log for being closed.
+    fn close_later(&self, partition: &Arc<Partition>) {
+        // Clients get a not-leader error, so that they look for the new leader.
+        drop(partition.apply_role(&TargetRole::Wait));
+        *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner) += partition.traffic.counts();
+        self.queues[self.log_dirs.disk_of(partition)].push_closing(Arc::clone(partition));
+    }
+
+    /// Runs one batch of a disk's directory queue. `fail_disk` is called if a write or sync fails. Blocks on disk I/O.
+    pub fn run_batch(
+        &self,
+        disk: DiskIndex,
+        image: &Image,
+        DirectoryWork { closings, mut settles, opens }: DirectoryWork,
+        fail_disk: impl Fn(DiskIndex, &str),
+    ) -> Batch {
+        for partition in &closings {
+            // A closed log stays intact across restarts, so a restored topic needs no comparison of logs.
+            let needs_closing = !partition.is_removed() && self.log_dirs.failure_reason(partition).is_none();
+            if needs_closing && let Err(PartitionError::Storage(cause)) = self.log_dirs.close(partition) {
+                fail_disk(self.log_dirs.disk_of(partition), &cause);
+            }
+            self.log_dirs.release(partition);
+        }
+        let released: Vec<PartitionKey> = closings.iter().map(|it| (it.topic, it.index)).collect();
+        settles.extend(released.iter().chain(&opens));
+
+        let settled = self.log_dirs.settle(disk, image, &settles);
+        if let Some(error) = &settled.failure {
+            fail_disk(disk, &error.to_string());
+        }
+        self.queues[disk].delay(settled.delayed);
+
+        let open = |key| Some((key, self.open(image, key, Some(disk), &OnceCell::new())?));
+        Batch { opened: opens.into_iter().filter_map(open).collect(), released, has_discarded: settled.has_discarded }
+    }
+
+    /// Registers the logs that a batch has opened as replicas. The metadata may have changed in the meantime.
+    pub fn install(&self, image: &Image, batch: Batch) {
         let me = self.context.me;
-        for OpenedLog { key, name, result } in opened {
-            let role = image.topics().get(key.0).and_then(|topic| target_role(image, topic, key.1, me));
-            // If the replica was removed and then assigned again, it is opened again after the removal.
-            let Some(role) = role.filter(|_| !self.directories.has_removal(key)) else {
-                result.iter().flatten().for_each(|partition| partition.mark_removed());
-                if !matches!(result, Err(PartitionError::NewerThanMetadata)) {
-                    let is_kept = image.restorable().get(key.0).is_some();
-                    self.directories.push_removal(key, &name, if is_kept { Disposal::Keep } else { Disposal::Delete });
+        for (key, opened) in batch.opened {
+            let topic = image.topics().get(key.0);
+            let role = topic.and_then(|it| Some((it, it.partition(key.1)?, target_role(image, it, key.1, me)?)));
+            let Some((topic, assigned, role)) = role else {
+                if let Ok(OpenOutcome::Opened(partition)) = opened {
+                    self.close_later(&partition);
                 }
                 continue;
             };
-            let settings = TopicSettings::resolve(key.0, image, me, &self.node);
-            let partition = self.insert(key, &name, result);
-            if let Some(Err(error)) = partition.map(|it| it.configure(settings, &role)) {
-                log_failure(&name, key.1, &error);
+            let Some(partition) = self.insert(key, &topic.name, opened) else { continue };
+            self.note_membership(&partition, assigned);
+            if let Err(error) = partition.configure(TopicSettings::resolve(key.0, image, me, &self.node), &role) {
+                log_failure(&topic.name, key.1, &error);
             }
         }
-        // Wake the session task, so that it reports the log ends of leaderless partitions.
-        self.offline.send_modify(|_| {});
+        for key in batch.released {
+            if find_assigned(image, key, me).is_some() {
+                self.revisit(key);
+            } else if self.log_dirs.has_copy(key) {
+                self.settle_later(key); // a copy on another disk may have a new disposition, or the topic a new status
+            }
+        }
+        self.log_dirs.review(image);
+        self.request_report();
     }
 
-    fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex, settings: &SettingsCache) -> OpenResult {
-        let Some(assigned) = topic.partition(index) else { return Ok(None) };
-        // Another replica leads and has all committed records, so one from a failed disk may start again empty.
-        let is_rebuilt = assigned.only(self.context.me).is_subset_of(assigned.state.offline)
-            && assigned.state.leader.is_some()
-            && self.log_dirs.start_rebuild(&topic.name, index)?;
-        // Restore a stray copy, unless a reassignment adds this replica: it would be truncated to match the leader.
-        // In a restored topic, the copy is from the deletion, and a reassignment continues with it.
-        let is_original = assigned.original_replicas().any(|node| node == self.context.me);
-        let was_restored = assigned.state.restored_epoch.is_some();
-        if assigned.awaits_recovery() || is_original || was_restored {
-            self.log_dirs.restore_stray((topic.id, &topic.name, index), &assigned.state)?;
+    /// Opens a replica's log. Returns `None` if the replica is not assigned, is open, or must stay as it is for now.
+    fn open(
+        &self,
+        image: &Image,
+        key: PartitionKey,
+        disk: Option<DiskIndex>,
+        settings: &SettingsCache,
+    ) -> Option<Result<OpenOutcome, OpenError>> {
+        let me = self.context.me;
+        let (topic, assigned) = find_assigned(image, key, me)?;
+        // A failing partition moves atomically from the table to the offline set, so check the table first.
+        let may_open = self.get(key.0, key.1).is_none()
+            && match self.offline_cause(key) {
+                None | Some(OfflineCause::Delayed) => true,
+                // The next log may be a different one, so the replica must have left the ISR.
+                Some(OfflineCause::Unusable) => assigned.is_in(me, assigned.state.offline),
+                Some(OfflineCause::FailedInUse) => false,
+            };
+        if !may_open {
+            return None;
         }
-        // The lookup fails if the restored log may be in a failed log directory, even after the restore has finished.
-        let expects_restored_log = assigned.awaits_restore() || was_restored && is_original && !is_rebuilt;
-        let is_missing = expects_restored_log && self.log_dirs.lacks_restored(topic.id, &topic.name, index)?;
-        // An empty log could be elected. It is created once another replica leads, because this one then left the ELR.
-        if is_missing && assigned.awaits_restore() {
-            return Ok(None);
-        }
-        // The replica was moved or deleted by metadata that the recovery lost. Do not create an empty log for it.
-        if assigned.awaits_recovery() && self.log_dirs.lacks(topic.id, &topic.name, index)? {
-            return Ok(None);
-        }
-        check_not_wiped(topic, index, self.context.me, &self.log_dirs)?;
-        let settings = *settings.get_or_init(|| TopicSettings::resolve(topic.id, image, self.context.me, &self.node));
-        let partition =
-            self.log_dirs.open_partition(&self.context, (topic.id, Arc::clone(&topic.name), index), settings)?;
-        // Reject a log that is newer than the metadata: replication would truncate it, or reuse its leader epochs.
-        if partition.end_with_epoch().epoch > assigned.state.leader_epoch {
-            return Err(PartitionError::NewerThanMetadata);
-        }
-        if assigned.awaits_restore() && !self.check_restored(&partition, assigned) {
-            partition.mark_removed();
-            self.log_dirs.track_unmoved((topic.id, index), &topic.name);
-            return Ok(None);
-        }
-        if settings.cleanup.compact.is_some() && is_leftover(&partition, assigned, self.context.me) {
+        let settings = *settings.get_or_init(|| TopicSettings::resolve(key.0, image, me, &self.node));
+        let (context, may_rebuild) = (&self.context, self.may_rebuild(assigned));
+        let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild };
+        let opened = self.log_dirs.open_log(&request);
+        if let Ok(OpenOutcome::Opened(partition)) = &opened
+            && settings.cleanup.compact.is_some()
+            && is_leftover(partition, assigned, me)
+        {
             partition.require_fresh_copy();
         }
-        Ok(Some(partition))
+        Some(opened)
     }
 
-    /// Returns false if a restored log must be reported as missing: it lacks committed records, and is empty or would
-    /// be elected without a comparison.
-    fn check_restored(&self, partition: &Partition, assigned: &Assigned) -> bool {
-        let ends = partition.log_ends();
-        let is_eligible = assigned.elr().any(|node| node == self.context.me);
-        !(self.log_dirs.lacks_committed(partition) && (is_eligible || ends.end == ends.log_start))
-    }
-
-    /// Registers and returns a newly opened partition. If opening failed, records the replica as offline instead.
-    fn insert(&self, key: PartitionKey, name: &Arc<str>, opened: OpenResult) -> Option<Arc<Partition>> {
-        let Some(opened) = opened.transpose() else {
-            self.leaderless().entry(key).and_modify(|is_missing| *is_missing = true);
-            return None;
+    /// Registers and returns a newly opened partition. If there is none, records why.
+    fn insert(
+        &self,
+        key: PartitionKey,
+        name: &Arc<str>,
+        opened: Result<OpenOutcome, OpenError>,
+    ) -> Option<Arc<Partition>> {
+        let partition = match opened {
+            Ok(OpenOutcome::Opened(partition)) => Some(partition),
+            Ok(OpenOutcome::Missing) => None,
+            Ok(OpenOutcome::InUse) => return None,
+            Ok(OpenOutcome::OnDisk(disk)) => {
+                self.queues[disk].push_open(key);
+                return None;
+            }
+            Err(error) => {
+                self.on_open_failed(key, name, &error);
+                return None;
+            }
         };
-        let inserted = opened.and_then(|partition| {
-            self.table().insert(key, Arc::clone(&partition));
-            self.offline.send_if_modified(|offline| offline.remove(&key).is_some());
-            // The log directory may have failed, and its partitions gone offline, before this one entered the table.
-            let Some(reason) = self.log_dirs.failure_reason(&partition) else { return Ok(partition) };
-            self.table().remove(&key);
-            Err(PartitionError::Storage(reason.to_string()))
-        });
+        set_member(&mut self.watched().missing, key, partition.is_none());
+        self.watched().damaged.remove(&key);
+        self.table().extend(partition.clone().map(|partition| (key, partition)));
+        self.offline.send_if_modified(|offline| offline.remove(&key).is_some());
+        let partition = partition?;
+        // The log directory may have failed, and its partitions gone offline, before this one entered the table.
+        if let Some(cause) = self.log_dirs.failure_reason(&partition) {
+            self.fail_dir(self.log_dirs.disk_of(&partition), cause);
+            return None;
+        }
+        if partition.damage().is_some() {
+            self.on_damaged(&partition);
+        }
+        Some(partition)
+    }
+
+    fn on_open_failed(&self, key: PartitionKey, name: &Arc<str>, error: &OpenError) {
+        // The batch of another disk may have opened the log since.
+        if self.get(key.0, key.1).is_some() {
+            return;
+        }
+        let cause = match error {
+            OpenError::Delayed(_) => OfflineCause::Delayed,
+            OpenError::Unusable(_) => OfflineCause::Unusable,
+        };
+        let replica = OfflineReplica { topic: Arc::clone(name), index: key.1, reason: error.to_string().into(), cause };
         // Opening may be retried many times, so only a new error is logged.
-        if let Err(error) = &inserted
-            && self.mark_offline(key, name, error)
-        {
+        if self.offline.send_if_modified(|offline| offline.insert(key, replica.clone()) != Some(replica)) {
             log_failure(name, key.1, error);
         }
-        inserted.ok()
     }
 
     /// Takes all partitions in a failed log directory offline.
-    pub(crate) fn fail_dir(&self, dir: &Path, cause: &LogError) {
-        let removed: Vec<_> = self.table().extract_if(.., |_, partition| *partition.log_dir() == *dir).collect();
-        let error = PartitionError::Storage(cause.to_string());
-        for (key, partition) in removed {
-            self.mark_offline(key, &partition.name, &error);
-            partition.on_failed_flush(cause);
-            drop(partition.apply_role(&TargetRole::Wait));
+    pub fn fail_dir(&self, disk: DiskIndex, cause: &str) {
+        let mut failed = self.log_dirs.replicas_on(disk);
+        // All are marked first, so that the controller learns of them even if one of their locks is held for long.
+        failed.retain(|partition| self.take_offline(partition, cause, OfflineCause::Unusable));
+        for partition in failed {
+            partition.on_failed_flush(&LogError::Failed { dir: partition.dir(), cause: cause.into() });
+            self.close_later(&partition);
         }
     }
 
     /// Takes one partition offline after its log failed in an otherwise healthy log directory. The controller is then
-    /// notified and elects another leader. Blocks on disk I/O.
+    /// notified and elects another leader.
     pub fn fail_partition(&self, partition: &Arc<Partition>, cause: &str) {
         if !self.contains(partition) {
             return; // already removed, or taken offline with its log directory
         }
+        // The replica stops serving before the controller can learn that it is offline.
         drop(partition.apply_role(&TargetRole::Wait));
         partition.mark_removed();
-        let (key, topic) = ((partition.topic, partition.index), Arc::clone(&partition.name));
-        let offline = OfflineReplica { topic, index: key.1, reason: cause.into(), cause: OfflineCause::FailedInUse };
-        {
-            // Update both maps under the table lock, or another caller could find neither entry and reopen the log.
-            let mut table = self.table();
-            if table.extract_if(key..=key, |_, current| Arc::ptr_eq(current, partition)).next().is_none() {
-                return;
-            }
-            self.offline.send_modify(|all| drop(all.insert(key, offline)));
+        if self.take_offline(partition, cause, OfflineCause::FailedInUse) {
+            self.close_later(partition);
+            error!(
+                event = "partition.log_failed",
+                topic = %partition.name,
+                partition = %partition.index,
+                cause,
+                "a partition's log failed; restart the broker to recover the log"
+            );
         }
-        let (topic, index) = (&partition.name, partition.index);
-        error!(
-            event = "partition.log_failed",
-            %topic,
-            partition = %index,
-            cause,
-            "a partition's log failed; restart the broker to recover the log"
-        );
+    }
+
+    /// Moves a replica from the table to the offline set. Returns false if it is not in the table.
+    fn take_offline(&self, partition: &Arc<Partition>, reason: &str, cause: OfflineCause) -> bool {
+        let (key, topic) = ((partition.topic, partition.index), Arc::clone(&partition.name));
+        // Update both maps under the table lock, or another caller could find neither entry and reopen the log.
+        let mut table = self.table();
+        if table.extract_if(key..=key, |_, current| Arc::ptr_eq(current, partition)).next().is_none() {
+            return false;
+        }
+        let offline = OfflineReplica { topic, index: key.1, reason: reason.into(), cause };
+        self.offline.send_modify(|all| drop(all.insert(key, offline)));
+        true
+    }
+
+    /// Schedules the report of a damaged replica to the controller. Takes the partition lock.
+    pub fn on_damaged(&self, partition: &Arc<Partition>) {
+        self.log_dirs.mark_damaged(partition);
+        if !self.contains(partition) {
+            return;
+        }
+        self.watched().damaged.insert((partition.topic, partition.index));
+        if !self.log_dirs.can_rebuild(partition) {
+            warn!(
+                event = "partition.rebuild_skipped",
+                topic = %partition.name,
+                partition = %partition.index,
+                "a damaged replica is not rebuilt, because no disk has room or its last rebuild did not finish"
+            );
+        }
+        self.request_report();
+    }
+
+    /// Wakes the session task, which reports whatever has changed to the controller.
+    fn request_report(&self) {
+        self.offline.send_modify(|_| {});
     }
 
     fn table(&self) -> RwLockWriteGuard<'_, BTreeMap<PartitionKey, Arc<Partition>>> {
         self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that a replica is offline. Returns whether its entry changed.
-    fn mark_offline(&self, key: PartitionKey, name: &Arc<str>, error: &PartitionError) -> bool {
-        let cause = match error {
-            PartitionError::NoSpace => OfflineCause::NoSpace,
-            PartitionError::NewerThanMetadata => OfflineCause::NewerThanMetadata,
-            _ => OfflineCause::Unusable,
-        };
-        let replica = OfflineReplica { topic: Arc::clone(name), index: key.1, reason: error.to_string().into(), cause };
-        self.offline.send_if_modified(|offline| offline.insert(key, replica.clone()) != Some(replica))
-    }
-
-    fn remove_all(&self, image: &Image, keys: RangeInclusive<PartitionKey>, disposal: Disposal) {
-        let remove_directory = |key, name: &Arc<str>| {
-            if !self.directories.push_removal(key, name, disposal) {
-                drop(self.remove_files(image, key, name, disposal)); // no log is open before the queue runs
+    /// Removes replicas from the table. Unless they `may_return`, their logs stop writing at once.
+    fn remove_all(&self, keys: RangeInclusive<PartitionKey>, may_return: bool) {
+        {
+            let Watched { leaderless, missing, damaged, flagged } = &mut *self.watched();
+            for set in [leaderless, missing, damaged, flagged] {
+                set.extract_if(keys.clone(), |_| true).for_each(drop);
             }
-        };
-        self.leaderless().extract_if(keys.clone(), |_, _| true).for_each(drop);
+        }
         let removed: Vec<_> = self.table().extract_if(keys.clone(), |_, _| true).collect();
         for (_, partition) in removed {
-            if disposal == Disposal::Keep {
-                self.log_dirs.detach(&partition)
-            } else {
-                partition.mark_removed()
+            if !may_return {
+                partition.mark_removed();
             }
-            // Fail waiting clients with a not-leader error, so that they look for the new leader.
-            drop(partition.apply_role(&TargetRole::Wait));
-            *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner) += partition.traffic.counts();
-            remove_directory((partition.topic, partition.index), &partition.name);
+            self.close_later(&partition);
         }
-        let mut removed = Vec::new();
-        self.offline.send_if_modified(|offline| {
-            removed = offline.extract_if(keys, |_, _| true).collect();
-            !removed.is_empty()
-        });
-        // Keep a log that is newer than the metadata. The next start decides what to do with it.
-        removed.retain(|(_, replica)| replica.cause != OfflineCause::NewerThanMetadata);
-        removed.iter().for_each(|(key, replica)| remove_directory(*key, &replica.topic));
-    }
-
-    /// Deletes or sets aside a replica's files. Returns the log directory that must be marked as failed, if any.
-    pub(super) fn remove_files(
-        &self,
-        image: &Image,
-        key: PartitionKey,
-        name: &str,
-        disposal: Disposal,
-    ) -> Option<(PathBuf, LogError)> {
-        match disposal {
-            Disposal::Keep if !image.topics().was_deleted(key.0) => {
-                return self.log_dirs.keep_partition(key, name, image.applied());
-            }
-            Disposal::DeleteIfUnmoved if !self.log_dirs.take_unmoved(key) => {}
-            Disposal::Delete | Disposal::Keep | Disposal::DeleteIfUnmoved => self.delete_files(key, name),
-        }
-        None
-    }
-
-    fn delete_files(&self, (topic, index): PartitionKey, name: &str) {
-        match self.log_dirs.remove_partition(topic, name, index) {
-            Ok(()) => info!(event = "partition.removed", topic = %name, partition = %index, "removed a replica"),
-            Err(error) => {
-                error!(
-                    event = "partition.remove_failed",
-                    topic = %name,
-                    partition = %index,
-                    %error,
-                    "failed to remove a replica"
-                );
-            }
-        }
+        self.offline.send_if_modified(|offline| offline.extract_if(keys, |_, _| true).count() > 0);
     }
 
     /// Reports a status change of broker `node`, such as fencing, to the leaders here whose partitions it replicates.
@@ -490,8 +593,22 @@ fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
     assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
 }
 
-fn log_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {
+fn log_failure(topic: &str, index: PartitionIndex, error: &dyn Display) {
     error!(event = "partition.failed", %topic, partition = %index, %error, "a replica failed");
+}
+
+fn set_member(set: &mut BTreeSet<PartitionKey>, key: PartitionKey, is_member: bool) {
+    if is_member {
+        set.insert(key);
+    } else {
+        set.remove(&key);
+    }
+}
+
+/// Returns a partition and its topic, if broker `me` has a replica of it.
+fn find_assigned(image: &Image, (topic, index): PartitionKey, me: NodeId) -> Option<(&Topic, &Assigned)> {
+    let topic = image.topics().get(topic)?;
+    Some((topic, topic.partition(index).filter(|assigned| assigned.position(me).is_some())?))
 }
 
 /// Returns the role that the metadata gives this broker's replica, or `None` if it has no replica.
@@ -532,12 +649,13 @@ fn replicas(image: &Image, assigned: &Assigned) -> Vec<ReplicaInfo> {
         .collect()
 }
 
-/// Returns a broker's status for one partition. A broker whose replica is offline counts as inactive. If it counted as
-/// active, commits would wait for that replica, and the controller would reject ISRs that include it.
+/// Returns a broker's status for one partition. A broker whose replica cannot join the ISR counts as inactive. If it
+/// counted as active, commits would wait for that replica, and the controller would reject ISRs that include it.
 fn replica_status(image: &Image, assigned: &Assigned, node: NodeId) -> BrokerStatus {
-    let is_offline = !assigned.only(node).and(assigned.state.offline).is_empty();
+    let state = &assigned.state;
+    let is_barred = assigned.is_in(node, state.offline.with(state.impaired.without(state.isr)));
     let status = broker_status(image, node);
-    BrokerStatus { active: status.active && !is_offline, ..status }
+    BrokerStatus { active: status.active && !is_barred, ..status }
 }
 
 /// Returns a broker's status, as partition leaders use it to manage the ISR. An unregistered broker counts as inactive.

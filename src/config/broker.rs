@@ -46,7 +46,11 @@ pub(super) const STATIC: &[Key] = &scoped(
         ),
         boolean("dohle.log.dir.rebuild.enable", true).doc(
             "Whether the replicas in a log directory that fails are copied from their leaders to the broker's other \
-             log directories, provided that these have enough free space.",
+             log directories, provided that these have enough free space. A damaged log is replaced in the same way.",
+        ),
+        int("dohle.log.dir.stall.timeout.ms", 30_000).at_least(100).doc(
+            "Time that a call to a log directory may take before the directory counts as stalled, and leadership \
+             moves to other brokers.",
         ),
         int("fetch.max.bytes", 55 * MIB).at_least(1024).doc("Maximum size of a Fetch response."),
         int("max.incremental.fetch.session.cache.slots", 1_000)
@@ -132,9 +136,10 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             "Default durability of acknowledged writes, for topics that do not set their own: replicated, interval \
              or fsync.",
         ),
-        int("min.insync.replicas", 1)
-            .at_least(1)
-            .doc("Minimum number of in-sync replicas needed to accept a write with acks=all."),
+        int("min.insync.replicas", 1).at_least(1).doc(
+            "Minimum number of in-sync replicas needed to accept a write with acks=all. Unless it is set, it is 2 \
+                 for topics with three or more replicas, and 1 for the others.",
+        ),
         boolean("unclean.leader.election.enable", false)
             .alias(&["log.unclean.leader.election.enable"])
             .doc("Whether a replica that may lack acknowledged records can be elected leader as a last resort."),

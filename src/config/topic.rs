@@ -22,10 +22,10 @@ pub(super) const KEYS: &[Key] = &scoped(
             "Guarantee that an acknowledged write has: replicated (written by all in-sync replicas, as in Kafka), \
              interval (also flushed within flush.ms) or fsync (flushed by all of them before the acknowledgement).",
         ),
-        int("min.insync.replicas", 1)
-            .at_least(1)
-            .inherits(&[synonym("min.insync.replicas")])
-            .doc("Minimum number of in-sync replicas needed to accept a write with acks=all."),
+        int("min.insync.replicas", 1).at_least(1).inherits(&[synonym("min.insync.replicas")]).doc(
+            "Minimum number of in-sync replicas needed to accept a write with acks=all. Unless it is set, it is 2 \
+                 for topics with three or more replicas, and 1 for the others.",
+        ),
         boolean("unclean.leader.election.enable", false)
             .inherits(&[synonym("unclean.leader.election.enable")])
             .doc("Whether a replica that may lack acknowledged records can be elected leader as a last resort."),

@@ -9,15 +9,15 @@ use super::{
     AdoptStrays, AlterConfigs, AlterPartition, AlterPartitions, AlterReassignments, AlteredConfig, AlteredPartition,
     Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, CreatedTopic,
     DeleteTopics, DeletedTopic, ElectLeaders, ElectionKind, ExpandedTopic, FeatureUpdate, IsrMember, NewPartitions,
-    NewTopic, PartitionOutcome, ProducerIdBlock, Reassignment, Register, Rejection, RejectionCode, Reply, ReportFull,
-    TakeOffline, TopicNameOrId, TopicSummary, Unfence, UpdateFeatures,
+    NewTopic, PartitionOutcome, ProducerIdBlock, Reassignment, Register, Rejection, RejectionCode, ReplicaHealth,
+    Reply, ReportFull, ReportHealth, TopicNameOrId, TopicSummary, Unfence, UpdateFeatures,
 };
 use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch, PartitionIndex,
     ProducerId, TopicId, Uuid,
 };
 use crate::metadata::codec::{
-    MalformedRecord, decode_log_ends, decode_registration, decode_strays, encode_log_ends, encode_registration,
+    MalformedRecord, decode_log_reports, decode_registration, decode_strays, encode_log_reports, encode_registration,
     encode_strays,
 };
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
@@ -45,8 +45,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         }
         Command::Drain { node, draining } => Request::Drain(proto::Drain { node_id: node.0, draining: *draining }),
         Command::Remove { node } => Request::Remove(proto::Remove { node_id: node.0 }),
-        Command::BringOnline(it) => Request::BringOnline(encode_take_offline(it)),
-        Command::TakeOffline(it) => Request::TakeOffline(encode_take_offline(it)),
+        Command::ReportHealth(it) => Request::ReportHealth(encode_report_health(it)),
         Command::ReportDiskSize { node, epoch, bytes } => {
             Request::ReportDiskSize(proto::ReportDiskSize { node_id: node.0, broker_epoch: epoch.0, bytes: *bytes })
         }
@@ -54,8 +53,8 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
             Request::ReportSchemaRegistry(proto::ReportSchemaRegistry { node_id, broker_epoch, is_enabled })
         }
         Command::ReportFull(it) => Request::ReportFullLogDirs(encode_report_full(it)),
-        Command::ReportLogEnds { node, epoch, log_ends } => {
-            Request::ReportLogEnds(encode_report(*node, *epoch, encode_log_ends(log_ends)))
+        Command::ReportLogs { node, epoch, log_reports } => {
+            Request::ReportLogs(encode_report(*node, *epoch, encode_log_reports(log_reports)))
         }
         Command::ReportStrays { node, epoch, strays } => {
             Request::ReportStrays(encode_report(*node, *epoch, encode_strays(strays)))
@@ -109,8 +108,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::ShutDown(it) => Command::ShutDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
         Request::Drain(it) => Command::Drain { node: NodeId(it.node_id), draining: it.draining },
         Request::Remove(it) => Command::Remove { node: NodeId(it.node_id) },
-        Request::BringOnline(it) => Command::BringOnline(decode_take_offline(it)?),
-        Request::TakeOffline(it) => Command::TakeOffline(decode_take_offline(it)?),
+        Request::ReportHealth(it) => Command::ReportHealth(decode_report_health(it)?),
         Request::ReportDiskSize(it) => {
             Command::ReportDiskSize { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), bytes: it.bytes }
         }
@@ -118,9 +116,9 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
             Command::ReportSchemaRegistry { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), is_enabled }
         }
         Request::ReportFullLogDirs(it) => Command::ReportFull(decode_report_full(it)),
-        Request::ReportLogEnds(it) => {
-            let log_ends = decode_log_ends(&it.topics)?.into();
-            Command::ReportLogEnds { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_ends }
+        Request::ReportLogs(it) => {
+            let log_reports = decode_log_reports(&it.topics)?.into();
+            Command::ReportLogs { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_reports }
         }
         Request::ReportStrays(it) => {
             let strays = decode_strays(it.topics)?.into();
@@ -321,22 +319,33 @@ fn decode_register(it: proto::Register) -> Result<Register, MalformedRecord> {
     })
 }
 
-fn encode_take_offline(it: &TakeOffline) -> proto::TakeOffline {
-    let topic = |replicas: &[(TopicId, PartitionIndex)]| proto::OfflineReplicas {
+fn encode_report_health(it: &ReportHealth) -> proto::ReportHealth {
+    let topic = |replicas: &[(TopicId, PartitionIndex)]| proto::TopicReplicas {
         topic_id: id(replicas[0].0.0),
         partitions: replicas.iter().map(|(_, index)| index.0).collect(),
     };
     let topics = it.replicas.chunk_by(|one, next| one.0 == next.0).map(topic).collect();
-    proto::TakeOffline { node_id: it.node.0, broker_epoch: it.epoch.0, topics }
+    let health = match it.health {
+        ReplicaHealth::Online => proto::ReplicaHealth::Online,
+        ReplicaHealth::Impaired => proto::ReplicaHealth::Impaired,
+        ReplicaHealth::Offline => proto::ReplicaHealth::Offline,
+    };
+    proto::ReportHealth { node_id: it.node.0, broker_epoch: it.epoch.0, topics, health: health.into() }
 }
 
-fn decode_take_offline(it: proto::TakeOffline) -> Result<TakeOffline, MalformedRecord> {
+fn decode_report_health(it: proto::ReportHealth) -> Result<ReportHealth, MalformedRecord> {
+    let health = match it.health() {
+        proto::ReplicaHealth::Unspecified => return Err(MalformedRecord::UnknownValue("health")),
+        proto::ReplicaHealth::Online => ReplicaHealth::Online,
+        proto::ReplicaHealth::Impaired => ReplicaHealth::Impaired,
+        proto::ReplicaHealth::Offline => ReplicaHealth::Offline,
+    };
     let mut replicas = Vec::new();
     for entry in it.topics {
         let topic = topic(&entry.topic_id)?;
         replicas.extend(entry.partitions.into_iter().map(|index| (topic, PartitionIndex(index))));
     }
-    Ok(TakeOffline { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), replicas })
+    Ok(ReportHealth { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), health, replicas })
 }
 
 fn encode_new_topic(it: &NewTopic) -> proto::NewTopic {
@@ -497,6 +506,7 @@ fn encode_partition(it: &Partition) -> proto::Partition {
         isr: state.isr.0,
         elr: state.elr.0,
         offline: state.offline.0,
+        impaired: state.impaired.0,
         leader: state.leader.map(|node| node.0),
         last_known_leader: state.last_known_leader.map(|node| node.0),
         leader_epoch: state.leader_epoch.0,
@@ -514,13 +524,14 @@ fn decode_partition(it: proto::Partition) -> Partition {
         isr: ReplicaSet(it.isr),
         elr: ReplicaSet(it.elr),
         offline: ReplicaSet(it.offline),
+        impaired: ReplicaSet(it.impaired),
         leader: it.leader.map(NodeId),
         last_known_leader: it.last_known_leader.map(NodeId),
         leader_epoch: LeaderEpoch(it.leader_epoch),
         partition_epoch: PartitionEpoch(it.partition_epoch),
         recovery: decode_recovery(it.recovering),
         unclean_epoch: it.unclean_epoch.map(LeaderEpoch),
-        restored_epoch: None, // only leaders receive this reply, and they do not use the field
+        awaits_recovery: false, // only leaders receive this reply
         flushed: ReplicaSet(it.flushed),
         adding: ReplicaSet(it.adding),
         removing: ReplicaSet(it.removing),

@@ -1,18 +1,16 @@
 //! Keeps deleted topics for a grace period, and restores or purges them.
 //!
-//! Nothing is committed to a deleted topic, so the members of its last ISR and ELR keep all committed records. A node
-//! that restarts after a machine crash or with a new disk loses that status, as it does for an existing topic.
-//!
-//! A restored partition starts in a new leader epoch, without a leader, and with those replicas as its ELR. The
-//! controller cannot know whether their files still exist, so it elects one only after the brokers have reported their
-//! logs (`elections.rs`). Both epochs continue, so a request from before the deletion is rejected as stale.
+//! Nothing is committed to a deleted topic, so the members of its last ISR and ELR have received all committed records.
+//! A restored partition starts in a new leader epoch, without a leader, and with those replicas as its ELR. From there,
+//! it is like any other partition without a leader (`election_rule.rs`). Both epochs continue, so a request from before
+//! the deletion is rejected as stale.
 //!
 //! The clock decides only when a topic is purged. A topic can be restored until its purge is committed.
 
-use super::draft::{Changes, Draft};
-use super::{Rejection, RejectionCode, elections, topics};
+use super::draft::Draft;
+use super::{Rejection, RejectionCode, topics};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{NodeId, TopicId};
+use crate::base::ids::TopicId;
 use crate::base::limits::{MAX_RESTORABLE_PARTITIONS, MAX_RESTORABLE_TOPICS};
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
 use crate::metadata::deleted::Deletion;
@@ -88,10 +86,6 @@ pub(super) fn restore(draft: &mut Draft<'_>, topic: TopicId, validate_only: bool
     let changes = deleted.topic.partitions().map(|(partition, it)| PartitionChange { partition, state: restored(it) });
     let changes = changes.collect();
     draft.record(MetadataRecord::TopicRestored { topic, changes });
-    // A partition that awaits a metadata recovery keeps its epoch, so the brokers may already have reported its logs.
-    let mut elected = Changes::default();
-    elections::update_topic(draft, topic, false, &mut elected);
-    draft.record_changes(elected);
     super::schema_registry::configure_topic(draft);
     if validate_only {
         draft.discard();
@@ -101,48 +95,17 @@ pub(super) fn restore(draft: &mut Draft<'_>, topic: TopicId, validate_only: bool
 
 /// Returns the state in which a partition of a deleted topic is restored.
 pub(crate) fn restored(partition: &Partition) -> PartitionState {
-    let mut state = without_leader(partition);
-    // The stricter election rules after a metadata recovery apply only as long as the leader epoch is unchanged.
-    if !partition.awaits_recovery() {
-        state.leader_epoch = partition.state.leader_epoch.next();
-    }
-    state.restored_epoch = Some(state.leader_epoch);
-    state
-}
-
-/// Returns a partition's next state, in which it has no leader and its ISR has joined the ELR.
-fn without_leader(partition: &Partition) -> PartitionState {
     let old = partition.state;
     PartitionState {
         isr: ReplicaSet::EMPTY,
         elr: old.isr.with(old.elr),
+        // The brokers report the health of their replicas again when they open them.
+        offline: ReplicaSet::EMPTY,
+        impaired: ReplicaSet::EMPTY,
         leader: None,
         last_known_leader: old.leader.or(old.last_known_leader),
-        // Rule R11. Without a new epoch, a partition whose leader was elected uncleanly would seem to await a recovery.
-        leader_epoch: if old.leader.is_some() { old.leader_epoch.next() } else { old.leader_epoch },
+        leader_epoch: old.leader_epoch.next(),
         partition_epoch: old.partition_epoch.next(),
         ..old
-    }
-}
-
-/// Updates the replicas of deleted topics on a node that has restarted. `has_lost` returns whether the node may have
-/// lost committed records of a partition, and `wiped` whether it may have lost whole logs.
-pub(super) fn on_restart(draft: &mut Draft<'_>, node: NodeId, wiped: bool, has_lost: impl Fn(&Partition) -> bool) {
-    let change = |(index, partition): (_, &Partition)| {
-        let (replica, before) = (partition.only(node), without_leader(partition));
-        let mut state = PartitionState { offline: before.offline.without(replica), ..before };
-        if has_lost(partition) {
-            (state.elr, state.flushed) = (state.elr.without(replica), state.flushed.without(replica));
-        }
-        if wiped && !partition.awaits_recovery() && state.last_known_leader == Some(node) {
-            state.last_known_leader = None;
-        }
-        (state != before).then_some(PartitionChange { partition: index, state })
-    };
-    for deleted in draft.image().restorable().clone().iter() {
-        let changes: Vec<_> = deleted.topic.partitions().filter_map(&change).collect();
-        if !changes.is_empty() {
-            draft.record(MetadataRecord::DeletedPartitionsChanged { topic: deleted.topic.id, changes });
-        }
     }
 }

@@ -3,39 +3,25 @@
 //! Every partition change goes through [`Elector::resolve`], so the ISR, ELR, leader and epochs are always updated
 //! together.
 //!
-//! ```text
-//!   new leader (the first rule that matches)                     result
-//!   1  the current leader, if it is in the ISR and not fenced    ISR unchanged
-//!   2  the first active replica in the ISR                       ISR unchanged
-//!   3  the first active replica in the ELR, if the ISR is empty  ISR = leader
-//!   4  if ISR and ELR are empty: the only replica, or the most   ISR = leader, RECOVERING
-//!      complete one once all have reported their log ends
-//!   5  the most complete active replica, if unclean election     ISR = leader, RECOVERING, ELR empty
-//!      is allowed
-//!   6  no leader                                                 the last leader is remembered
-//! ```
+//! While the ISR has members, one of them leads. They have stayed open since they joined, so no report is needed, and a
+//! failover takes a single metadata record. Once the ISR is empty, `election_rule.rs` decides.
 //!
-//! The most complete replica has the highest last epoch, with ties broken by end offset.
-//!
-//! After a metadata recovery, rule 3 does not apply, and rules 4 and 5 wait for all brokers
-//! ([`resume_after_recovery`]). After a deleted topic is restored, rules 3 and 4 apply only to replicas that have
-//! reported a log, and rule 5 only on an operator's request ([`Elector::pick_after_restore`]).
-//!
-//! A replica is active if it is not offline and its node is registered and active. Replicas on nodes that have free
-//! disk space and are not draining are tried first. A leader that is full, draining or shutting down ranks below the
-//! other ISR members.
+//! A replica is active if it is not offline and its node is registered and active. Impaired replicas are tried last,
+//! and replicas on nodes that have free disk space and are not draining are tried first. A leader that is full,
+//! draining or shutting down ranks below the other ISR members.
 //!
 //! Otherwise, replicas are tried in assignment order, except that recently registered nodes rank last, in order of
 //! registration. Clients avoid a failed broker for several seconds even if it is already back, so partitions led by a
 //! broker that has just restarted would appear offline.
 
 use super::draft::{Changes, Draft};
+use super::election_rule::{self, Basis, Contest, Replica, Unclean, Verdict};
 use super::{PartitionOutcome, Rejection, RejectionCode};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{MAX_ELECTIONS_PER_DECISION, RESTART_COOLDOWN};
 use crate::base::mutants::Mutant;
-use crate::metadata::nodes::{LogEnds, Node, NodeState};
+use crate::metadata::nodes::{LogReports, Node, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
@@ -45,11 +31,10 @@ use std::sync::Arc;
 /// The intended state of a partition, which is the input to a leader election.
 pub(super) struct ChangePlan {
     pub isr: ReplicaSet,
-    /// Replicas that may have lost committed records. They are removed from the ELR.
-    pub lost: ReplicaSet,
-    /// Whether the replicas in `lost` may have lost their entire log. If so, they cannot remain `last_known_leader`.
-    pub wiped: bool,
+    /// The replicas whose nodes have no session with the controller, and will probably be fenced soon.
+    pub disconnected: ReplicaSet,
     pub offline: ReplicaSet,
+    pub impaired: ReplicaSet,
     pub recovery: LeaderRecovery,
     /// Replicas that have flushed all committed records to disk. Only ISR and ELR members stay in this set.
     pub flushed: ReplicaSet,
@@ -67,16 +52,21 @@ pub(super) enum Election {
     Move,
     /// Elect the first replica in the assignment if possible.
     Preferred,
-    /// Keep the current leader if possible. If no ISR or ELR member can lead, elect a replica that may lack records.
+    /// Keep the current leader if possible. Otherwise elect the best running replica, even if it may lack records.
     Unclean,
 }
 
 impl ChangePlan {
     /// Creates an election input from the partition's current state. Used after a node or the configuration changes.
     pub fn new(partition: &Partition, election: Election) -> Self {
-        let PartitionState { isr, offline, recovery, flushed, .. } = partition.state;
-        let lost = ReplicaSet::EMPTY;
-        Self { isr, lost, wiped: false, offline, recovery, flushed, election, bumps_leader_epoch: false }
+        let PartitionState { isr, offline, impaired, recovery, flushed, .. } = partition.state;
+        let disconnected = ReplicaSet::EMPTY;
+        Self { isr, disconnected, offline, impaired, recovery, flushed, election, bumps_leader_epoch: false }
+    }
+
+    /// Returns the plan with `replicas` neither offline nor impaired.
+    pub fn with_online(self, replicas: ReplicaSet) -> Self {
+        Self { offline: self.offline.without(replicas), impaired: self.impaired.without(replicas), ..self }
     }
 }
 
@@ -85,7 +75,7 @@ pub(super) struct Elector<'a> {
     image: &'a Image,
     now: WallMillis,
     topic: TopicId,
-    pub min_insync_replicas: usize,
+    pub min_insync_replicas: Option<usize>,
     unclean: bool,
     /// Whether the topic's durability is `fsync`.
     uses_fsync: bool,
@@ -97,14 +87,18 @@ struct Suitability {
     serving: ReplicaSet,
     /// Replicas that may become leader, because their node is neither fenced nor shutting down.
     active: ReplicaSet,
-    /// The replicas that elections try first: their node is active, has free disk space and is not having its replicas
-    /// moved to other nodes.
+    /// The active replicas that are not impaired.
+    healthy: ReplicaSet,
+    /// The healthy replicas whose node has free disk space and is not having its replicas moved to other nodes.
     favored: ReplicaSet,
 }
 
 impl<'a> Elector<'a> {
     pub fn new(draft: &'a Draft<'_>, topic: TopicId) -> Self {
-        let (image, now) = (draft.image(), draft.env.now);
+        Self::at(draft.image(), draft.env.now, topic)
+    }
+
+    fn at(image: &'a Image, now: WallMillis, topic: TopicId) -> Self {
         let min_insync_replicas = image.configs().min_insync_replicas(topic);
         let unclean = image.configs().unclean_leader_election(topic);
         Self { image, now, topic, min_insync_replicas, unclean, uses_fsync: image.configs().commits_are_flushed(topic) }
@@ -128,191 +122,108 @@ impl<'a> Elector<'a> {
     /// Computes the partition state that results from `plan`. Returns `None` if nothing changes.
     pub fn resolve(&self, index: PartitionIndex, partition: &Partition, plan: &ChangePlan) -> Option<PartitionState> {
         let old = &partition.state;
-        let mut new = PartitionState { isr: plan.isr, offline: plan.offline, recovery: plan.recovery, ..*old };
-        new.elr = old.elr.without(plan.lost).without(plan.isr);
-        let clean = self.elect(index, partition, &mut new, plan.election);
-        // Forget a last known leader whose log was wiped, unless the partition awaits its first leader after a metadata
-        // recovery. In that case, the reported log ends already show which logs are missing.
-        if plan.wiped
-            && !partition.awaits_recovery()
-            && new.last_known_leader.is_some_and(|node| partition.only(node) == plan.lost)
-        {
-            new.last_known_leader = None;
-        }
         let min_isr = partition.effective_min_isr(self.min_insync_replicas);
-        new.elr = if new.isr.len() >= min_isr || !clean {
-            ReplicaSet::EMPTY
-        } else {
-            old.elr.with(old.isr).without(new.isr).without(plan.lost)
-        };
-        // A replica that has not reported its restored log may lack the files, and would lead with an empty log.
-        if partition.awaits_restore() && new.leader.is_some() {
-            new.elr = new.elr.and(self.with_log(index, partition));
-        }
+        let usable = self.classify(partition, plan);
+        let isr = narrow_isr(plan, &usable, min_isr);
+        let mut new =
+            PartitionState { isr, offline: plan.offline, impaired: plan.impaired, recovery: plan.recovery, ..*old };
+        new.elr = old.elr.with(old.isr).without(isr);
+
+        let basis = self.elect(index, partition, &mut new, plan.election, &usable);
+        // The ELR ends when commits resume, or when an unclean election has replaced the history that it refers to.
+        let keeps_elr = new.isr.len() < min_isr && basis != Basis::Unclean;
+        new.elr = if keeps_elr { new.elr.without(new.isr) } else { ReplicaSet::EMPTY };
         // Without `fsync`, only ELR members stay flushed: the ISR may commit further records that are only in memory.
         new.flushed = plan.flushed.and(if self.uses_fsync { new.isr.with(new.elr) } else { new.elr });
-        if !clean {
-            new.flushed = ReplicaSet::EMPTY; // after an unclean election, even the leader's log may be unflushed
+        if basis != Basis::Intact {
+            new.flushed = ReplicaSet::EMPTY; // even the new leader's log may be unflushed
         }
         if new == *old {
             return None;
         }
+
         if new.leader != old.leader || plan.bumps_leader_epoch {
             new.leader_epoch = old.leader_epoch.next(); // rule R11: a new leader gets a new epoch
         }
-        if !clean {
-            new.unclean_epoch = Some(new.leader_epoch); // rule R3: record the epoch of an unclean election
+        if basis != Basis::Intact {
+            new.unclean_epoch = Some(new.leader_epoch); // rule R3: followers may have to truncate committed records
         }
         new.partition_epoch = old.partition_epoch.next();
         Some(new)
     }
 
-    /// Elects a leader for the partition state `new`. Returns `false` if the leader may lack committed records.
+    /// Sets the leader of the partition state `new`. Returns `Basis::Intact` unless it may lack committed records.
     fn elect(
         &self,
         index: PartitionIndex,
         partition: &Partition,
         new: &mut PartitionState,
         election: Election,
-    ) -> bool {
-        let usable = self.classify(partition, new.offline);
-        if let Some(slot) = self.pick_from_isr(partition, new, election, &usable) {
+        usable: &Suitability,
+    ) -> Basis {
+        if let Some(slot) = self.pick_from_isr(partition, new, election, usable) {
             set_leader(partition, new, slot);
-            return true;
+            return Basis::Intact;
         }
-        if !new.isr.is_empty() {
-            // Only ISR members are safe leaders, so stay leaderless until one is active again or all are fenced.
-            clear_leader(new);
-            return true;
+        // Replicas report their logs only after they have seen that the leader is gone. If the ISR still has members,
+        // the partition waits until they are active again or fenced.
+        let has_reports = new.isr.is_empty() && new.leader.is_none();
+        clear_leader(new);
+        if !has_reports {
+            return Basis::Intact;
         }
-        let eligible = match partition.awaits_restore() {
-            true => self.pick_after_restore(index, partition, new.elr, &usable),
-            false => self.pick(partition, new.elr, &usable).filter(|_| !partition.awaits_recovery()),
+        let Verdict::Elect { mut best, basis } = self.evaluate(index, partition, new, election) else {
+            return Basis::Intact;
         };
-        if let Some(slot) = eligible {
-            set_leader(partition, new, slot);
-            new.isr = ReplicaSet::at(slot);
-            return true;
+        let last_leader = new.last_known_leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
+        if Mutant::LastLeaderElected.is_enabled()
+            && basis != Basis::Intact
+            && !last_leader.and(usable.active).is_empty()
+        {
+            best = last_leader;
         }
-        let Some(slot) = self.pick_unclean(index, partition, new, election, &usable) else {
-            clear_leader(new);
-            return true;
-        };
+        // Among equal logs, the last leader's is preferred. Another replica may have missed a deletion of records.
+        let preferred = last_leader.and(best).and(usable.favored).first_position();
+        let Some(slot) = preferred.or_else(|| self.pick(partition, best, usable)) else { return Basis::Intact };
         set_leader(partition, new, slot);
         new.isr = ReplicaSet::at(slot);
-        new.recovery = LeaderRecovery::Recovering;
-        false
+        if basis == Basis::Unclean {
+            new.recovery = LeaderRecovery::Recovering;
+        }
+        basis
     }
 
-    /// Picks a leader when no ISR or ELR member can lead. The new leader may lack committed records.
-    fn pick_unclean(
+    /// Applies the election rule to a partition whose ISR is empty.
+    fn evaluate(
         &self,
         index: PartitionIndex,
         partition: &Partition,
-        new: &PartitionState,
+        state: &PartitionState,
         election: Election,
-        usable: &Suitability,
-    ) -> Option<usize> {
-        let is_unclean_allowed = self.unclean || election == Election::Unclean;
-        if partition.awaits_recovery() && election != Election::Unclean {
-            return self.pick_after_recovery(index, partition, new, usable);
-        }
-        if partition.awaits_restore() && election != Election::Unclean {
-            // Rule 4. The last leader had all committed records, so its log must be among those that are compared.
-            let last_leader = new.last_known_leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
-            let has_last_log = !last_leader.and(self.with_log(index, partition)).is_empty();
-            let may_elect = new.elr.is_empty() && usable.active == partition.all() && has_last_log;
-            return self.pick_most_complete(index, partition, election, usable).filter(|_| may_elect);
-        }
-        if partition.replicas.len() == 1 {
-            // There are no logs to compare, so the election does not wait for a report.
-            let may_elect = is_unclean_allowed || new.elr.is_empty();
-            return usable.active.first_position().filter(|_| may_elect);
-        }
-        if Mutant::LastLeaderElected.is_enabled()
-            && new.elr.is_empty()
-            && let Some(last_leader) = new.last_known_leader
-            && let Some(slot) = partition.only(last_leader).and(usable.active).first_position()
-        {
-            return Some(slot);
-        }
-        // The last known leader is cleared if it returns with an empty disk, so `None` means that a log is missing.
-        let has_every_log = usable.active == partition.all() && new.last_known_leader.is_some();
-        let may_elect = is_unclean_allowed || new.elr.is_empty() && has_every_log;
-        self.pick_most_complete(index, partition, election, usable).filter(|_| may_elect)
-    }
-
-    /// Picks a partition's first leader after lost cluster metadata was restored from a possibly outdated copy. Waits
-    /// until all brokers are active and, unless unclean elections are enabled, a replica known to have all committed
-    /// records has reported its log end. Electing earlier could lose records.
-    fn pick_after_recovery(
-        &self,
-        index: PartitionIndex,
-        partition: &Partition,
-        new: &PartitionState,
-        usable: &Suitability,
-    ) -> Option<usize> {
-        let last_leader = new.last_known_leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
-        let has_log = |node| self.reported_end(node, index, partition).is_some_and(|end| end != LogEnd::MISSING);
-        let is_removed = |node| self.image.nodes().get(node).is_none();
-        let is_ready = awaited_brokers(self.image).next().is_none()
-            && partition.members(partition.all().without(usable.active)).all(is_removed);
-        // The last leader may have crashed, so trust its log only if all replicas are active and can be compared.
-        let trusted = if usable.active == partition.all() { new.elr.with(last_leader) } else { new.elr };
-        let may_elect =
-            partition.members(if self.unclean { usable.active } else { trusted.and(usable.active) }).any(has_log);
-        self.pick_most_complete(index, partition, Election::Keep, usable).filter(|_| is_ready && may_elect)
-    }
-
-    /// Picks the first leader of a restored partition from its ELR, once the active members have reported their logs.
-    /// Returns `None` if none of them has a log.
-    fn pick_after_restore(
-        &self,
-        index: PartitionIndex,
-        partition: &Partition,
-        elr: ReplicaSet,
-        usable: &Suitability,
-    ) -> Option<usize> {
-        let members = Suitability { active: usable.active.and(elr), ..*usable };
-        // As in a manual election, a broker with a full disk is not awaited.
-        let slot = self.pick_most_complete(index, partition, Election::Unclean, &members)?;
-        // Among equal logs, the last leader's is preferred. Another replica may have missed a deletion of records.
-        let end_of = |node| self.reported_end(node, index, partition);
-        let last = partition.state.last_known_leader.filter(|node| end_of(*node) == end_of(partition.replicas[slot]));
-        let slot = last.and_then(|node| partition.only(node).and(members.active).first_position()).unwrap_or(slot);
-        self.with_log(index, partition).contains(slot).then_some(slot)
-    }
-
-    /// Returns the replicas of a leaderless partition whose brokers have reported that they have its log.
-    fn with_log(&self, index: PartitionIndex, partition: &Partition) -> ReplicaSet {
-        let has_log =
-            |node: &NodeId| self.reported_end(*node, index, partition).is_some_and(|it| it != LogEnd::MISSING);
-        partition.set_of(partition.replicas.iter().copied().filter(has_log)).unwrap_or_default()
-    }
-
-    /// Returns the last epoch and end offset that a broker has reported for its replica of a leaderless partition.
-    fn reported_end(&self, node: NodeId, index: PartitionIndex, partition: &Partition) -> Option<LogEnd> {
-        // Only reports from the current, leaderless epoch count, because logs can change while there is a leader.
-        let (leader_epoch, end) = self.image.nodes().get(node)?.log_ends.get(&(self.topic, index))?;
-        (partition.state.leader.is_none() && *leader_epoch == partition.state.leader_epoch).then_some(*end)
-    }
-
-    /// Finds the active replica with the most complete log. Returns `None` until all have reported their end offsets.
-    fn pick_most_complete(
-        &self,
-        index: PartitionIndex,
-        partition: &Partition,
-        election: Election,
-        usable: &Suitability,
-    ) -> Option<usize> {
-        let reported_end = |node: NodeId| Some((node, self.reported_end(node, index, partition)?));
-        // A manual unclean election does not wait for a broker with a full disk, which may be unable to open its log.
-        let is_full = |node| election == Election::Unclean && self.image.nodes().get(node).is_some_and(Node::is_full);
-        let awaited = partition.members(usable.active).filter(|node| !is_full(*node) || reported_end(*node).is_some());
-        let ends: Vec<(NodeId, LogEnd)> = awaited.map(reported_end).collect::<Option<_>>()?;
-        let best = ends.iter().map(|(_, end)| *end).max()?;
-        let best_nodes = ends.iter().filter(|(_, end)| *end == best).map(|(node, _)| *node);
-        self.pick(partition, partition.set_of(best_nodes).ok()?, usable)
+    ) -> Verdict {
+        let describe = |id: &NodeId| {
+            let Some(node) = self.image.nodes().get(*id) else { return Replica::Removed };
+            let report = node.log_reports.get(&(self.topic, index));
+            match report.filter(|report| report.leader_epoch == state.leader_epoch) {
+                _ if !node.is_active() || partition.is_in(*id, state.offline) => Replica::Down,
+                Some(report) => Replica::Reported { state: report.state, end: report.end },
+                None => Replica::Silent,
+            }
+        };
+        let replicas: Vec<Replica> = partition.replicas.iter().map(describe).collect();
+        let unclean = match election {
+            Election::Unclean => Unclean::Requested,
+            _ if self.unclean => Unclean::Enabled,
+            _ => Unclean::Disabled,
+        };
+        election_rule::evaluate(&Contest {
+            replicas: &replicas,
+            elr: state.elr,
+            min_isr: partition.effective_min_isr(self.min_insync_replicas),
+            unclean,
+            is_elr_outdated: state.awaits_recovery,
+            may_lack_replicas: state.awaits_recovery && awaited_brokers(self.image).next().is_some(),
+        })
     }
 
     /// Picks a leader from the ISR, according to the `election` policy.
@@ -324,7 +235,9 @@ impl<'a> Elector<'a> {
         usable: &Suitability,
     ) -> Option<usize> {
         let leader = new.leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
-        let current = leader.and(new.isr).and(usable.serving).first_position();
+        let has_healthy_member = !new.isr.and(usable.healthy).is_empty();
+        let replaced = if has_healthy_member { new.impaired } else { ReplicaSet::EMPTY };
+        let current = leader.and(new.isr).and(usable.serving).without(replaced).first_position();
         let preferred = ReplicaSet::at(0).and(new.isr).and(usable.favored).first_position();
         match election {
             Election::Preferred => preferred.or(current),
@@ -334,10 +247,10 @@ impl<'a> Elector<'a> {
         .or_else(|| self.pick(partition, new.isr, usable))
     }
 
-    /// Picks an active replica from `set` as leader. Prefers nodes that have free disk space and are not draining.
+    /// Picks the most suitable active replica in `set` as leader.
     fn pick(&self, partition: &Partition, set: ReplicaSet, usable: &Suitability) -> Option<usize> {
-        let pick_among = |usable| self.pick_stable(partition, set.and(usable));
-        pick_among(usable.favored).or_else(|| pick_among(usable.active))
+        let ranks = [usable.favored, usable.healthy, usable.active];
+        ranks.into_iter().find_map(|rank| self.pick_stable(partition, set.and(rank)))
     }
 
     /// Picks the first replica in `set` whose broker has not registered within the last `RESTART_COOLDOWN`. If there is
@@ -349,24 +262,42 @@ impl<'a> Elector<'a> {
         partition.position(chosen?.id)
     }
 
-    fn classify(&self, partition: &Partition, offline: ReplicaSet) -> Suitability {
-        let mut usable =
-            Suitability { serving: ReplicaSet::EMPTY, active: ReplicaSet::EMPTY, favored: ReplicaSet::EMPTY };
-        for (slot, node) in partition.replicas.iter().enumerate().filter(|(slot, _)| !offline.contains(*slot)) {
+    fn classify(&self, partition: &Partition, plan: &ChangePlan) -> Suitability {
+        let [mut serving, mut active, mut accepting] = [ReplicaSet::EMPTY; 3];
+        for (slot, node) in partition.replicas.iter().enumerate().filter(|(slot, _)| !plan.offline.contains(*slot)) {
             let Some(node) = self.image.nodes().get(*node) else { continue };
             let replica = ReplicaSet::at(slot);
             if node.state != NodeState::Fenced {
-                usable.serving = usable.serving.with(replica);
+                serving = serving.with(replica);
             }
             if node.state == NodeState::Active {
-                usable.active = usable.active.with(replica);
+                active = active.with(replica);
             }
             if node.accepts_load() {
-                usable.favored = usable.favored.with(replica);
+                accepting = accepting.with(replica);
             }
         }
-        usable
+        let healthy = active.without(plan.impaired);
+        Suitability { serving, active, healthy, favored: healthy.and(accepting) }
     }
+}
+
+/// Returns the planned ISR without the members that would only delay commits or the next election.
+fn narrow_isr(plan: &ChangePlan, usable: &Suitability, min_isr: usize) -> ReplicaSet {
+    // When several nodes stop together, they are fenced one by one. The first would leave a sufficient ISR, and so miss
+    // the ELR, although nothing can be committed after it. They all leave together instead.
+    let connected = plan.isr.without(plan.disconnected);
+    let isr = if connected.len() < min_isr { connected } else { plan.isr };
+
+    // An impaired member holds up commits, but without it the ISR may be too small to commit at all.
+    let healthy = isr.and(usable.healthy);
+    if healthy.len() >= min_isr { isr.without(plan.impaired) } else { isr }
+}
+
+/// Returns the verdict of the election rule for a partition whose ISR is empty. Diagnoses use it to explain a wait.
+pub fn evaluate_leaderless(image: &Image, topic: TopicId, index: PartitionIndex, partition: &Partition) -> Verdict {
+    // The time only orders equally good candidates, which the verdict leaves open.
+    Elector::at(image, WallMillis(0), topic).evaluate(index, partition, &partition.state, Election::Keep)
 }
 
 /// Returns whether the node registered so recently that clients may still be waiting to reconnect to it.
@@ -377,6 +308,7 @@ pub(super) fn registered_recently(node: &Node, now: WallMillis) -> bool {
 fn set_leader(partition: &Partition, new: &mut PartitionState, slot: usize) {
     new.leader = Some(partition.replicas[slot]);
     new.last_known_leader = None;
+    new.awaits_recovery = false;
 }
 
 fn clear_leader(new: &mut PartitionState) {
@@ -421,20 +353,25 @@ pub(super) fn update_topic(draft: &Draft<'_>, topic: TopicId, enables_fsync: boo
     }
 }
 
-/// Records the last epoch and end offset of a broker's logs, and runs the leader elections that waited for them.
-pub(super) fn report_log_ends(
+/// Records the state of a broker's logs, and runs the leader elections that waited for them.
+pub(super) fn report_logs(
     draft: &mut Draft<'_>,
     node: NodeId,
     epoch: BrokerEpoch,
-    log_ends: &Arc<LogEnds>,
+    log_reports: &Arc<LogReports>,
 ) -> Result<(), Rejection> {
-    if draft.node(node, epoch)?.log_ends != *log_ends {
-        draft.record(MetadataRecord::NodeLogEnds { node, log_ends: Arc::clone(log_ends) });
-        update_hosted(draft, node, |_, _, partition| {
-            partition.state.leader.is_none().then(|| ChangePlan::new(partition, Election::Keep))
-        });
+    if draft.node(node, epoch)?.log_reports != *log_reports {
+        draft.record(MetadataRecord::NodeLogReports { node, log_reports: Arc::clone(log_reports) });
+        retry_leaderless(draft, node);
     }
     Ok(())
+}
+
+/// Runs the elections of the partitions that have a replica on `node` and no leader.
+pub(super) fn retry_leaderless(draft: &mut Draft<'_>, node: NodeId) {
+    update_hosted(draft, node, |_, _, partition| {
+        partition.state.leader.is_none().then(|| ChangePlan::new(partition, Election::Keep))
+    });
 }
 
 /// A request for leader elections, from an operator or from automatic leader rebalancing.
@@ -515,7 +452,7 @@ fn elect_one(draft: &mut Draft<'_>, name: &str, index: PartitionIndex, kind: Ele
             ElectionKind::Preferred => RejectionCode::PreferredLeaderNotAvailable
                 .with_detail(format!("node {preferred} cannot lead {name}-{index}: it is inactive or out of sync")),
             ElectionKind::Unclean => RejectionCode::EligibleLeadersNotAvailable.with_detail(format!(
-                "partition {name}-{index} has no active replica, or a replica has not yet reported its log end offset"
+                "partition {name}-{index} has no running replica with a readable log, or one has not yet reported it"
             )),
         });
     };
@@ -537,7 +474,7 @@ pub(crate) fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, Pa
     let is_due = |partition: &Partition| {
         let preferred = partition.preferred_leader();
         partition.state.leader.is_some_and(|leader| leader != preferred)
-            && partition.state.isr.contains(0)
+            && partition.state.isr.without(partition.state.impaired).contains(0)
             && favored.contains(&preferred)
             && !partition.replicas.iter().any(|node| restarted.contains(node))
     };
@@ -566,7 +503,7 @@ pub(super) fn resume_after_recovery(draft: &mut Draft<'_>) {
     let mut changes = Changes::default();
     for topic in draft.image().topics().iter() {
         let elector = Elector::new(draft, topic.id);
-        for (index, partition) in topic.partitions().filter(|(_, partition)| partition.awaits_recovery()) {
+        for (index, partition) in topic.partitions().filter(|(_, partition)| partition.state.awaits_recovery) {
             match with_stray_replicas(draft.image(), topic.id, index, partition) {
                 Some(extended) => changes.replace(topic.id, index, partition, extended),
                 None => elector.update(&mut changes, index, partition, &ChangePlan::new(partition, Election::Keep)),

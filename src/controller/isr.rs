@@ -10,7 +10,7 @@
 //! - INELIGIBLE_REPLICA: a member is fenced, shutting down, offline or has a stale broker epoch (KIP-903), so the
 //!   leader's view of its log may be outdated.
 //! - NEW_LEADER_ELECTED: the change was applied, and leadership moved to another ISR member because the leader is
-//!   shutting down, draining or out of disk space.
+//!   shutting down, draining, impaired or out of disk space.
 
 use std::collections::BTreeSet;
 
@@ -131,7 +131,7 @@ fn validate(
     Ok(isr)
 }
 
-/// Checks that a node may be in the proposed ISR. A node that is shutting down may stay in the ISR but not join it.
+/// Checks that a node may be in the proposed ISR. If it is shutting down or impaired, it may stay but not join.
 fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> Result<(), Rejection> {
     let IsrMember { node, epoch } = member;
     let is_new = !partition.only(node).is_subset_of(partition.state.isr);
@@ -141,8 +141,9 @@ fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> 
             format!("node {node} is registered with epoch {}, not {epoch}", known.epoch)
         }
         Some(known) if known.is_fenced() => format!("node {node} is fenced"),
-        Some(_) if partition.only(node).and(partition.state.offline) != ReplicaSet::EMPTY => {
-            format!("the replica on node {node} is offline")
+        Some(_) if partition.is_in(node, partition.state.offline) => format!("the replica on node {node} is offline"),
+        Some(_) if is_new && partition.is_in(node, partition.state.impaired) => {
+            format!("the replica on node {node} is damaged or on a stalled disk")
         }
         Some(known) if is_new && known.state == NodeState::ShuttingDown => format!("node {node} is shutting down"),
         Some(_) => return Ok(()),
@@ -166,43 +167,60 @@ fn plan_change(draft: &Draft<'_>, partition: &Partition, change: &AlterPartition
     }
 }
 
-/// A node's report that it can no longer serve some of its replicas, or can serve them again.
+/// How well a node can serve one of its replicas.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ReplicaHealth {
+    Online,
+    /// The log is open, but its disk is stalled or it is damaged. See `PartitionState::impaired`.
+    Impaired,
+    /// The node cannot use the replica, or is about to replace its log. It cannot lead or be in the ISR.
+    Offline,
+}
+
+impl ReplicaHealth {
+    /// Returns the health that the metadata records for the replica on `node`.
+    pub(crate) fn recorded(partition: &Partition, node: NodeId) -> Self {
+        if partition.is_in(node, partition.state.offline) {
+            Self::Offline
+        } else if partition.is_in(node, partition.state.impaired) {
+            Self::Impaired
+        } else {
+            Self::Online
+        }
+    }
+}
+
+/// A node's report that the health of some of its replicas has changed. All are online when the node registers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TakeOffline {
+pub struct ReportHealth {
     pub node: NodeId,
     pub epoch: BrokerEpoch,
+    pub health: ReplicaHealth,
     pub replicas: Vec<(TopicId, PartitionIndex)>,
 }
 
-/// Marks the reported replicas as offline. Ignores replicas that no longer exist or are already offline.
-///
-/// An offline replica is never the leader, and is in neither the ISR nor the ELR. It comes back online when its
-/// node registers again (`nodes.rs`) or has rebuilt it, and must then catch up.
-pub(super) fn take_offline(draft: &mut Draft<'_>, request: &TakeOffline) -> Result<(), Rejection> {
+/// Records the health of the reported replicas. Ignores replicas that no longer exist.
+pub(super) fn report_health(draft: &mut Draft<'_>, request: &ReportHealth) -> Result<(), Rejection> {
     let node = draft.node(request.node, request.epoch)?.id;
     let reported: BTreeSet<_> = request.replicas.iter().collect();
     update_hosted(draft, node, |topic, index, partition| {
+        let before = ReplicaHealth::recorded(partition, node);
+        if before == request.health || !reported.contains(&(topic, index)) {
+            return None;
+        }
         let replica = partition.only(node);
-        let offline = partition.state.offline.with(replica);
-        let isr = partition.state.isr.without(replica);
-        let plan = || ChangePlan { isr, lost: replica, offline, ..ChangePlan::new(partition, Election::Keep) };
-        reported.contains(&(topic, index)).then(plan)
-    });
-    Ok(())
-}
-
-/// Brings offline replicas back online after their node has rebuilt them on another disk. Ignores partitions without a
-/// leader, so that a rebuilt log never enters an election that is in progress.
-///
-/// The leader epoch is bumped, which makes the leader forget how far the old log had been replicated.
-pub(super) fn bring_online(draft: &mut Draft<'_>, request: &TakeOffline) -> Result<(), Rejection> {
-    let node = draft.node(request.node, request.epoch)?.id;
-    let reported: BTreeSet<_> = request.replicas.iter().collect();
-    update_hosted(draft, node, |topic, index, partition| {
-        let offline = partition.state.offline.without(partition.only(node));
-        let plan = ChangePlan { offline, bumps_leader_epoch: true, ..ChangePlan::new(partition, Election::Keep) };
-        let is_change = offline != partition.state.offline && partition.state.leader.is_some();
-        (is_change && reported.contains(&(topic, index))).then_some(plan)
+        let mut plan = ChangePlan::new(partition, Election::Keep).with_online(replica);
+        match request.health {
+            ReplicaHealth::Online => {}
+            ReplicaHealth::Impaired => plan.impaired = plan.impaired.with(replica),
+            ReplicaHealth::Offline => {
+                plan.offline = plan.offline.with(replica);
+                plan.isr = plan.isr.without(replica);
+            }
+        }
+        // The replica may have a new log. A new epoch makes the leader forget how far the old one had been replicated.
+        plan.bumps_leader_epoch = before == ReplicaHealth::Offline && partition.state.leader.is_some();
+        Some(plan)
     });
     Ok(())
 }

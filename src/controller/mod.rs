@@ -10,13 +10,13 @@
 //! each decision sees the previous ones. This module does no I/O, and takes the time and a random seed from [`Env`].
 //!
 //! The controller upholds these replication rules:
-//! - R7: no record is committed while the ISR is below the effective min ISR, min(`min.insync.replicas`, replicas).
+//! - R7: no record is committed while the ISR is below the effective min ISR.
 //! - R8, R10: a leader changes its ISR by compare-and-set on the leader and partition epochs. A member must join with
 //!   its current broker epoch.
 //! - R11: a change of leader bumps the leader epoch, but shrinking or expanding the ISR does not.
 //! - R12: a fenced node leaves every ISR, and joins the ELR if the ISR falls below min ISR. The next leader is the
-//!   first active replica in the ISR, or else in the ELR. Otherwise there is no leader until the replicas' logs have
-//!   been compared. An offline replica leaves both ISR and ELR, because the state of its log is unknown.
+//!   first active replica in the ISR. Once the ISR is empty, the replicas report their logs, and `election_rule.rs`
+//!   decides.
 //!
 //! Start reading with `draft.rs` and `elections.rs`. `liveness.rs` decides when to fence a node, and `codec.rs` encodes
 //! the commands that brokers send. Authorization is handled in `server`, and configuration keys are defined in
@@ -25,6 +25,7 @@
 mod draft;
 mod rejection;
 
+mod election_rule;
 mod elections;
 mod isr;
 
@@ -59,11 +60,12 @@ pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
 pub(crate) use deleted_topics::{grace_period_end, restored};
 pub use draft::{ConfigValues, ControllerLevel, Defaults, Env};
-pub use elections::{ElectLeaders, ElectionKind};
+pub use election_rule::{Basis, Verdict, WaitReason};
+pub use elections::{ElectLeaders, ElectionKind, evaluate_leaderless};
 pub(crate) use elections::{awaited_brokers, find_imbalanced};
 pub(crate) use features::supported_levels;
 pub use features::{FeatureUpdate, UpdateFeatures};
-pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, TakeOffline};
+pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, ReplicaHealth, ReportHealth};
 pub(crate) use nodes::describe_duplicate_id;
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportFull, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
@@ -80,7 +82,7 @@ use std::sync::Arc;
 
 use crate::base::ids::{BrokerEpoch, DirectoryId, NodeId, TopicId};
 use crate::metadata::acls::Acl;
-use crate::metadata::nodes::{LogEnds, Strays};
+use crate::metadata::nodes::{LogReports, Strays};
 use crate::metadata::{Image, MetadataRecord};
 use draft::Draft;
 
@@ -120,8 +122,7 @@ pub enum Command {
     Remove {
         node: NodeId,
     },
-    TakeOffline(TakeOffline),
-    BringOnline(TakeOffline),
+    ReportHealth(ReportHealth),
     ReportFull(ReportFull),
     /// Reports the total size of the disks that hold a node's log directories.
     ReportDiskSize {
@@ -136,11 +137,11 @@ pub enum Command {
         is_enabled: bool,
     },
 
-    /// Stores a node's log end positions for partitions that have no leader. Replaces the node's previous report.
-    ReportLogEnds {
+    /// Stores the state of a node's logs for partitions that have no leader. Replaces the node's previous report.
+    ReportLogs {
         node: NodeId,
         epoch: BrokerEpoch,
-        log_ends: Arc<LogEnds>,
+        log_reports: Arc<LogReports>,
     },
     /// Reports all logs on a node whose topic is not in the cluster metadata. Replaces the node's previous report.
     ReportStrays {
@@ -256,8 +257,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         }
         Command::Drain { node, draining } => nodes::drain(draft, *node, *draining).map(|()| Reply::Done),
         Command::Remove { node } => nodes::remove(draft, *node).map(|()| Reply::Done),
-        Command::TakeOffline(request) => isr::take_offline(draft, request).map(|()| Reply::Done),
-        Command::BringOnline(request) => isr::bring_online(draft, request).map(|()| Reply::Done),
+        Command::ReportHealth(request) => isr::report_health(draft, request).map(|()| Reply::Done),
         Command::ReportFull(request) => nodes::report_full(draft, request).map(|()| Reply::Done),
         Command::ReportSchemaRegistry { node, epoch, is_enabled } => {
             schema_registry::report(draft, *node, *epoch, *is_enabled).map(|()| Reply::Done)
@@ -265,8 +265,8 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::ReportDiskSize { node, epoch, bytes } => {
             nodes::report_disk_size(draft, *node, *epoch, *bytes).map(|()| Reply::Done)
         }
-        Command::ReportLogEnds { node, epoch, log_ends } => {
-            elections::report_log_ends(draft, *node, *epoch, log_ends).map(|()| Reply::Done)
+        Command::ReportLogs { node, epoch, log_reports } => {
+            elections::report_logs(draft, *node, *epoch, log_reports).map(|()| Reply::Done)
         }
         Command::ReportStrays { node, epoch, strays } => {
             strays::report(draft, *node, *epoch, strays).map(|()| Reply::Done)

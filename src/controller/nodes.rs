@@ -1,19 +1,20 @@
 //! Handles the node lifecycle: id allocation, registration, fencing, shutdown, draining, full disks and removal.
 //! Also allocates blocks of producer ids to brokers. No producer id is ever allocated twice.
 //!
-//! A node's state and the affected partitions change in the same batch. A fenced node is never in an ISR, and a replica
-//! that may have lost the tail of its log is never in an ELR.
+//! A node's state and the affected partitions change in the same batch. A fenced node is never in an ISR. The
+//! controller draws no conclusion about a node's logs from a restart, because the node reports each of them when that
+//! matters.
 //!
 //! As in Kafka, removing a node does not move its replicas, and a node that later registers with the same id takes them
 //! over. `liveness.rs` decides when to fence a node.
 
 use super::draft::Draft;
 use super::elections::{self, ChangePlan, Election, update_hosted};
-use super::{Rejection, RejectionCode, deleted_topics};
+use super::{Rejection, RejectionCode};
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, ProducerId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::{BootKind, Node, NodeState, Registration};
-use crate::metadata::partitions::{Partition, ReplicaSet};
+use crate::metadata::partitions::Partition;
 use std::collections::BTreeSet;
 
 /// A request to register a newly started node process with the controller.
@@ -22,8 +23,7 @@ pub struct Register {
     pub cluster: ClusterId,
     pub node: NodeId,
     /// The broker epoch that the node read from its disk at startup. If it is not the node's latest epoch, either the
-    /// request is a delayed one from an older process, or the disk holds outdated data. In the second case, the disk's
-    /// record of how the node last shut down cannot be trusted.
+    /// request is a delayed one from an older process, or the disk holds outdated data.
     pub previous_epoch: Option<BrokerEpoch>,
     pub registration: Registration,
 }
@@ -80,7 +80,9 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
         }
         if *previous_epoch != Some(before.epoch) {
             check_disconnected(draft, before)?;
-            registration.boot = BootKind::MachineCrash;
+        }
+        if *previous_epoch < Some(before.epoch) {
+            registration.boot = BootKind::Outdated;
         }
     }
     let directory = registration.directories[0];
@@ -89,7 +91,7 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
         draft.record(MetadataRecord::NodeIdAllocated { node: *node, directory });
     }
     if let Some(before) = &before {
-        replace_incarnation(draft, before, &registration, *previous_epoch < Some(before.epoch));
+        replace_incarnation(draft, before);
     }
     let index = BrokerEpoch(draft.env.index.0 as i64);
     let epoch = before.map_or(index, |before| index.max(BrokerEpoch(before.epoch.0 + 1)));
@@ -162,27 +164,32 @@ fn is_alive(draft: &Draft<'_>, node: &Node) -> bool {
     !node.is_fenced() || (draft.env.is_connected)(node)
 }
 
-/// Fences a node's previous process and removes the node from the ELR of partitions where it may have lost records.
-/// `is_outdated` means that the disk may have been restored from a backup, so even flushed records may be missing.
-fn replace_incarnation(draft: &mut Draft<'_>, before: &Node, registration: &Registration, is_outdated: bool) {
+/// Fences a node's previous process, and forgets what that process reported about the health of its replicas.
+fn replace_incarnation(draft: &mut Draft<'_>, before: &Node) {
     let node = before.id;
     if !before.is_fenced() {
         draft.record(MetadataRecord::NodeFenced { node, epoch: before.epoch });
     }
-    // The controller does not know which replicas were in a missing directory, so it treats all of them as lost.
-    let wiped = before.registration.directories.iter().any(|it| !registration.directories.contains(it));
-    let crashed = registration.boot == BootKind::MachineCrash;
-    let has_lost = |partition: &Partition| {
-        wiped || is_outdated || crashed && !partition.only(node).is_subset_of(partition.state.flushed)
-    };
-    deleted_topics::on_restart(draft, node, wiped, has_lost);
+    let disconnected = find_disconnected(draft);
     update_hosted(draft, node, |_, _, partition| {
-        let replica = partition.only(node);
-        let lost = if has_lost(partition) { replica } else { ReplicaSet::EMPTY };
-        let isr = partition.state.isr.without(replica);
-        let offline = partition.state.offline.without(replica);
-        Some(ChangePlan { isr, lost, wiped, offline, ..ChangePlan::new(partition, Election::Keep) })
+        Some(plan_departure(partition, node, &disconnected).with_online(partition.only(node)))
     });
+}
+
+/// Returns the nodes that are not fenced yet, although they have no session with this controller.
+fn find_disconnected(draft: &Draft<'_>) -> Vec<NodeId> {
+    let unfenced = draft.image().nodes().iter().filter(|node| !node.is_fenced());
+    unfenced.filter(|node| !(draft.env.is_connected)(node)).map(|node| node.id).collect()
+}
+
+/// Plans the removal of a fenced node from the ISR.
+fn plan_departure(partition: &Partition, node: NodeId, disconnected: &[NodeId]) -> ChangePlan {
+    let mut plan = ChangePlan::new(partition, Election::Keep);
+    if partition.is_in(node, plan.isr) {
+        plan.isr = plan.isr.without(partition.only(node));
+        plan.disconnected = disconnected.iter().fold(plan.disconnected, |set, other| set.with(partition.only(*other)));
+    }
+    plan
 }
 
 /// Unfences a node and returns whether it is active. The node must have applied its own registration first.
@@ -197,9 +204,7 @@ pub(super) fn unfence(draft: &mut Draft<'_>, request: &Unfence) -> Result<bool, 
     }
     draft.record(MetadataRecord::NodeUnfenced { node, epoch });
     elections::resume_after_recovery(draft);
-    update_hosted(draft, node, |_, _, partition| {
-        partition.state.leader.is_none().then(|| ChangePlan::new(partition, Election::Keep))
-    });
+    elections::retry_leaderless(draft, node);
     Ok(true)
 }
 
@@ -211,11 +216,11 @@ pub(super) fn fence(draft: &mut Draft<'_>, request: &Fence) -> Result<(), Reject
         return Ok(());
     }
     draft.record(MetadataRecord::NodeFenced { node, epoch });
+    let disconnected = find_disconnected(draft);
     update_hosted(draft, node, |_, _, partition| {
-        let isr = partition.state.isr.without(partition.only(node));
-        // An unclean election may have been waiting for this node's log end.
-        let is_affected = isr != partition.state.isr || partition.state.leader.is_none();
-        is_affected.then(|| ChangePlan { isr, ..ChangePlan::new(partition, Election::Keep) })
+        // An election may have been waiting for this node's report.
+        let is_affected = partition.is_in(node, partition.state.isr) || partition.state.leader.is_none();
+        is_affected.then(|| plan_departure(partition, node, &disconnected))
     });
     Ok(())
 }
@@ -234,6 +239,8 @@ pub(super) fn shut_down(draft: &mut Draft<'_>, node: NodeId, epoch: BrokerEpoch)
                 (has_active && isr != partition.state.isr)
                     .then(|| ChangePlan { isr, ..ChangePlan::new(partition, Election::Keep) })
             });
+            // An election may have been waiting for this node's report.
+            elections::retry_leaderless(draft, node);
         }
     }
     let hosted = draft.image().topics().hosted_by(node);
@@ -288,6 +295,7 @@ pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejectio
     }
     draft.record(MetadataRecord::NodeRemoved { node });
     elections::resume_after_recovery(draft);
+    elections::retry_leaderless(draft, node);
     Ok(())
 }
 

@@ -86,7 +86,7 @@ fn initial_replicas(
     partition: &Partition,
     evacuated: &BTreeSet<NodeId>,
 ) -> Option<Vec<NodeId>> {
-    if partition.awaits_recovery() || partition.awaits_restore() {
+    if partition.state.awaits_recovery {
         return None;
     }
     let PartitionState { adding, offline, .. } = partition.state;

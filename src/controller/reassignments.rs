@@ -22,7 +22,7 @@ use super::elections::{ChangePlan, Election, Elector};
 use super::{PartitionOutcome, Rejection, RejectionCode, placement};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::mutants::Mutant;
-use crate::metadata::partitions::{Partition, PartitionState};
+use crate::metadata::partitions::{Partition, PartitionState, effective_min_isr};
 
 /// A request to start, replace or cancel partition reassignments.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,12 +53,8 @@ pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterReassignments) -> Vec<
 fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_factor: bool) -> Result<(), Rejection> {
     let (topic, partition) = draft.find_partition(&change.topic, change.partition)?;
     // After a metadata recovery, any replica may hold the only copy of the records, even one that is being added.
-    if partition.awaits_recovery() {
+    if partition.state.awaits_recovery {
         let reason = "the partition is waiting for its first leader after a metadata recovery: see docs/recovery.md";
-        return Err(RejectionCode::InvalidReplicaAssignment.because(reason));
-    }
-    if partition.awaits_restore() {
-        let reason = "the partition is waiting for its first leader after a topic restore: see docs/topics.md";
         return Err(RejectionCode::InvalidReplicaAssignment.because(reason));
     }
     let original: Vec<NodeId> = partition.original_replicas().collect();
@@ -108,7 +104,7 @@ fn merge_replicas(partition: &Partition, original: &[NodeId], target: &[NodeId])
 
 /// Checks that enough replicas with all committed records remain after the change. Replacing or cancelling a
 /// reassignment can violate this, because it immediately drops the newly added replicas that are no longer wanted.
-fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: usize) -> Result<(), Rejection> {
+fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: Option<usize>) -> Result<(), Rejection> {
     let needed = before.state.isr.len().min(merged.effective_min_isr(min_insync_replicas));
     let in_sync = merged.state.isr.len();
     // In a leaderless partition, an ELR member or the last known leader may have the only complete log.
@@ -141,8 +137,7 @@ pub(super) fn resolve(
         |plan: &ChangePlan| Partition { state: elector.resolve_and_bump(index, merged, plan), ..merged.clone() };
     let mut after = if is_complete(merged, &plan, elector.min_insync_replicas) {
         let removing = merged.state.removing;
-        apply(&ChangePlan { isr: plan.isr.without(removing), lost: plan.lost.with(removing), ..plan })
-            .after_reassignment()
+        apply(&ChangePlan { isr: plan.isr.without(removing), ..plan }).after_reassignment()
     } else {
         apply(&plan)
     };
@@ -152,17 +147,17 @@ pub(super) fn resolve(
     after
 }
 
-fn is_complete(partition: &Partition, plan: &ChangePlan, min_insync_replicas: usize) -> bool {
+fn is_complete(partition: &Partition, plan: &ChangePlan, min_insync_replicas: Option<usize>) -> bool {
     let PartitionState { adding, removing, .. } = partition.state;
     let staying = partition.all().without(removing);
     let needed = if removing.len() > adding.len() { staying } else { adding };
-    let min_isr = min_insync_replicas.min(staying.len()).min(plan.isr.len()).max(1);
+    let min_isr = effective_min_isr(min_insync_replicas, staying.len()).min(plan.isr.len()).max(1);
     let in_sync = if Mutant::LeavingReplicaCounted.is_enabled() { plan.isr } else { plan.isr.and(staying) };
     partition.is_reassigning() && needed.is_subset_of(plan.isr) && in_sync.len() >= min_isr
 }
 
 /// Returns whether the reassignment in progress can be cancelled safely.
-pub(super) fn can_cancel(partition: &Partition, min_insync_replicas: usize) -> bool {
+pub(super) fn can_cancel(partition: &Partition, min_insync_replicas: Option<usize>) -> bool {
     let original: Vec<NodeId> = partition.original_replicas().collect();
     merge_replicas(partition, &original, &original)
         .and_then(|it| check_safety(partition, &it, min_insync_replicas))

@@ -1,44 +1,18 @@
-//! Encodes and parses Kafka's checkpoint files: a version, an entry count, and one line per entry.
+//! Encodes and parses Kafka's `leader-epoch-checkpoint`: a version, an entry count, and one line per epoch.
 //!
 //! ```text
 //! 0
 //! 2
-//! orders 0 120
-//! orders 1 96
+//! 0 0
+//! 3 120
 //! ```
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
 use super::LogError;
 use super::epochs::EpochStart;
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
-
-/// One offset for each partition in a log directory, keyed by topic name and partition index.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct PartitionOffsets(pub BTreeMap<(String, PartitionIndex), Offset>);
-
-impl PartitionOffsets {
-    pub(super) fn encode(&self) -> String {
-        let mut text = encode_header(self.0.len());
-        for ((topic, partition), offset) in &self.0 {
-            writeln!(text, "{topic} {partition} {offset}").expect("writing to a String cannot fail");
-        }
-        text
-    }
-
-    pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<Self, LogError> {
-        let mut offsets = BTreeMap::new();
-        parse(path, bytes, |fields| {
-            let [topic, partition, offset] = fields else { return None };
-            let key = ((*topic).to_string(), PartitionIndex(partition.parse().ok()?));
-            offsets.insert(key, Offset(offset.parse().ok()?));
-            Some(())
-        })?;
-        Ok(Self(offsets))
-    }
-}
+use crate::base::ids::{LeaderEpoch, Offset};
 
 pub(super) fn encode_epochs(epochs: &[EpochStart]) -> String {
     let mut text = encode_header(epochs.len());
@@ -87,16 +61,6 @@ fn parse(path: &Path, bytes: &[u8], mut parse_entry: impl FnMut(&[&str]) -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn offset_encoding_matches_kafka() {
-        let key = |topic: &str, partition| (topic.to_string(), PartitionIndex(partition));
-        let offsets =
-            PartitionOffsets([(key("orders", 1), Offset(96)), (key("orders", 0), Offset(120))].into_iter().collect());
-        assert_eq!(offsets.encode(), "0\n2\norders 0 120\norders 1 96\n");
-        let parsed = PartitionOffsets::parse(Path::new("f"), offsets.encode().as_bytes()).expect("parse failed");
-        assert_eq!(parsed, offsets);
-    }
 
     #[test]
     fn corrupt_checkpoint_is_rejected_with_line_number() {

@@ -1,47 +1,56 @@
 //! Copies a log to another log directory while the log is in use, and then switches the log over to the copy.
 //!
-//! ```text
-//!   <target>/future/t-0     partition.metadata     <source>/t-0 becomes     <target>/future/t-0     the source
-//!   grows, step by step ──▶ is written last    ──▶ <source>/future/t-0  ──▶ becomes <target>/t-0 ──▶ is deleted
-//! ```
+//! 1. The copy grows step by step in `<target>/future/`. Everything there is deleted at the next start.
+//! 2. Once it has nearly caught up, it is published: it gets the log's manifest, and the log's name on the target.
+//! 3. Under the partition lock, the rest is copied and the log switches over. Nothing is synced in this step.
+//! 4. The log is flushed, and only then is the source deleted.
 //!
-//! Each state is durable before the next one begins. If the partition has a log after a crash, the next start deletes
-//! its copies under `future/`. Otherwise both copies are complete and equal, and one of them becomes the log.
+//! From step 2 to step 4 there are two copies with the same generation. Every record that was promised to be durable is
+//! durable in one of them, so after a crash the longer one becomes the log.
 //!
 //! Files are copied byte for byte. That works because a log only appends to its files, except when it is truncated,
 //! which restarts the copy, or compacted, which is paused. No data is written to the source, whose disk may be full.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, IoSlice};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::log_dir::{LogDir, PartitionDirEntry};
-use super::segment::dir::{EPOCHS_FILE, FileKind, METADATA_FILE, SegmentDir, remove_topic_id};
-use super::strays::move_directory;
-use super::{Log, LogError, checkpoint};
+use super::manifest::Manifest;
+use super::segment::dir::{FileKind, SegmentDir};
+use super::{EpochStart, Log, LogError, checkpoint};
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::ids::{Offset, PartitionIndex, Uuid};
 use crate::base::limits::{LOG_MOVE_FILE_COST, MAX_LOG_MOVE_STEP_BYTES};
 use crate::base::mutants::Mutant;
 
 const FUTURE_DIR: &str = "future";
-/// The number of files that may be left to copy when the partition is paused, each of which needs a sync.
+/// The number of files that may be left to copy when the partition is paused.
 const MAX_FILES_AT_SWITCH: usize = 4;
 const BUFFER_BYTES: u64 = 1 << 20;
 
 type FileId = (Offset, FileKind);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Durability {
+    Synced,
+    /// The next flush of the log syncs the data.
+    Deferred,
+}
+
 /// The files of a log at one moment. The value is the length of a segment, or `None` for a file that no longer changes.
 pub(crate) struct LogFiles {
     dir: SegmentDir,
     files: BTreeMap<FileId, Option<u64>>,
+    /// The transaction index of the active segment, which still grows.
+    active_txn_index: Option<FileId>,
+    epochs: Vec<EpochStart>,
     generation: u64,
 }
 
 /// An unfinished copy of a log.
 pub struct LogCopy {
-    source: LogDir,
     target: LogDir,
     name: Arc<str>,
     index: PartitionIndex,
@@ -50,14 +59,14 @@ pub struct LogCopy {
     generation: Option<u64>,
     /// The number of bytes of each file that are copied and synced.
     copied: BTreeMap<FileId, u64>,
-    may_be_only_log: bool,
+    /// A unique value, for the name under which a published copy is deleted.
+    tag: Uuid,
 }
 
 impl LogCopy {
-    pub(crate) fn new(source: &LogDir, target: &LogDir, name: Arc<str>, index: PartitionIndex) -> Self {
+    pub(crate) fn new(target: &LogDir, name: Arc<str>, index: PartitionIndex, tag: Uuid) -> Self {
         let dir = SegmentDir::new(Arc::clone(&target.disk), &target.future().partition_path(&name, index));
-        let (source, target) = (source.clone(), target.clone());
-        Self { source, target, name, index, dir, generation: None, copied: BTreeMap::new(), may_be_only_log: false }
+        Self { target: target.clone(), name, index, dir, generation: None, copied: BTreeMap::new(), tag }
     }
 
     /// Returns the number of bytes that have been copied.
@@ -88,16 +97,13 @@ impl LogCopy {
     pub(crate) fn step(&mut self, log: &LogFiles, max_bytes: u64) -> Result<u64, LogError> {
         if self.generation != Some(log.generation) {
             self.delete()?;
-            self.source.delete_future(&self.retired_path())?;
-            self.source.create_future()?;
-            self.target.create_future()?;
-            let create = || {
-                self.dir.disk.create_dir(&self.dir.path)?;
-                self.dir.disk.sync_dir(self.target.future().path())
-            };
-            create().map_err(LogError::io(&self.dir.path))?;
+            self.dir.disk.create_dir(&self.dir.path).map_err(LogError::io(&self.dir.path))?;
             self.generation = Some(log.generation);
         }
+        self.copy_pending(log, max_bytes, Durability::Synced)
+    }
+
+    fn copy_pending(&mut self, log: &LogFiles, max_bytes: u64, durability: Durability) -> Result<u64, LogError> {
         for ((base, kind), _) in self.copied.extract_if(.., |id, _| !log.files.contains_key(id)) {
             self.dir.remove(base, kind)?;
         }
@@ -105,7 +111,7 @@ impl LogCopy {
         while cost < max_bytes {
             let Some((id, from, length)) = self.pending(log).next() else { break };
             let until = length.map(|length| length.min(from.saturating_add(max_bytes - cost)));
-            let end = self.copy_file(&log.dir, id, from, until)?;
+            let end = self.copy_file(&log.dir, id, (from, until), durability)?;
             self.copied.insert(id, end);
             (cost, bytes) = (cost + (end - from).max(LOG_MOVE_FILE_COST), bytes + end - from);
         }
@@ -113,7 +119,13 @@ impl LogCopy {
     }
 
     /// Copies a file from position `from` to `until`, or to its end. Returns the length of the copy.
-    fn copy_file(&self, source: &SegmentDir, id: FileId, from: u64, until: Option<u64>) -> Result<u64, LogError> {
+    fn copy_file(
+        &self,
+        source: &SegmentDir,
+        id: FileId,
+        (from, until): (u64, Option<u64>),
+        durability: Durability,
+    ) -> Result<u64, LogError> {
         let (base, kind) = id;
         let (source_path, path) = (source.file_path(base, kind), self.dir.file_path(base, kind));
         let copy = self.dir.open(base, kind, OpenMode::Create)?;
@@ -132,31 +144,62 @@ impl LogCopy {
                 position += part.len() as u64;
             }
         }
-        if !Mutant::MovedLogNotSynced.is_enabled() {
+        if durability == Durability::Synced && !Mutant::MovedLogNotSynced.is_enabled() {
             copy.sync_data().map_err(LogError::io(path))?;
         }
         Ok(position)
     }
 
-    /// Returns the path that the source has between the switch and its deletion.
-    fn retired_path(&self) -> PathBuf {
-        self.source.future().partition_path(&self.name, self.index)
+    /// Makes a copy that has caught up with `log` recoverable on its own. Blocks on disk I/O.
+    pub(crate) fn make_recoverable(&self, log: &LogFiles) -> Result<(), LogError> {
+        // Recovery rebuilds the other indexes of the active segment, but not the aborted transactions below the
+        // recovery point. The file is not recorded as copied, because the switch must copy it again.
+        if let Some(id) = log.active_txn_index {
+            self.copy_file(&log.dir, id, (0, None), Durability::Synced)?;
+        }
+        let (disk, path): (&dyn Disk, _) = (&*self.dir.disk, self.dir.epochs_path());
+        let epochs = checkpoint::encode_epochs(&log.epochs);
+        disk.replace(&path, epochs.as_bytes()).map_err(LogError::io(path)) // also syncs the directory
     }
 
-    /// Deletes the source after a successful switch. Blocks on disk I/O.
-    pub(crate) fn delete_source(&self) -> Result<(), LogError> {
-        self.source.delete_future(&self.retired_path())
+    /// Gives a recoverable copy the log's manifest and name, unless it has them already. Blocks on disk I/O.
+    pub(crate) fn publish(&mut self, manifest: &Manifest) -> Result<(), LogError> {
+        if self.is_published() {
+            return Ok(());
+        }
+        let path = self.published_path();
+        if !self.target.is_absent(&path) {
+            return Err(LogError::io(path)(ErrorKind::AlreadyExists.into()));
+        }
+        manifest.write(&*self.dir.disk, &self.dir.path)?;
+        self.target.move_log(&self.dir.path, &path)?;
+        self.dir = SegmentDir::new(Arc::clone(&self.target.disk), &path);
+        self.target.sync()?;
+        self.target.future().sync()
     }
 
-    /// Returns whether a switch failed after it may have renamed the source. The copy must then be kept.
-    pub fn may_be_only_log(&self) -> bool {
-        self.may_be_only_log
+    fn published_path(&self) -> PathBuf {
+        self.target.partition_path(&self.name, self.index)
     }
 
+    pub(crate) fn is_published(&self) -> bool {
+        *self.dir.path == *self.published_path()
+    }
+
+    /// Deletes the copy. It must not have become the log. Blocks on disk I/O.
     pub fn delete(&mut self) -> Result<(), LogError> {
         self.generation = None;
         self.copied.clear();
-        self.target.delete_future(&self.dir.path)
+        let future = self.target.future().partition_path(&self.name, self.index);
+        if self.is_published() {
+            // A durable rename comes first, so that a crash cannot leave a partial copy under the log's name.
+            let (path, topic) = (self.published_path(), self.name.to_string());
+            let discarded = self.target.discard(&PartitionDirEntry { path, topic, partition: self.index }, self.tag)?;
+            self.dir = SegmentDir::new(Arc::clone(&self.target.disk), &future);
+            self.target.sync()?;
+            self.target.remove_all(&discarded)?;
+        }
+        self.target.remove_all(&future)
     }
 }
 
@@ -181,61 +224,41 @@ impl Log {
                 files.extend(segment.stored_indexes().map(|kind| ((segment.base(), kind), None)));
             }
         }
-        Ok(LogFiles { dir: self.dir.clone(), files, generation: self.generation })
+        let active = &self.segments[self.segments.len() - 1];
+        let active_txn_index = active.stored_indexes().find(|kind| *kind == FileKind::TxnIndex);
+        Ok(LogFiles {
+            dir: self.dir.clone(),
+            files,
+            active_txn_index: active_txn_index.map(|kind| (active.base(), kind)),
+            epochs: self.epochs.entries().to_vec(),
+            generation: self.generation,
+        })
     }
 
-    /// Completes the copy and makes it the log. Returns false if too much is left to copy, because the caller holds
-    /// the partition lock. No flush may be running.
+    /// Copies the rest of the log to a published copy, without syncing, and makes that the log. Returns false if too
+    /// much is left to copy, because the caller holds the partition lock. No flush may be running.
     ///
-    /// If the switch fails halfway, the log is marked as failed, and the next start finds one of the two copies.
-    pub(crate) fn switch_to(&mut self, copy: &mut LogCopy) -> Result<bool, LogError> {
+    /// The copy must be durable up to `durable_end`. The caller must flush the log before it deletes the source.
+    pub(crate) fn switch_to(&mut self, copy: &mut LogCopy, durable_end: Offset) -> Result<bool, LogError> {
         let mut files = self.files()?;
         let is_close = copy.remaining(&files).is_some_and(|remaining| remaining <= 2 * MAX_LOG_MOVE_STEP_BYTES);
-        if !is_close || copy.pending(&files).count() > MAX_FILES_AT_SWITCH {
+        if !is_close || !copy.is_published() || copy.pending(&files).count() > MAX_FILES_AT_SWITCH {
             return Ok(false);
-        }
-        let path = copy.target.partition_path(&copy.name, copy.index);
-        if copy.target.disk.list(&path).is_ok() {
-            return Err(LogError::io(path)(ErrorKind::AlreadyExists.into()));
         }
         let active = self.active().0;
         files.files.extend(active.stored_indexes().map(|kind| ((active.base(), kind), None)));
-        let completed = copy.step(&files, u64::MAX).and_then(|_| self.complete(copy));
-        completed.inspect_err(|_| copy.generation = None)?; // the copied indexes will be outdated
-        let retired = copy.retired_path();
-        let renamed = copy.source.disk.rename(&self.dir.path, &retired);
-        // Not every file system can rename a directory. If the log is still in place, only the move has failed.
-        if renamed.is_err() && copy.source.disk.list(&self.dir.path).is_ok() {
-            copy.generation = None;
-            return renamed.map(|()| false).map_err(LogError::io(&self.dir.path));
-        }
-        copy.may_be_only_log = true;
-        self.guard_removal(|log| {
-            renamed.map_err(LogError::io(&log.dir.path))?;
-            copy.source.future().sync()?;
-            copy.source.sync()?;
-            copy.target.install_future(&copy.dir.path, &path)
-        })?;
+        // After a failure the copy starts again, because some of it is not synced and its indexes will be outdated.
+        copy.copy_pending(&files, u64::MAX, Durability::Deferred).inspect_err(|_| copy.generation = None)?;
+
         self.dir.disk.revoke(); // a new partition may reuse the old path
-        self.dir = SegmentDir::new(Arc::clone(&copy.target.disk), &path);
+        self.dir = SegmentDir::new(Arc::clone(&copy.target.disk), &copy.dir.path);
         self.segments.iter_mut().for_each(|segment| segment.release(true));
         self.staged.clear();
         self.epochs.mark_dirty();
-        (self.dir_changes_synced, self.is_dir_durable) = (self.dir_changes, true);
+        self.lower_recovery_point(durable_end);
+        self.dir_changes += 1;
+        self.is_dir_durable = true;
         Ok(true)
-    }
-
-    /// Adds the leader epochs to the copy, and then the topic id, which marks the copy as complete.
-    fn complete(&self, copy: &LogCopy) -> Result<(), LogError> {
-        let source = self.dir.path.join(METADATA_FILE);
-        let topic_id = self.dir.read(&source)?.ok_or_else(|| LogError::io(&source)(ErrorKind::NotFound.into()))?;
-        let epochs = checkpoint::encode_epochs(self.epochs.entries()).into_bytes();
-        let disk: &dyn Disk = &*copy.dir.disk;
-        for (name, bytes) in [(EPOCHS_FILE, epochs), (METADATA_FILE, topic_id)] {
-            let path = copy.dir.path.join(name);
-            disk.replace(&path, &bytes).map_err(LogError::io(path))?; // also syncs the directory
-        }
-        Ok(())
     }
 }
 
@@ -245,32 +268,14 @@ impl LogDir {
         Self::new(Arc::clone(&self.disk), &self.path().join(FUTURE_DIR))
     }
 
-    /// Durably creates the directory for copies.
-    pub fn create_future(&self) -> Result<(), LogError> {
-        Self::open(Arc::clone(&self.disk), self.future().path())?;
-        self.sync()
-    }
-
-    /// Lists the copies that an earlier process left behind.
-    pub fn futures(&self) -> Result<Vec<PartitionDirEntry>, LogError> {
-        match self.future().partitions() {
-            Err(LogError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            result => result,
+    /// Deletes the unfinished copies that an earlier process left behind, and returns them.
+    pub fn delete_futures(&self) -> Result<Vec<PartitionDirEntry>, LogError> {
+        let future = self.future();
+        if self.is_absent(future.path()) {
+            return Ok(Vec::new());
         }
-    }
-
-    /// Renames a complete copy to `path`, which is the directory of its partition.
-    pub fn install_future(&self, future: &Path, path: &Path) -> Result<(), LogError> {
-        move_directory(&*self.disk, future, path).map_err(LogError::io(future))
-    }
-
-    /// Deletes a copy, if it exists. The topic id is deleted first, so that a crash cannot leave a partial copy that
-    /// looks complete.
-    pub fn delete_future(&self, future: &Path) -> Result<(), LogError> {
-        let remove_files = |()| self.disk.remove_dir(future).map_err(LogError::io(future));
-        match remove_topic_id(&*self.disk, future).and_then(remove_files) {
-            Err(LogError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
+        let copies = future.partitions()?;
+        copies.iter().try_for_each(|copy| self.remove_all(&copy.path))?;
+        Ok(copies)
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::segment::dir::SegmentDir;
 use super::{LogError, checkpoint};
-use crate::base::disk::File;
+use crate::base::disk::{Disk, File, KeptFile};
 use crate::base::ids::{LeaderEpoch, Offset};
 
 /// A leader epoch and its start offset. The epoch may have no records.
@@ -36,7 +36,7 @@ pub(super) struct EpochCache {
     /// Whether the entries have changed since the checkpoint file was written.
     dirty: bool,
     /// The checkpoint file, if it has been written but not yet synced.
-    unsynced: Option<Arc<dyn File>>,
+    unsynced: Option<KeptFile>,
 }
 
 impl EpochCache {
@@ -137,11 +137,22 @@ impl EpochCache {
     /// process crash could leave batches whose epoch has no recorded start offset.
     pub(super) fn store(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         if self.dirty {
-            let text = checkpoint::encode_epochs(&self.entries);
-            self.unsynced = Some(dir.replace(&dir.epochs_path(), text.as_bytes())?);
-            self.dirty = false;
+            self.write(dir)?;
         }
         Ok(())
+    }
+
+    fn write(&mut self, dir: &SegmentDir) -> Result<Arc<dyn File>, LogError> {
+        let text = checkpoint::encode_epochs(&self.entries);
+        let file = dir.replace(&dir.epochs_path(), text.as_bytes())?;
+        self.unsynced = Some(dir.disk.keep_open(&file));
+        self.dirty = false;
+        Ok(file)
+    }
+
+    /// Returns whether the entries differ from the checkpoint file.
+    pub(super) fn is_dirty(&self) -> bool {
+        self.dirty
     }
 
     /// Forces the checkpoint file to be rewritten and synced, along with its directory. This is needed because the
@@ -150,13 +161,23 @@ impl EpochCache {
         self.dirty = true;
     }
 
-    pub(super) fn unsynced(&self) -> Option<&Arc<dyn File>> {
-        self.unsynced.as_ref()
+    pub(super) fn is_unsynced(&self) -> bool {
+        self.unsynced.is_some()
+    }
+
+    /// Returns the checkpoint file if it needs a sync. A file that has been closed is written again, because a write
+    /// error on it may never be reported.
+    pub(super) fn file_to_sync(&mut self, dir: &SegmentDir) -> Result<Option<Arc<dyn File>>, LogError> {
+        match self.unsynced.as_ref().map(KeptFile::get) {
+            None => Ok(None),
+            Some(Some(file)) => Ok(Some(file)),
+            Some(None) => self.write(dir).map(Some),
+        }
     }
 
     /// Records that `file` is durable, unless a newer checkpoint file has been written since.
     pub(super) fn mark_synced(&mut self, file: &Arc<dyn File>) {
-        if self.unsynced.as_ref().is_some_and(|last| Arc::ptr_eq(last, file)) {
+        if self.unsynced.as_ref().and_then(KeptFile::get).is_some_and(|last| Arc::ptr_eq(&last, file)) {
             self.unsynced = None;
         }
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::base::data_format::FormatMismatch;
-use crate::base::disk::is_out_of_files;
+use crate::base::disk::is_out_of_resources;
 use crate::base::ids::{LeaderEpoch, Offset};
 
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +14,8 @@ pub enum LogError {
     Io { path: PathBuf, source: io::Error },
     #[error("{}: no space left on the device; the write was rolled back", path.display())]
     NoSpace { path: PathBuf },
-    #[error("{}: too many open files; raise the open file limit of this process", path.display())]
+    /// The process ran out of file descriptors or, rarely, of memory.
+    #[error("{}: too many open files or too little memory; raise the limits of this process", path.display())]
     TooManyFiles { path: PathBuf },
     #[error("the log in {} is unavailable: {cause}", dir.display())]
     Failed { dir: PathBuf, cause: Arc<str> },
@@ -22,6 +23,9 @@ pub enum LogError {
     Removed { dir: PathBuf },
     #[error("{} is corrupt at byte {position}: {reason}", path.display())]
     Corrupt { path: PathBuf, position: u64, reason: String },
+    /// A batch has a valid checksum, so every replica has the same bytes, but its records cannot be decoded.
+    #[error("cannot decode the batch at byte {position} of {}: {reason}", path.display())]
+    Undecodable { path: PathBuf, position: u64, reason: String },
     #[error("{}, line {line}: {reason}", path.display())]
     Malformed { path: PathBuf, line: usize, reason: &'static str },
     #[error(transparent)]
@@ -38,7 +42,7 @@ impl LogError {
     pub(super) fn io(path: impl AsRef<Path>) -> impl FnOnce(io::Error) -> Self {
         move |source| match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoSpace { path: path.as_ref().into() },
-            _ if is_out_of_files(&source) => Self::TooManyFiles { path: path.as_ref().into() },
+            _ if is_out_of_resources(&source) => Self::TooManyFiles { path: path.as_ref().into() },
             _ => Self::Io { path: path.as_ref().into(), source },
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::file_sync::{FileSync, sync_file};
 use super::segment::Segment;
 use super::segment::dir::SegmentDir;
 use super::{Log, LogError};
@@ -9,13 +10,17 @@ use crate::base::disk::File;
 use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 
+/// The maximum number of segments that one flush covers. A flush holds up to four open files per segment, and the
+/// disk's file cache cannot close those.
+const MAX_FLUSH_SEGMENTS: usize = 16;
+
 /// The files and directories to sync to make a log durable up to a given offset.
 ///
 /// A worker runs the flush, then reports the result with `Log::finish_flush` or [`super::Log::fail`].
 #[must_use = "a `Flush` syncs nothing to disk until `run` is called"]
 pub struct Flush {
     pub(super) dir: SegmentDir,
-    pub(super) files: Vec<Arc<dyn File>>,
+    pub(super) files: Vec<FileSync>,
     /// The leader epoch checkpoint, if it has unsynced changes.
     pub(super) epochs: Option<Arc<dyn File>>,
     /// Whether the partition directory must be synced, because files were created, renamed or deleted.
@@ -25,12 +30,18 @@ pub struct Flush {
     pub(super) dir_changes: u64,
     pub(super) end: Offset,
     pub(super) generation: u64,
+    is_partial: bool,
 }
 
 impl Flush {
     /// Returns the offset up to which the log is durable after this flush.
     pub fn end(&self) -> Offset {
         self.end
+    }
+
+    /// Returns whether the log had too many unflushed segments for one flush, so that another must follow.
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial
     }
 
     pub fn is_empty(&self) -> bool {
@@ -45,8 +56,11 @@ impl Flush {
         if Mutant::FlushWithoutSync.is_enabled() {
             return Ok(());
         }
-        for file in self.files.iter().chain(&self.epochs) {
-            file.sync_data().map_err(LogError::io(&self.dir.path))?;
+        for file in &self.files {
+            file.run(&self.dir)?;
+        }
+        if let Some(file) = &self.epochs {
+            sync_file(&**file, &self.dir)?;
         }
         match self.sync_dirs() {
             // The partition was deleted during the flush, so there is no directory left to sync.
@@ -65,7 +79,7 @@ impl Flush {
 }
 
 impl Log {
-    /// Prepares a flush that makes the log durable up to its current end offset.
+    /// Prepares a flush that makes the log durable up to its current end offset, unless the flush is partial.
     pub(crate) fn begin_flush(&mut self) -> Result<Flush, LogError> {
         self.check_usable()?;
         self.guard_write(|log| log.prepare_flush(false))
@@ -78,8 +92,34 @@ impl Log {
         if let Some(file) = &flush.epochs {
             self.epochs.mark_synced(file);
         }
-        if flush.generation == self.generation {
-            self.recovery_point = self.recovery_point.max(flush.end);
+        if flush.generation != self.generation {
+            return;
+        }
+        self.recovery_point = self.recovery_point.max(flush.end);
+        self.has_unsynced_truncation &= flush.is_partial;
+        for file in &flush.files {
+            // Retention may have deleted the segment during the flush.
+            if let Ok(index) = self.segments.binary_search_by_key(&file.base, Segment::base) {
+                self.segments[index].mark_synced(file);
+            }
+        }
+    }
+
+    /// Returns whether the next flush would be partial. Flush such a log before `close`, which has no such limit.
+    pub(crate) fn has_flush_backlog(&self) -> bool {
+        self.segments.len() - self.first_unflushed() > MAX_FLUSH_SEGMENTS
+    }
+
+    /// Makes the whole log durable.
+    #[cfg(test)]
+    pub(crate) fn flush_all(&mut self) -> Result<(), LogError> {
+        loop {
+            let flush = self.begin_flush()?;
+            flush.run()?;
+            self.finish_flush(&flush);
+            if !flush.is_partial() {
+                return Ok(());
+            }
         }
     }
 
@@ -102,40 +142,50 @@ impl Log {
 
     fn prepare_flush(&mut self, closing: bool) -> Result<Flush, LogError> {
         // Skip the epoch checkpoint of a log that was never written, to avoid one file per empty partition.
-        let is_unused = self.dir_changes == self.dir_changes_synced && self.log_end == Offset(0);
+        let has_changes = self.dir_changes != self.dir_changes_synced || self.has_unsynced_truncation;
+        let is_unused = !has_changes && self.log_end == Offset(0);
         if !is_unused {
             self.epochs.store(&self.dir)?;
         }
-        let mut files = Vec::new();
+        let epochs = self.epochs.file_to_sync(&self.dir)?;
+
+        let is_partial = !closing && self.has_flush_backlog();
         let first = self.first_unflushed();
+        let until = if is_partial { first + MAX_FLUSH_SEGMENTS } else { self.segments.len() };
         let active = self.segments.len() - 1;
-        for (index, segment) in self.segments.iter_mut().enumerate().skip(first) {
-            let due = closing || self.log_end > self.recovery_point;
-            if due && segment.size() > 0 {
-                files.extend(segment.files_to_sync(&self.dir, index < active || closing)?);
+        let has_records_due = closing || self.log_end > self.recovery_point;
+        let mut files = Vec::new();
+        for (index, segment) in self.segments.iter_mut().enumerate().take(until).skip(first) {
+            // A truncation needs a sync even if it left no unflushed records, or no records at all.
+            if self.has_unsynced_truncation || (has_records_due && segment.size() > 0) {
+                files.extend(segment.begin_sync(&self.dir, index < active || closing)?);
             }
         }
         Ok(Flush {
             dir: self.dir.clone(),
             files,
-            epochs: self.epochs.unsynced().cloned(),
-            sync_dir: (closing && !is_unused)
-                || self.dir_changes > self.dir_changes_synced
-                || self.epochs.unsynced().is_some(),
+            sync_dir: (closing && !is_unused) || self.dir_changes > self.dir_changes_synced || epochs.is_some(),
+            epochs,
             sync_parent: !self.is_dir_durable && !is_unused,
             dir_changes: self.dir_changes,
-            end: self.log_end,
+            end: self.segments.get(until).map_or(self.log_end, Segment::base),
             generation: self.generation,
+            is_partial,
         })
+    }
+
+    /// Returns whether a power loss could still bring back records that a truncation or reset has removed.
+    pub(crate) fn has_unsynced_truncation(&self) -> bool {
+        self.has_unsynced_truncation
     }
 
     /// Returns whether all writes are known to be durable.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.recovery_point >= self.log_end && self.epochs.unsynced().is_none()
+        self.recovery_point >= self.log_end && !self.epochs.is_unsynced() && !self.has_unsynced_truncation
     }
 
     /// Frees the memory and file descriptors of an idle partition. Flush the log first. A file with unsynced data is
-    /// left open, because a write error on it could go unreported once it is closed.
+    /// left open, because the next flush would have to read that data back once it is closed.
     pub(crate) fn release(&mut self) -> Result<(), LogError> {
         self.check_usable()?;
         self.tail.clear();

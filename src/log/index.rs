@@ -12,10 +12,11 @@ use std::sync::Arc;
 use bytes::Buf;
 
 use super::LogError;
+use super::file_sync::{FileSync, ReadBack};
 use super::reader::Wait;
 use super::segment::dir::{FileKind, SegmentDir};
 use crate::base::clock::WallMillis;
-use crate::base::disk::{Disk, File, OpenMode};
+use crate::base::disk::{Disk, File, KeptFile, OpenMode};
 use crate::base::ids::Offset;
 
 /// Once a binary search has narrowed its range to this many bytes, it reads the remaining entries in one call.
@@ -41,7 +42,18 @@ pub(super) struct Index<E> {
     stored: u32,
     buffered: Vec<E>,
     last: Option<E>,
-    file: Option<Arc<dyn File>>,
+    file: Option<KeptFile>,
+    unsynced: UnsyncedEntries,
+}
+
+/// The last stored entries of an index, which are not known to be durable.
+#[derive(Default)]
+struct UnsyncedEntries {
+    count: u32,
+    /// The CRC-32C of the entries. The file has no checksums of its own.
+    crc: u32,
+    /// Whether the file was closed after some of them were written, so that a sync must read them back.
+    was_closed: bool,
 }
 
 /// An index lookup. It is either answered from memory, or needs a file search without the partition mutex held.
@@ -60,7 +72,7 @@ pub(super) struct IndexFile {
 impl<E: IndexEntry> Index<E> {
     /// Creates an empty index. The first write overwrites any existing file.
     pub(super) fn empty(base: Offset) -> Self {
-        Self { base, stored: 0, buffered: Vec::new(), last: None, file: None }
+        Self { base, stored: 0, buffered: Vec::new(), last: None, file: None, unsynced: UnsyncedEntries::default() }
     }
 
     /// Loads the index from its file, ignoring a partially written last entry.
@@ -79,7 +91,7 @@ impl<E: IndexEntry> Index<E> {
             Ok((stored.count, last))
         };
         (index.stored, index.last) = read().map_err(LogError::io(path))?;
-        index.file = Some(file);
+        index.file = Some(dir.disk.keep_open(&file));
         Ok(index)
     }
 
@@ -120,6 +132,8 @@ impl<E: IndexEntry> Index<E> {
         };
         write().map_err(LogError::io(dir.file_path(self.base, E::KIND)))?;
         self.stored += self.buffered.len() as u32;
+        self.unsynced.count += self.buffered.len() as u32;
+        self.unsynced.crc = crc32c::crc32c_append(self.unsynced.crc, &bytes);
         self.buffered.clear();
         Ok(())
     }
@@ -157,8 +171,17 @@ impl<E: IndexEntry> Index<E> {
             stored.file.set_len(u64::from(count) * E::SIZE as u64)?;
             Ok((count, last))
         };
-        (self.stored, self.last) = truncate().map_err(LogError::io(dir.file_path(self.base, E::KIND)))?;
+        let (count, last) = truncate().map_err(LogError::io(dir.file_path(self.base, E::KIND)))?;
+        self.on_truncated(count, last);
         Ok(())
+    }
+
+    fn on_truncated(&mut self, count: u32, last: Option<E>) {
+        if count < self.stored {
+            self.unsynced = UnsyncedEntries::default(); // a checksum cannot be shortened
+        }
+        self.stored = count;
+        self.last = last;
     }
 
     /// Truncates the index at the first invalid entry. All entries must already be in the file.
@@ -183,7 +206,7 @@ impl<E: IndexEntry> Index<E> {
             stored.file.set_len(u64::from(count) * E::SIZE as u64)
         };
         truncate().map_err(LogError::io(dir.file_path(self.base, E::KIND)))?;
-        (self.stored, self.last) = (count, last);
+        self.on_truncated(count, last);
         Ok(())
     }
 
@@ -207,12 +230,42 @@ impl<E: IndexEntry> Index<E> {
         self.buffered.capacity() * size_of::<E>() + self.file.as_ref().map_or(0, size_of_val)
     }
 
-    pub(super) fn open(&mut self, dir: &SegmentDir) -> Result<Arc<dyn File>, LogError> {
-        if let Some(file) = &self.file {
-            return Ok(Arc::clone(file));
+    /// Prepares a sync of the stored entries.
+    pub(super) fn begin_sync(&mut self, dir: &SegmentDir) -> Result<FileSync, LogError> {
+        let file = self.open(dir)?;
+        let length = self.stored_bytes();
+        let first_unsynced = length - u64::from(self.unsynced.count) * E::SIZE as u64;
+        let entries = ReadBack::Entries(first_unsynced..length, self.unsynced.crc);
+        let read_back = self.unsynced.was_closed.then_some(entries);
+        Ok(FileSync { base: self.base, kind: E::KIND, file, length, read_back })
+    }
+
+    /// Records that the first `length` bytes are durable. If entries were stored since, all of them stay unsynced,
+    /// because one checksum covers them.
+    pub(super) fn mark_synced(&mut self, length: u64) {
+        if length == self.stored_bytes() {
+            self.unsynced = UnsyncedEntries::default();
         }
-        let file = dir.open(self.base, E::KIND, OpenMode::Create)?;
-        self.file = Some(Arc::clone(&file));
+    }
+
+    /// Returns the index file, or `None` if it has no entries.
+    pub(super) fn open_if_stored(&mut self, dir: &SegmentDir) -> Result<Option<Arc<dyn File>>, LogError> {
+        self.is_stored().then(|| self.open(dir)).transpose()
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        u64::from(self.stored) * E::SIZE as u64
+    }
+
+    fn open(&mut self, dir: &SegmentDir) -> Result<Arc<dyn File>, LogError> {
+        if let Some(file) = self.file.as_ref().and_then(KeptFile::get) {
+            return Ok(file);
+        }
+        // A missing file that should have entries is an error. Creating it again would hide their loss.
+        let mode = if self.stored > 0 { OpenMode::Write } else { OpenMode::Create };
+        let file = dir.open(self.base, E::KIND, mode)?;
+        self.file = Some(dir.disk.keep_open(&file));
+        self.unsynced.was_closed = self.unsynced.count > 0;
         Ok(file)
     }
 }

@@ -1,15 +1,12 @@
 //! Manages one log directory: its partition directories, and the metadata and checkpoint files that they share.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::LogError;
-use super::checkpoint::PartitionOffsets;
-use super::segment::dir::remove_topic_id;
 use crate::base::data_format::{DATA_FORMAT, check_format};
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::ids::{BootstrapId, BrokerEpoch, DirectoryId, NodeId, PartitionIndex, Uuid};
+use crate::base::ids::{BootstrapId, DirectoryId, NodeId, PartitionIndex, Uuid};
 
 const META_FILE: &str = "meta.properties";
 /// The data format that is reported for a valid `meta.properties` that names none.
@@ -18,12 +15,11 @@ const UNMARKED_FORMAT: u32 = 1;
 const DELETE_SUFFIX: &str = "-delete";
 /// The maximum length of a file name on most file systems.
 const MAX_NAME_BYTES: usize = 255;
-const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
-const LAST_RUN_FILE: &str = "last-run.json";
+const CHECKPOINT_FILE: &str = "checkpoint";
 const SPARE_FILE: &str = ".spare";
 
 /// The disk space reserved for writing checkpoints on a full disk, enough for 20,000 partitions.
-const SPARE_BYTES: u64 = 1 << 20;
+const SPARE_BYTES: u64 = 2 << 20;
 
 /// The contents of `meta.properties`, which identify a log directory and the node that owns it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,29 +30,6 @@ pub struct DirMeta {
     pub directory: DirectoryId,
     /// A unique id generated when the cluster was created. It tells which cluster this directory's partitions are from.
     pub bootstrap: BootstrapId,
-}
-
-/// The kinds of checkpoint file in a log directory. Each file stores one offset per partition.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum CheckpointKind {
-    RecoveryPoint,
-    HighWatermark,
-    LogStart,
-    Cleaned,
-    /// A checkpoint that stores a shortened topic id per partition instead of an offset. Kafka has no such file.
-    TopicFingerprint,
-}
-
-impl CheckpointKind {
-    fn file_name(self) -> &'static str {
-        match self {
-            Self::RecoveryPoint => "recovery-point-offset-checkpoint",
-            Self::HighWatermark => "replication-offset-checkpoint",
-            Self::LogStart => "log-start-offset-checkpoint",
-            Self::Cleaned => "cleaner-offset-checkpoint",
-            Self::TopicFingerprint => "topic-fingerprint-checkpoint",
-        }
-    }
 }
 
 /// A partition directory found in a log directory, with the topic and partition parsed from its name.
@@ -102,26 +75,16 @@ impl LogDir {
         Ok(dirs.filter_map(|entry| self.parse_dir_name(entry.name.to_str()?)).collect())
     }
 
-    /// Renames a partition's directory so that it can be deleted later. `tag` makes the new name unique.
+    /// Renames a log's directory so that it can be deleted later. `tag` makes the new name unique.
     ///
-    /// The rename is not synced, as a topic may have thousands of partitions. Call [`Self::sync`] before deleting
-    /// files.
-    pub fn discard(&self, topic: &str, partition: PartitionIndex, tag: Uuid) -> Result<PathBuf, LogError> {
+    /// The rename is not synced, as a topic may have thousands of partitions. Sync both parents before deleting files.
+    pub fn discard(&self, log: &PartitionDirEntry, tag: Uuid) -> Result<PathBuf, LogError> {
+        let PartitionDirEntry { path: from, topic, partition } = log;
         let suffix = format!("-{partition}.{:032x}{DELETE_SUFFIX}", u128::from_be_bytes(tag.0));
         // Shorten a long topic name so that the suffix fits within the file name limit.
         let prefix = &topic[..topic.floor_char_boundary(MAX_NAME_BYTES - suffix.len())];
-        let (from, to) = (self.partition_path(topic, partition), self.path.join(format!("{prefix}{suffix}")));
-        match self.disk.rename(&from, &to) {
-            Ok(()) => Ok(to),
-            // A directory that is part of a container image cannot be renamed, so delete it in place. Removing the
-            // topic id first ensures that a crash leaves nothing that looks like a partition.
-            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
-                remove_topic_id(&*self.disk, &from)?;
-                self.disk.remove_dir(&from).map_err(LogError::io(&from))?;
-                Ok(from)
-            }
-            Err(error) => Err(LogError::io(from)(error)),
-        }
+        let to = self.path.join(format!("{prefix}{suffix}"));
+        self.move_log(from, &to).map(|()| to)
     }
 
     /// Lists the partition directories that are waiting to be deleted.
@@ -202,41 +165,18 @@ impl LogDir {
         self.write(META_FILE, &text)
     }
 
-    /// Reads a checkpoint file. Returns no offsets if the file does not exist.
-    pub fn read_checkpoint(&self, kind: CheckpointKind) -> Result<PartitionOffsets, LogError> {
-        match self.read(kind.file_name())? {
-            Some(bytes) => PartitionOffsets::parse(&self.path.join(kind.file_name()), &bytes),
-            None => Ok(PartitionOffsets::default()),
-        }
+    /// Returns the path of the checkpoint, whose format the broker defines.
+    pub fn checkpoint_path(&self) -> PathBuf {
+        self.path.join(CHECKPOINT_FILE)
     }
 
-    /// Durably replaces a checkpoint file.
-    pub fn write_checkpoint(&self, kind: CheckpointKind, offsets: &PartitionOffsets) -> Result<(), LogError> {
-        self.write(kind.file_name(), &offsets.encode())
+    pub fn read_checkpoint(&self) -> Result<Option<Vec<u8>>, LogError> {
+        self.read(CHECKPOINT_FILE)
     }
 
-    /// Reads `last-run.json`, which identifies the last broker process that used this directory.
-    pub fn read_last_run(&self) -> Result<Option<Vec<u8>>, LogError> {
-        self.read(LAST_RUN_FILE)
-    }
-
-    pub fn write_last_run(&self, text: &str) -> Result<(), LogError> {
-        self.write(LAST_RUN_FILE, text)
-    }
-
-    /// Writes the clean shutdown marker, which holds the broker epoch and shows that all logs were closed and flushed.
-    pub fn mark_clean_shutdown(&self, epoch: BrokerEpoch) -> Result<(), LogError> {
-        self.write(CLEAN_SHUTDOWN_FILE, &format!("{{\"version\":0,\"brokerEpoch\":{epoch}}}"))
-    }
-
-    /// Removes the clean shutdown marker and returns its broker epoch, or `None` after an unclean shutdown.
-    pub fn take_clean_shutdown(&self) -> Result<Option<BrokerEpoch>, LogError> {
-        let Some(bytes) = self.read(CLEAN_SHUTDOWN_FILE)? else { return Ok(None) };
-        let path = self.path.join(CLEAN_SHUTDOWN_FILE);
-        self.disk.remove_file(&path).map_err(LogError::io(path))?;
-        self.sync()?;
-        let marker = serde_json::from_slice::<serde_json::Value>(&bytes).ok();
-        Ok(marker.and_then(|marker| marker.get("brokerEpoch")?.as_i64()).map(BrokerEpoch))
+    /// Durably replaces the checkpoint. This also syncs the log directory.
+    pub fn write_checkpoint(&self, text: &str) -> Result<(), LogError> {
+        self.write(CHECKPOINT_FILE, text)
     }
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, LogError> {
@@ -253,7 +193,6 @@ impl LogDir {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::Offset;
     use crate::base::tests::memory_disk::MemoryDisk;
 
     fn dir() -> LogDir {
@@ -289,32 +228,15 @@ mod tests {
     fn discarded_partition_is_listed_only_for_deletion() {
         let dir = dir();
         dir.disk.create_dir(&dir.partition_path("orders", PartitionIndex(7))).expect("mkdir failed");
-        let path = dir.discard("orders", PartitionIndex(7), Uuid([0xab; 16])).expect("discard failed");
+        let path = dir.discard(&dir.partitions().unwrap()[0], Uuid([0xab; 16])).expect("discard failed");
         assert_eq!(path, Path::new("/log/orders-7.abababababababababababababababab-delete"));
         assert_eq!(dir.partitions().expect("list failed"), []);
         assert_eq!(dir.list_discarded().expect("list failed"), [path]);
 
         let longest = "t".repeat(249);
         dir.disk.create_dir(&dir.partition_path(&longest, PartitionIndex(99_999))).expect("mkdir failed");
-        let path = dir.discard(&longest, PartitionIndex(99_999), Uuid([0xab; 16])).expect("discard failed");
+        let path = dir.discard(&dir.partitions().unwrap()[0], Uuid([0xab; 16])).expect("discard failed");
         assert_eq!(path.file_name().expect("no file name").len(), MAX_NAME_BYTES);
         assert_eq!(dir.partitions().expect("list failed"), []);
-    }
-
-    #[test]
-    fn clean_shutdown_marker_is_consumed_once() {
-        let dir = dir();
-        dir.mark_clean_shutdown(BrokerEpoch(41)).expect("write failed");
-        assert_eq!(dir.take_clean_shutdown().expect("read failed"), Some(BrokerEpoch(41)));
-        assert_eq!(dir.take_clean_shutdown().expect("read failed"), None);
-    }
-
-    #[test]
-    fn checkpoint_kinds_use_separate_files() {
-        let dir = dir();
-        let offsets = PartitionOffsets([(("orders".into(), PartitionIndex(0)), Offset(7))].into_iter().collect());
-        dir.write_checkpoint(CheckpointKind::HighWatermark, &offsets).expect("write failed");
-        assert_eq!(dir.read_checkpoint(CheckpointKind::HighWatermark).expect("read failed"), offsets);
-        assert_eq!(dir.read_checkpoint(CheckpointKind::LogStart).expect("read failed"), PartitionOffsets::default());
     }
 }

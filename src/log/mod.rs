@@ -3,16 +3,12 @@
 //! ```text
 //!  <log dir>/
 //!    meta.properties                    the identity of this log directory
-//!    recovery-point-offset-checkpoint   the offset up to which each log is known to be durable
-//!    replication-offset-checkpoint      each partition's high watermark
-//!    log-start-offset-checkpoint        each log's start offset, if earlier records were deleted
-//!    cleaner-offset-checkpoint          the offset up to which each log has been compacted
-//!    .kafka_cleanshutdown               present only after a clean shutdown
-//!    last-run.json                      the broker's last incarnation, used to detect stale copies
-//!    stray/<topic id>/                  replicas of topics that are not in the cluster metadata
+//!    checkpoint                         the offsets and the state of each copy of a log on this disk
+//!    stray/<topic id>/                  copies that the metadata does not assign to this broker, or of deleted topics
+//!    truncated/                         records that were replaced or truncated, kept for an operator
 //!    future/<topic>-<partition>/        the unfinished copy of a log that is moving here
 //!    <topic>-<partition>/
-//!      partition.metadata               the topic id
+//!      partition.metadata               the manifest: topic id, partition and generation
 //!      leader-epoch-checkpoint          the start offset of each leader epoch
 //!      00000000000000000100.log         a segment: record batches in wire format, named by its base offset
 //!      00000000000000000100.index       (relative last offset: i32, position: i32) of a batch every 4 KiB
@@ -30,6 +26,9 @@
 //! - Data is written once, in order, and never modified. Only truncation and compaction remove it.
 //! - Appends are not buffered in user space: once `append` returns, the data survives a process crash.
 //! - Data below the recovery point survives a machine crash. Corruption there is reported, never truncated.
+//! - No sync runs under the partition's mutex. A truncation becomes durable with the next flush.
+//! - The disk's [`DiskGate`] may close any file that is not in use. A flush still notices a write error on it.
+//! - A file that should have data is never created again when it is missing.
 //! - After a failed write or sync, the log rejects all calls. A full disk only rolls back the append.
 //! - A deleted log and its tasks never touch the files of a new partition with the same name.
 //!
@@ -72,6 +71,12 @@ pub use epochs::{EpochStart, LogEpochEnd};
 mod txn_index;
 pub use txn_index::AbortedSearch;
 
+mod gate;
+pub use gate::{CallStats, DiskCall, DiskGate, DiskStats};
+
+mod damage;
+mod file_cache;
+mod file_sync;
 mod index;
 mod segment;
 mod tail_cache;
@@ -86,10 +91,11 @@ pub use copy::LogCopy;
 pub(crate) use copy::LogFiles;
 
 mod checkpoint;
-pub(crate) use checkpoint::PartitionOffsets;
+
+mod manifest;
+pub use manifest::{FoundManifest, Generation, Manifest};
 
 mod log_dir;
-pub(crate) use log_dir::{CheckpointKind, LogDir};
+pub(crate) use log_dir::LogDir;
 pub use log_dir::{DirMeta, PartitionDirEntry};
-mod strays;
-pub(crate) use strays::{StrayOffsets, StrayOrigin};
+mod closed_logs;

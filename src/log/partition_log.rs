@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use super::LogError;
 use super::epochs::{EpochCache, EpochStart, LogEpochEnd};
+use super::manifest::Manifest;
 use super::reader::{ColdRead, LogRead, LogSlice, MAX_COPY_BYTES, ReadRequest, SegmentView};
-use super::segment::dir::{self, SegmentDir};
+use super::segment::dir::SegmentDir;
 use super::segment::{AppendSummary, Segment};
 use super::tail_cache::TailCache;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
-use crate::base::ids::{LeaderEpoch, LogEnd, Offset, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset};
 use crate::base::mutants::Mutant;
 use crate::record::{Batch, BatchHeader};
 
@@ -57,6 +58,8 @@ pub struct Log {
     pub(super) staged: Vec<Offset>,
     /// Counts truncations, so that a flush that overlapped a truncation does not advance the recovery point.
     pub(super) generation: u64,
+    /// Whether the log was truncated or reset, and no flush has made that durable since.
+    pub(super) has_unsynced_truncation: bool,
     /// The number of file creations, renames and deletions in the partition directory.
     pub(super) dir_changes: u64,
     pub(super) dir_changes_synced: u64,
@@ -68,18 +71,17 @@ pub struct Log {
 }
 
 impl Log {
-    /// Creates the empty log of a new partition. The caller must first remove any checkpoint entries left by an older
-    /// partition with the same name. Nothing is synced until the first flush: an empty log has no data to lose, and
-    /// partitions are often created in bulk.
+    /// Creates the empty log of a new partition. Nothing is synced until the first flush: an empty log has no data to
+    /// lose, and partitions are often created in bulk.
     pub fn create(
         disk: Arc<dyn Disk>,
         path: &Path,
-        topic: TopicId,
+        manifest: &Manifest,
         options: LogOptions,
         now: WallMillis,
     ) -> Result<Self, LogError> {
         let dir = SegmentDir::new(disk, path);
-        dir.create(topic)?;
+        dir.create(manifest)?;
         Ok(Self::empty(dir, options, Offset(0), now))
     }
 
@@ -99,17 +101,13 @@ impl Log {
             cleaning_to: start,
             staged: Vec::new(),
             generation: 0,
+            has_unsynced_truncation: false,
             dir_changes: 0,
             dir_changes_synced: 0,
             is_dir_durable: false,
             is_moving: false,
             failed: None,
         }
-    }
-
-    /// Reads the topic id of a partition directory. Returns `None` if a crash occurred before the id was durable.
-    pub fn topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicId>, LogError> {
-        dir::read_topic_id(disk, dir)
     }
 
     /// Returns the last leader epoch and the end offset, which elections use to compare replicas.
@@ -376,13 +374,15 @@ impl Log {
 
     /// Marks the partition as deleted. Call this before removing its directory. The log and its background tasks then
     /// cannot access files by path, because a new partition may reuse the same paths.
-    ///
-    /// Returns a function that waits for the disk calls in progress. Call it without holding the partition lock.
-    pub(crate) fn mark_removed(&self) -> impl FnOnce() + use<> {
-        let disk = Arc::clone(&self.dir.disk);
+    pub(crate) fn mark_removed(&self) {
         if !Mutant::RemovedLogGoesOn.is_enabled() {
-            disk.revoke();
+            self.dir.disk.revoke();
         }
+    }
+
+    /// Returns a function that waits for the disk calls in progress. Call it without holding the partition lock.
+    pub(crate) fn disk_call_waiter(&self) -> impl FnOnce() + use<> {
+        let disk = Arc::clone(&self.dir.disk);
         move || disk.wait_for_calls()
     }
 
@@ -458,14 +458,19 @@ impl Log {
     pub fn read(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
         self.check_usable()?;
         self.check_range(request.from)?;
-        if request.from >= request.until || request.from >= self.log_end {
+        let has_no_room = request.max_bytes == 0 && !request.at_least_one;
+        if has_no_room || request.from >= request.until || request.from >= self.log_end {
             return Ok(LogRead::Memory(LogSlice::empty(request.from)));
         }
         if let Some(slice) = self.tail.read(request) {
             return Ok(LogRead::Memory(slice));
         }
-        let source = self.view(request)?;
-        Ok(LogRead::File(ColdRead { view: source, request: *request }))
+        self.read_file(request)
+    }
+
+    fn read_file(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
+        let view = self.view(request)?;
+        Ok(LogRead::File(ColdRead { view, request: *request }))
     }
 
     /// Starts a read whose batches may be sent straight from the segment file (zero-copy). Uses the in-memory cache of
@@ -476,7 +481,7 @@ impl Log {
             LogRead::Memory(slice) if capped == *request || slice.next >= request.until.min(self.log_end) => {
                 Ok(LogRead::Memory(slice))
             }
-            _ => Ok(LogRead::File(ColdRead { view: self.view(request)?, request: *request })),
+            _ => self.read_file(request),
         }
     }
 }

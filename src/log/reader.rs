@@ -49,18 +49,13 @@ impl ReadRequest {
 pub struct LogSlice {
     pub parts: Vec<Bytes>,
     pub size: usize,
-    /// The next offset to read. It can advance even if no batches are returned, when compaction removed the records.
+    /// The next offset to read.
     pub next: Offset,
 }
 
 impl LogSlice {
     pub fn empty(next: Offset) -> Self {
         Self { parts: Vec::new(), size: 0, next }
-    }
-
-    /// Returns whether the read is empty only because compaction removed the records. More records may follow.
-    pub(crate) fn is_compaction_gap(&self, request: &ReadRequest) -> bool {
-        self.size == 0 && self.next > request.from && self.next < request.until
     }
 }
 
@@ -113,7 +108,7 @@ impl LogRead {
     pub(crate) fn try_locate(self) -> Result<ReadLocation, LogError> {
         match self {
             Self::Memory(slice) => Ok(ReadLocation::Memory(slice)),
-            Self::File(read) => match read.view.locate_range(&read.request, Wait::No)? {
+            Self::File(read) => match read.locate_with(Wait::No)? {
                 Ok(location) => Ok(location),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadLocation::Cold(read)),
                 Err(error) => Err(LogError::io(&read.view.path)(error)),
@@ -125,7 +120,7 @@ impl LogRead {
     pub fn try_read(self) -> Result<ReadOutcome, LogError> {
         match self {
             Self::Memory(slice) => Ok(ReadOutcome::Ready(slice)),
-            Self::File(read) => match read.view.read(&read.request, Wait::No)? {
+            Self::File(read) => match read.read_with(Wait::No)? {
                 Ok(slice) => Ok(ReadOutcome::Ready(slice)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadOutcome::Cold(read)),
                 Err(error) => Err(LogError::io(&read.view.path)(error)),
@@ -144,13 +139,46 @@ pub struct ColdRead {
 
 impl ColdRead {
     pub fn run(self) -> Result<LogSlice, LogError> {
-        self.view.read(&self.request, Wait::Yes)?.map_err(LogError::io(&self.view.path))
+        self.read_with(Wait::Yes)?.map_err(LogError::io(&self.view.path))
     }
 
     /// Locates the batches, blocking on the disk if necessary.
     pub(crate) fn locate(self) -> Result<ReadLocation, LogError> {
-        self.view.locate_range(&self.request, Wait::Yes)?.map_err(LogError::io(&self.view.path))
+        self.locate_with(Wait::Yes)?.map_err(LogError::io(&self.view.path))
     }
+
+    fn read_with(&self, wait: Wait) -> Result<io::Result<LogSlice>, LogError> {
+        let read = self.view.read(&self.request, wait)?;
+        if let Ok(slice) = &read {
+            self.check_gap(slice)?;
+        }
+        Ok(read)
+    }
+
+    fn locate_with(&self, wait: Wait) -> Result<io::Result<ReadLocation>, LogError> {
+        let located = self.view.locate_range(&self.request, wait)?;
+        if let Ok(ReadLocation::Memory(slice)) = &located {
+            self.check_gap(slice)?;
+        }
+        Ok(located)
+    }
+
+    /// Fails if `slice` skips offsets at the end of its segment, because a segment is then missing or was cut short.
+    ///
+    /// An intact segment always ends where the next one starts: a roll starts at the log end, compaction keeps the last
+    /// batch, and a truncation into a gap writes an empty batch.
+    fn check_gap(&self, slice: &LogSlice) -> Result<(), LogError> {
+        let skips_offsets = slice.size == 0 && slice.next > self.request.from;
+        if skips_offsets {
+            return Err(self.view.corrupt(self.view.size, describe_gap(self.request.from, slice.next)));
+        }
+        Ok(())
+    }
+}
+
+/// Describes the damage of a segment that lacks the offsets `from..until` at its end.
+pub(super) fn describe_gap(from: Offset, until: Offset) -> String {
+    format!("the records from offset {from} up to offset {until} are missing")
 }
 
 /// A view of one segment at the time when a read started.
@@ -269,7 +297,8 @@ impl SegmentView {
                 Err(error) => return Ok(Err(error)),
             };
             let mut at = 0;
-            while at + HEADER_LEN <= read {
+            // The window may include batches that were appended after this view was taken.
+            while at + HEADER_LEN <= read && position < self.size {
                 let header = BatchHeader::parse(&window[at..read]).map_err(|error| self.corrupt(position, error))?;
                 if header.last_offset() >= self.next || !is_in_order(prev_end, &header) {
                     return Err(self.corrupt(position, "batch offsets are out of order or outside the segment"));

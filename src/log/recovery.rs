@@ -1,15 +1,17 @@
 //! Opens an existing log, validates its batches and truncates writes that a crash left incomplete.
 //!
-//! | Last shutdown | Validated range                  | Invalid data at the end is                    |
-//! |---------------|----------------------------------|-----------------------------------------------|
-//! | clean         | from the last index entry        | reported                                      |
-//! | process crash | from the last index entry        | truncated if a torn write, otherwise reported |
-//! | machine crash | segments from the recovery point | truncated                                     |
+//! | Last shutdown | Validated range                  | Invalid data at the end is |
+//! |---------------|----------------------------------|----------------------------|
+//! | clean         | from the last index entry        | reported                   |
+//! | crash         | segments from the recovery point | truncated                  |
+//!
+//! Every crash is treated as if it had lost unsynced writes. Even without a reboot the page cache may be gone, because
+//! the volume can have been mounted again.
 //!
 //! Data below the recovery point is never truncated. It was durable, so its loss is reported as [`LogError::Corrupt`]
 //! and the partition is fetched again from other replicas.
 //!
-//! A disk failure is treated like a machine crash, and the batches above the recovery point are also written again.
+//! A disk failure is treated like a crash, and the batches above the recovery point are also written again.
 //! After a failed sync, Linux keeps the unwritten pages in its cache but marks them as clean. They pass validation, and
 //! no later sync would write them.
 //!
@@ -42,17 +44,15 @@ const MAX_BASE_OFFSET: i64 = i64::MAX / 2;
 pub enum LastShutdown {
     /// The log was closed and flushed.
     CleanStop,
-    /// The process died, but every completed write survived.
-    ProcessCrash,
-    /// The machine went down, so unsynced writes may be lost.
-    MachineCrash,
+    /// The process or the machine went down, so unsynced writes may be lost.
+    Crash,
     /// A sync may have failed. Unsynced writes may be lost, or be only in the page cache.
     DiskFailure,
 }
 
 impl LastShutdown {
     pub(crate) fn may_have_lost_writes(self) -> bool {
-        matches!(self, Self::MachineCrash | Self::DiskFailure)
+        matches!(self, Self::Crash | Self::DiskFailure)
     }
 }
 
@@ -303,8 +303,8 @@ impl<'a> Recovery<'a> {
         if header.base_offset < end { Err(offset_mismatch(header.base_offset, end)) } else { Ok(()) }
     }
 
-    /// Checks that a segment starts where the previous segment ends. Below the recovery point, gaps are allowed. Above
-    /// it, a gap means that a segment was lost in a machine crash.
+    /// Checks that a segment starts where the previous segment ends. Above the recovery point, a gap means that a
+    /// segment was lost in a machine crash. Below it, a gap is damage, which the first read of those offsets reports.
     fn check_base_offset(&mut self, base: Offset) -> Result<(), BatchDefect> {
         let end = *self.end.get_or_insert(base);
         if base < end || (base > end && base > self.params.recovery_point) {
@@ -319,12 +319,7 @@ impl<'a> Recovery<'a> {
         let segment = &self.segments[index];
         let (position, path) = (segment.size(), self.dir.file_path(segment.base(), FileKind::Log));
         let end = self.end.unwrap_or_else(|| segment.base());
-        let may_truncate = match self.params.shutdown {
-            LastShutdown::CleanStop => false,
-            LastShutdown::ProcessCrash => defect == BatchDefect::Torn,
-            LastShutdown::MachineCrash | LastShutdown::DiskFailure => true,
-        };
-        if end < self.params.recovery_point || !may_truncate {
+        if end < self.params.recovery_point || !self.params.shutdown.may_have_lost_writes() {
             return Err(LogError::Corrupt { path, position, reason: defect.to_string() });
         }
         let mut bytes = self.segments[index].truncate_rest(self.dir)?;
@@ -377,8 +372,15 @@ impl<'a> Recovery<'a> {
         log.snapshots = snapshots;
         if log.log_start > end {
             log.reset_to(log.log_start, now)?; // no readable records survived, so restart at the log start offset
+            log.sync_dir()?;
         }
         log.epochs = self.epochs.finish(end);
+        if log.epochs.is_dirty() && self.params.shutdown.may_have_lost_writes() {
+            // An outdated epoch checkpoint shows that the crash undid changes to the directory. That can bring back a
+            // snapshot that a truncation had deleted, at an offset that now holds other records.
+            let trusted_end = log.recovery_point.max(log.log_start);
+            log.remove_snapshots(|offset| offset > trusted_end)?;
+        }
         log.epochs.truncate_start(log.log_start);
         ignore_retriable(log.epochs.store(&log.dir))?;
         if self.params.shutdown != LastShutdown::CleanStop {
@@ -394,7 +396,7 @@ impl<'a> Recovery<'a> {
 
 /// Ignores a retriable write error, so that a log on a full disk can still be opened and read. The unwritten data stays
 /// in memory and is written later.
-fn ignore_retriable(stored: Result<(), LogError>) -> Result<(), LogError> {
+pub(super) fn ignore_retriable(stored: Result<(), LogError>) -> Result<(), LogError> {
     stored.or_else(|error| if error.is_retriable() { Ok(()) } else { Err(error) })
 }
 

@@ -10,13 +10,14 @@ pub(crate) mod scan;
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use super::file_sync::{FileSync, ReadBack};
 use super::index::{Index, IndexEntry, OffsetEntry, TimeEntry};
 use super::reader::{ReadRequest, SegmentView};
 use super::segment::dir::{FileKind, SegmentDir};
 use super::segment::scan::BatchScanner;
 use super::{LogError, LogOptions};
 use crate::base::clock::WallMillis;
-use crate::base::disk::{Disk, File, OpenMode};
+use crate::base::disk::{Disk, File, KeptFile, OpenMode};
 use crate::base::ids::Offset;
 use crate::record::{AbortedTransaction, Batch, BatchHeader, HEADER_LEN, NO_TIMESTAMP};
 
@@ -30,7 +31,11 @@ const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 pub(super) struct Segment {
     base: Offset,
     size: u64,
-    file: Option<Arc<dyn File>>,
+    file: Option<KeptFile>,
+    /// The number of bytes that need no check by the next sync: they were synced, or were there before the log opened.
+    synced_size: u64,
+    /// The size at which the file was last closed. A sync reads back the batches between `synced_size` and here.
+    closed_size: u64,
     offsets: Index<OffsetEntry>,
     times: Index<TimeEntry>,
     /// The transaction index, which only segments with aborted transactions have. See `txn_index.rs`.
@@ -69,6 +74,8 @@ impl Segment {
             base,
             size: 0,
             file: None,
+            synced_size: 0,
+            closed_size: 0,
             offsets: Index::empty(base),
             times: Index::empty(base),
             aborted: None,
@@ -86,6 +93,7 @@ impl Segment {
         let size = dir.disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(LogError::io(path))?;
         let mut segment = Self::empty(base, now);
         segment.size = size;
+        segment.synced_size = size;
         segment.offsets = Index::load(dir, base)?;
         segment.times = Index::load(dir, base)?;
         if has_aborted {
@@ -164,6 +172,9 @@ impl Segment {
     /// Appends either all batches or none. Reports a full disk as retriable only if the partial write was rolled back.
     pub(super) fn write(&mut self, dir: &SegmentDir, batches: &[Batch], options: &LogOptions) -> Result<(), LogError> {
         let file = self.open(dir)?;
+        // After a truncation, the write replaces bytes that these sizes still cover.
+        self.synced_size = self.synced_size.min(self.size);
+        self.closed_size = self.closed_size.min(self.size);
         let slices: Vec<IoSlice<'_>> = batches.iter().flat_map(Batch::parts).map(|part| IoSlice::new(part)).collect();
         if let Err(error) = file.write_at(&slices, self.size) {
             let path = dir.file_path(self.base, FileKind::Log);
@@ -230,8 +241,9 @@ impl Segment {
     /// Finalizes the indexes and syncs the segment. Use this below the recovery point, where flushes sync nothing.
     pub(super) fn seal_durably(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         self.seal(dir)?;
-        for file in self.files_to_sync(dir, true)? {
-            file.sync_data().map_err(LogError::io(&dir.path))?;
+        for sync in self.begin_sync(dir, true)? {
+            sync.run(dir)?;
+            self.mark_synced(&sync);
         }
         dir.sync()
     }
@@ -253,8 +265,8 @@ impl Segment {
         self.release_indexes();
     }
 
-    /// Truncates the segment to `size` bytes and end offset `end`, and returns the last remaining batch header. Syncs
-    /// the file so that the truncated data cannot reappear after later writes.
+    /// Truncates the segment to `size` bytes and end offset `end`, and returns the last remaining batch header. The
+    /// truncated data can reappear after a power loss until the file is synced.
     pub(super) fn truncate(
         &mut self,
         dir: &SegmentDir,
@@ -264,7 +276,7 @@ impl Segment {
     ) -> Result<Option<BatchHeader>, LogError> {
         let path = dir.file_path(self.base, FileKind::Log);
         let file = self.open(dir)?;
-        file.set_len(size).and_then(|()| file.sync_data()).map_err(LogError::io(&path))?;
+        file.set_len(size).map_err(LogError::io(&path))?;
         self.offsets.truncate(dir, end)?;
         self.times.truncate(dir, end)?;
         self.truncate_aborted(dir, end)?;
@@ -353,32 +365,57 @@ impl Segment {
         &mut self.times
     }
 
+    /// Returns the `.log` file, and opens it if it was released or the disk's file cache has closed it.
     pub(super) fn open(&mut self, dir: &SegmentDir) -> Result<Arc<dyn File>, LogError> {
-        if let Some(file) = &self.file {
-            return Ok(Arc::clone(file));
+        if let Some(file) = self.file.as_ref().and_then(KeptFile::get) {
+            return Ok(file);
         }
-        let file = dir.open(self.base, FileKind::Log, OpenMode::Create)?;
-        self.file = Some(Arc::clone(&file));
+        // A missing file that should have records is an error. Creating it again would hide their loss.
+        let mode = if self.size > 0 { OpenMode::Write } else { OpenMode::Create };
+        let file = dir.open(self.base, FileKind::Log, mode)?;
+        self.file = Some(dir.disk.keep_open(&file));
+        self.closed_size = self.size;
         Ok(file)
     }
 
-    /// Returns the files that must be synced to make the segment durable.
-    pub(super) fn files_to_sync(
-        &mut self,
-        dir: &SegmentDir,
-        with_indexes: bool,
-    ) -> Result<Vec<Arc<dyn File>>, LogError> {
+    /// Opens the files that a read or a truncation of this segment uses. They stay open while the result is held.
+    pub(super) fn hold_files(&mut self, dir: &SegmentDir) -> Result<Vec<Arc<dyn File>>, LogError> {
         let mut files = vec![self.open(dir)?];
+        files.extend(self.offsets.open_if_stored(dir)?);
+        files.extend(self.times.open_if_stored(dir)?);
+        if let Some(index) = &mut self.aborted {
+            files.extend(index.open_if_stored(dir)?);
+        }
+        Ok(files)
+    }
+
+    /// Returns the syncs that make the segment durable.
+    pub(super) fn begin_sync(&mut self, dir: &SegmentDir, with_indexes: bool) -> Result<Vec<FileSync>, LogError> {
+        let file = self.open(dir)?;
+        let unchecked = self.synced_size..self.closed_size.min(self.size);
+        let read_back = (!unchecked.is_empty()).then_some(ReadBack::Batches(unchecked));
+        let mut syncs = vec![FileSync { base: self.base, kind: FileKind::Log, file, length: self.size, read_back }];
         // Always sync the transaction index, because recovery does not rebuild it below the recovery point.
         if let Some(index) = &mut self.aborted {
             index.store(dir)?;
-            files.push(index.open(dir)?);
+            syncs.push(index.begin_sync(dir)?);
         }
         if with_indexes {
-            files.push(self.offsets.open(dir)?);
-            files.push(self.times.open(dir)?);
+            syncs.push(self.offsets.begin_sync(dir)?);
+            syncs.push(self.times.begin_sync(dir)?);
         }
-        Ok(files)
+        Ok(syncs)
+    }
+
+    /// Records a successful sync. The segment must not have been truncated since `begin_sync`.
+    pub(super) fn mark_synced(&mut self, sync: &FileSync) {
+        match (sync.kind, &mut self.aborted) {
+            (FileKind::Log, _) => self.synced_size = self.synced_size.max(sync.length),
+            (FileKind::OffsetIndex, _) => self.offsets.mark_synced(sync.length),
+            (FileKind::TimeIndex, _) => self.times.mark_synced(sync.length),
+            (FileKind::TxnIndex, Some(index)) => index.mark_synced(sync.length),
+            _ => {}
+        }
     }
 
     /// Returns the memory held by index buffers and open files, for tests of idle partitions.

@@ -10,7 +10,7 @@ use super::{Log, LogError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::record::check::MAX_STORED_EXPANDED_BYTES;
-use crate::record::{Batch, BatchHeader};
+use crate::record::{Batch, BatchHeader, RecordError};
 
 /// The record that a timestamp search found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +28,8 @@ pub struct TimestampSearch {
     /// The segments to search, oldest first. Usually this is only the first segment that reaches the target timestamp.
     /// If part of that segment is below the log start offset, the next segment that reaches the target is added.
     candidates: Vec<(IndexLookup<TimeEntry>, SegmentView)>,
+    /// The version of the log when the search was prepared.
+    pub(crate) version: u64,
 }
 
 impl Log {
@@ -48,7 +50,7 @@ impl Log {
                 break;
             }
         }
-        Ok(TimestampSearch { target, log_start: self.log_start, candidates })
+        Ok(TimestampSearch { target, log_start: self.log_start, candidates, version: self.version() })
     }
 
     /// Returns the largest timestamp in the log. Use `search_timestamp` to find its record.
@@ -98,8 +100,13 @@ impl TimestampSearch {
         let read = view.file.read_at(&mut bytes, at).map_err(LogError::io(&view.path))?;
         bytes.truncate(read);
         let batch = Batch::split_from(&mut Bytes::from(bytes)).map_err(|error| view.corrupt(at, error))?;
-        for record in batch.decode_records(MAX_STORED_EXPANDED_BYTES).map_err(|error| view.corrupt(at, error))? {
-            let record = record.map_err(|error| view.corrupt(at, error))?;
+        batch.verify().map_err(|error| view.corrupt(at, error))?;
+        let undecodable = |error: RecordError| {
+            let reason = error.to_string();
+            LogError::Undecodable { path: view.path.clone(), position: at, reason }
+        };
+        for record in batch.decode_records(MAX_STORED_EXPANDED_BYTES).map_err(undecodable)? {
+            let record = record.map_err(undecodable)?;
             if record.timestamp >= self.target && record.offset >= self.log_start {
                 return Ok(Some(TimestampMatch { offset: record.offset, timestamp: record.timestamp, leader_epoch }));
             }

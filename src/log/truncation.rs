@@ -1,14 +1,21 @@
 //! Truncates the end of a log to match the leader, and deletes old segments from its start.
+//!
+//! These methods run under the partition lock, so none of them syncs. A truncation has three steps:
+//! 1. The recovery point is lowered and checkpointed, so that recovery validates everything that is about to change.
+//! 2. The files are changed. After a power loss, the log may now end anywhere from the recovery point to its old end.
+//! 3. A flush makes the change durable. No flush raises the recovery point again without doing so.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::{io, slice};
 
-use super::reader::{ReadRequest, Wait};
+use super::reader::{ReadRequest, Wait, describe_gap};
+use super::recovery::ignore_retriable;
 use super::segment::Segment;
 use super::segment::dir::{FileKind, SegmentDir};
 use super::{Log, LogError};
 use crate::base::clock::WallMillis;
-use crate::base::disk::Disk;
+use crate::base::disk::{Disk, File};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::record::{BatchBuilder, BatchHeader, NO_TIMESTAMP};
 
@@ -75,10 +82,12 @@ impl Log {
         if offset >= self.log_end {
             return Ok((None, self.log_end));
         }
-        let end_of_segment = (self.segments[self.segment_index(offset)].size(), offset);
-        let found = self.find_batch(offset)?;
-        let (position, base) = found.map_or(end_of_segment, |(position, header)| (position, header.base_offset));
-        Ok((Some(position), base.min(offset)))
+        let Some((position, header)) = self.find_batch(offset)? else {
+            // The segment ends early. A truncation would fill the gap with an empty batch, and so hide the damage.
+            let view = self.view(&ReadRequest::all(offset))?;
+            return Err(view.corrupt(view.size, describe_gap(offset, view.next)));
+        };
+        Ok((Some(position), header.base_offset.min(offset)))
     }
 
     /// Returns the position and header of the first batch that ends at or after `offset`. Searches only one segment.
@@ -87,8 +96,8 @@ impl Log {
         view.find_batch(offset, Wait::Yes)?.map_err(LogError::io(&view.path))
     }
 
-    /// Durably truncates the log to `offset`, or to the start of the batch that contains it. Blocks, so run it on a
-    /// worker.
+    /// Truncates the log to `offset`, or to the start of the batch that contains it. The next flush makes this durable.
+    /// Reads from the disk, so run it on a worker.
     ///
     /// First call `prepare_truncation` and durably checkpoint a recovery point no higher than its result, with no flush
     /// in between. Otherwise, recovery after a machine crash would report the truncated data as lost.
@@ -97,17 +106,33 @@ impl Log {
         if offset < self.log_start {
             return Err(self.out_of_range(offset));
         }
-        self.guard_removal(|log| log.apply_truncation(offset))
+        // Open every file before the first change, so that the open file limit cannot leave the truncation half done.
+        let (position, end) = self.guard_write(|log| log.truncation_point(offset))?;
+        let _open_files = self.guard_write(|log| log.hold_truncation_files(position, end))?;
+        self.guard_removal(|log| log.apply_truncation(position, end))
     }
 
-    fn apply_truncation(&mut self, offset: Offset) -> Result<(), LogError> {
+    /// Opens the files that `apply_truncation` uses. They stay open while the result is held.
+    fn hold_truncation_files(&mut self, position: Option<u64>, end: Offset) -> Result<Vec<Arc<dyn File>>, LogError> {
+        let Some(position) = position else { return Ok(Vec::new()) };
+        let index = self.segment_index(end);
+        let mut files = self.segments[index].hold_files(&self.dir)?;
+
+        // A gap batch at the start of a segment may take its leader epoch from the previous segment.
+        let starts_with_gap = position == 0 && self.segments[index].base() < end;
+        if starts_with_gap && index > 0 {
+            files.extend(self.segments[index - 1].hold_files(&self.dir)?);
+        }
+        Ok(files)
+    }
+
+    fn apply_truncation(&mut self, position: Option<u64>, end: Offset) -> Result<(), LogError> {
         self.generation += 1;
-        let dir_changes = self.dir_changes;
         self.drop_staged()?;
-        let (position, end) = self.truncation_point(offset)?;
         let mut last = None;
         if let Some(position) = position {
-            let index = self.segment_index(offset);
+            self.has_unsynced_truncation = true;
+            let index = self.segment_index(end);
             while self.segments.len() > index + 1 {
                 let segment = self.segments.pop().expect("the log should have more than one segment");
                 self.remove_segment(&segment)?;
@@ -124,15 +149,13 @@ impl Log {
         if position.is_some() && last.map_or(self.active_base(), |last| last.next_offset()) < end {
             self.write_gap_batch(last)?;
         }
-        self.epochs.store(&self.dir)?;
-        self.remove_snapshots_outside()?;
-        if self.dir_changes > dir_changes {
-            self.sync_dir()?;
-        }
-        Ok(())
+        // If the epochs cannot be written now, the flush that completes the truncation writes them.
+        ignore_retriable(self.epochs.store(&self.dir))?;
+        self.has_unsynced_truncation |= self.epochs.is_dirty();
+        self.remove_snapshots_outside()
     }
 
-    /// Durably writes an empty batch to preserve the log end offset when compaction removed the records just before it.
+    /// Writes an empty batch to preserve the log end offset when compaction removed the records just before it.
     fn write_gap_batch(&mut self, previous: Option<BatchHeader>) -> Result<(), LogError> {
         let last = self.log_end.plus(-1);
         let epoch = match self.epochs.epoch_at(last) {
@@ -146,7 +169,6 @@ impl Log {
         let options = self.options;
         let (active, dir) = self.active();
         active.write(dir, slice::from_ref(&empty), &options)?;
-        active.open(dir)?.sync_data().map_err(LogError::io(&dir.path))?;
         self.tail.push(&empty);
         Ok(())
     }
@@ -164,9 +186,10 @@ impl Log {
     /// Deletes all data and restarts the log at `offset`. Used when a follower is behind the leader's log start offset.
     ///
     /// First call `lower_recovery_point` with the very start of the log. Then durably checkpoint `offset` as the log
-    /// start offset, with no recovery point.
+    /// start offset, with no recovery point. The next flush makes the deletion durable.
     pub(crate) fn truncate_fully_and_start_at(&mut self, offset: Offset, now: WallMillis) -> Result<(), LogError> {
         self.check_usable()?;
+        self.has_unsynced_truncation = true;
         self.guard_removal(|log| log.reset_to(offset, now))
     }
 
@@ -178,14 +201,15 @@ impl Log {
         }
         self.remove_snapshots(|_| true)?;
         let mut segment = Segment::empty(offset, now);
-        segment.open(&self.dir)?;
+        // If the segment or the epochs cannot be written now, the next flush or append writes them.
+        ignore_retriable(segment.open(&self.dir).map(drop))?;
         self.segments.push(segment);
         self.tail.clear();
         self.epochs.clear();
-        self.epochs.store(&self.dir)?;
+        ignore_retriable(self.epochs.store(&self.dir))?;
         (self.log_start, self.log_end, self.recovery_point) = (offset, offset, offset);
         (self.cleaned_to, self.cleaning_to) = (offset, offset);
-        self.sync_dir()
+        Ok(())
     }
 
     /// Replaces the only segment of an empty log with a segment that starts at `base`. This is needed when the first
@@ -242,7 +266,7 @@ impl Log {
         Ok(())
     }
 
-    fn sync_dir(&mut self) -> Result<(), LogError> {
+    pub(super) fn sync_dir(&mut self) -> Result<(), LogError> {
         self.dir.sync()?;
         self.dir_changes_synced = self.dir_changes;
         Ok(())

@@ -103,8 +103,8 @@ impl Image {
                 self.change_node(*node, |it| it.has_schema_registry = *is_enabled)
             }
             MetadataRecord::NodeStrays { node, strays } => self.change_node(*node, |it| it.strays = Arc::clone(strays)),
-            MetadataRecord::NodeLogEnds { node, log_ends } => {
-                self.change_node(*node, |it| it.log_ends = Arc::clone(log_ends))
+            MetadataRecord::NodeLogReports { node, log_reports } => {
+                self.change_node(*node, |it| it.log_reports = Arc::clone(log_reports))
             }
             MetadataRecord::TopicTombstones { topics } => {
                 topics.iter().try_for_each(|topic| self.add_tombstone(*topic))
@@ -113,7 +113,6 @@ impl Image {
             MetadataRecord::TopicCreated { topic, name } => self.create_topic(*topic, name),
             MetadataRecord::TopicDeleted { topic } => self.delete_topic(*topic),
             MetadataRecord::TopicSoftDeleted { topic, deletion } => self.soft_delete_topic(*topic, *deletion),
-            MetadataRecord::DeletedPartitionsChanged { topic, changes } => self.change_deleted(*topic, changes),
             MetadataRecord::TopicRestored { topic, changes } => self.restore_topic(*topic, changes),
             MetadataRecord::TopicPurged { topic } => self.purge_topic(*topic),
             MetadataRecord::PartitionsCreated { topic, first, partitions } => {
@@ -181,7 +180,7 @@ impl Image {
         let draining = before.is_some_and(|it| it.draining);
         let (full_log_dirs, disk_bytes) = (Vec::new(), before.and_then(|it| it.disk_bytes));
         let (registration, state) = (registration.clone(), NodeState::Fenced);
-        let (strays, log_ends) = (before.map(|it| Arc::clone(&it.strays)).unwrap_or_default(), Arc::default());
+        let (strays, log_reports) = (before.map(|it| Arc::clone(&it.strays)).unwrap_or_default(), Arc::default());
         self.put_node(Node {
             id,
             epoch,
@@ -193,7 +192,7 @@ impl Image {
             disk_bytes,
             has_schema_registry: before.is_some_and(|it| it.has_schema_registry),
             strays,
-            log_ends,
+            log_reports,
         });
         Ok(())
     }
@@ -281,29 +280,18 @@ impl Image {
         Ok(deleted)
     }
 
-    fn change_deleted(&mut self, id: TopicId, changes: &[PartitionChange]) -> Result<(), Violation> {
-        let mut deleted = self.take_restorable(id)?;
-        for PartitionChange { partition: index, state } in changes {
-            let partition = Arc::make_mut(&mut deleted.topic).partition_mut(*index).ok_or("no such partition")?;
-            let old = std::mem::replace(&mut partition.state, *state);
-            require(
-                state.partition_epoch == old.partition_epoch.next(),
-                "the partition epoch did not increase by one",
-            )?;
-            require(state.leader_epoch >= old.leader_epoch, "unexpected leader epoch")?;
-            require(state.leader.is_none(), "a partition of a deleted topic cannot get a leader")?;
-            validate_partition(partition)?;
-        }
-        self.put_restorable(deleted);
-        Ok(())
-    }
-
     fn restore_topic(&mut self, id: TopicId, changes: &[PartitionChange]) -> Result<(), Violation> {
-        self.change_deleted(id, changes)?;
         let RestorableTopic { topic, configs, .. } = self.take_restorable(id)?;
         require(changes.len() == topic.partition_count(), "a restore must set the state of every partition")?;
+        let mut partitions = Vec::with_capacity(changes.len());
+        for ((index, old), PartitionChange { partition, state }) in topic.partitions().zip(changes) {
+            require(index == *partition, "a restore must list the partitions in order")?;
+            require(state.partition_epoch == old.state.partition_epoch.next(), "unexpected partition epoch")?;
+            require(state.leader_epoch > old.state.leader_epoch, "unexpected leader epoch")?;
+            require(state.leader.is_none(), "a partition cannot be restored with a leader")?;
+            partitions.push(Partition { replicas: Arc::clone(&old.replicas), state: *state });
+        }
         self.create_topic(id, &topic.name)?;
-        let partitions: Vec<Partition> = topic.partitions().map(|(_, partition)| partition.clone()).collect();
         self.create_partitions(id, PartitionIndex(0), &partitions)?;
         configs.iter().try_for_each(|(key, value)| self.set_config(&ConfigScope::Topic(id), key, Some(value)))
     }
@@ -434,7 +422,7 @@ fn validate_change(before: &Partition, now: &Partition) -> Result<(), Violation>
     require(new.partition_epoch == old.partition_epoch.next(), "the partition epoch did not increase by one")?;
     let keeps_epoch = new.leader == old.leader && !now.lacks_replica_of(before);
     let epoch = if keeps_epoch { old.leader_epoch } else { old.leader_epoch.next() };
-    // A replica that was rebuilt on another disk comes back online in a new epoch.
+    // A replica that was rebuilt comes back online in a new epoch.
     let is_rebuilt = new.offline.len() < old.offline.len() && new.leader_epoch == old.leader_epoch.next();
     require(new.leader_epoch == epoch || is_rebuilt, "unexpected leader epoch")?;
     validate_partition(now)
@@ -451,7 +439,9 @@ fn validate_partition(partition: &Partition) -> Result<(), Violation> {
     require(moving, "invalid set of adding or removing replicas")?;
     require(state.adding.and(state.removing).is_empty(), "a replica is being both added and removed")?;
     require(state.offline.is_subset_of(all), "the offline set contains a node that is not a replica")?;
-    require(state.offline.and(state.isr.with(state.elr)).is_empty(), "an offline replica is in the ISR or in the ELR")?;
+    require(state.offline.and(state.isr).is_empty(), "an offline replica is in the ISR")?;
+    require(state.impaired.is_subset_of(all.without(state.offline)), "invalid set of impaired replicas")?;
+    require(state.leader.is_none() || !state.awaits_recovery, "a partition that awaits a recovery has a leader")?;
     let leader_in_isr = state.leader.is_none_or(|leader| !partition.only(leader).and(state.isr).is_empty());
     require(leader_in_isr, "the leader is not in the ISR")
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::configs::ConfigScope;
 use super::deleted::Deletion;
 use super::features::Feature;
-use super::nodes::{BootKind, BrokerEndpoint, LogEnds, Registration, StrayTopic, Strays};
+use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
 use super::security::AclVersion;
 use super::security_codec::{
@@ -20,8 +20,8 @@ use super::security_codec::{
 use super::{StateHash, columns};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId,
-    Offset, PartitionIndex, ProducerId, TopicId, Uuid,
+    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
+    NodeId, Offset, PartitionIndex, ProducerId, TopicId, Uuid,
 };
 use crate::base::limits::MAX_ORIGIN_FIELD_BYTES;
 use crate::config::Roles;
@@ -194,7 +194,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
             Kind::NodeSchemaRegistry(proto::NodeSchemaRegistry { node_id: node.0, is_enabled: *is_enabled })
         }
         NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
-        NodeLogEnds { node, log_ends } => Kind::NodeLogEnds(node_logs(*node, encode_log_ends(log_ends))),
+        NodeLogReports { node, log_reports } => Kind::NodeLogReports(node_logs(*node, encode_log_reports(log_reports))),
         TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
         NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
         TopicCreated { topic, name } => {
@@ -202,7 +202,6 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         }
         TopicDeleted { topic } => Kind::TopicDeleted(proto::TopicDeleted { topic_id: id(topic.0) }),
         TopicSoftDeleted { topic, deletion } => Kind::TopicSoftDeleted(encode_deletion(*topic, *deletion)),
-        DeletedPartitionsChanged { topic, changes } => Kind::DeletedPartitionsChanged(changed(*topic, changes)),
         TopicRestored { topic, changes } => Kind::TopicRestored(changed(*topic, changes)),
         TopicPurged { topic } => Kind::TopicPurged(proto::TopicDeleted { topic_id: id(topic.0) }),
         PartitionsCreated { topic, first, partitions } => {
@@ -298,8 +297,8 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::NodeDiskSize(it) => NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
         Kind::NodeSchemaRegistry(it) => NodeSchemaRegistry { node: NodeId(it.node_id), is_enabled: it.is_enabled },
         Kind::NodeStrays(it) => NodeStrays { node: NodeId(it.node_id), strays: decode_strays(it.topics)?.into() },
-        Kind::NodeLogEnds(it) => {
-            NodeLogEnds { node: NodeId(it.node_id), log_ends: decode_log_ends(&it.topics)?.into() }
+        Kind::NodeLogReports(it) => {
+            NodeLogReports { node: NodeId(it.node_id), log_reports: decode_log_reports(&it.topics)?.into() }
         }
         Kind::TopicTombstones(it) => {
             TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
@@ -308,9 +307,6 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::TopicCreated(it) => TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
         Kind::TopicDeleted(it) => TopicDeleted { topic: topic(&it.topic_id)? },
         Kind::TopicSoftDeleted(it) => TopicSoftDeleted { topic: topic(&it.topic_id)?, deletion: decode_deletion(&it) },
-        Kind::DeletedPartitionsChanged(it) => {
-            DeletedPartitionsChanged { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? }
-        }
         Kind::TopicRestored(it) => TopicRestored { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? },
         Kind::TopicPurged(it) => TopicPurged { topic: topic(&it.topic_id)? },
         Kind::PartitionsCreated(it) => {
@@ -343,6 +339,7 @@ pub(crate) fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registr
         BootKind::Clean => proto::LastShutdown::Clean,
         BootKind::ProcessCrash => proto::LastShutdown::ProcessCrash,
         BootKind::MachineCrash => proto::LastShutdown::MachineCrash,
+        BootKind::Outdated => proto::LastShutdown::Outdated,
     };
     let controller = it.roles.controller.then_some(proto::Role::Controller.into());
     let broker = it.roles.broker.then_some(proto::Role::Broker.into());
@@ -370,6 +367,7 @@ pub(crate) fn decode_registration(it: proto::NodeRegistered) -> Result<Registrat
         proto::LastShutdown::Clean => BootKind::Clean,
         proto::LastShutdown::ProcessCrash => BootKind::ProcessCrash,
         proto::LastShutdown::MachineCrash => BootKind::MachineCrash,
+        proto::LastShutdown::Outdated => BootKind::Outdated,
     };
     let mut roles = Roles { controller: false, broker: false };
     for role in &it.roles {
@@ -455,7 +453,7 @@ pub(crate) fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
         topic_id: id(key.0),
         name: topic.name.clone(),
         bytes: topic.bytes,
-        logs: topic.partitions.iter().map(|(index, end)| encode_log(*index, LeaderEpoch(0), *end)).collect(),
+        logs: topic.partitions.iter().map(|(index, end)| encode_log(*index, *end)).collect(),
     };
     strays.iter().map(encode).collect()
 }
@@ -468,30 +466,47 @@ pub(crate) fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, Mal
     topics.into_iter().map(decode).collect()
 }
 
-pub(crate) fn encode_log_ends(log_ends: &LogEnds) -> Vec<proto::TopicLogs> {
+pub(crate) fn encode_log_reports(log_reports: &LogReports) -> Vec<proto::TopicLogs> {
     let mut topics: BTreeMap<TopicId, Vec<proto::PartitionLog>> = BTreeMap::new();
-    for ((id, index), (leader_epoch, end)) in log_ends {
-        topics.entry(*id).or_default().push(encode_log(*index, *leader_epoch, *end));
+    for ((id, index), report) in log_reports {
+        topics.entry(*id).or_default().push(proto::PartitionLog {
+            leader_epoch: report.leader_epoch.0,
+            state: encode_log_state(report.state).into(),
+            has_no_end: report.end.is_none(),
+            ..encode_log(*index, report.end.unwrap_or(LogEnd::EMPTY))
+        });
     }
     let encode = |(key, logs): (TopicId, _)| proto::TopicLogs { topic_id: id(key.0), logs, ..Default::default() };
     topics.into_iter().map(encode).collect()
 }
 
-pub(crate) fn decode_log_ends(topics: &[proto::TopicLogs]) -> Result<LogEnds, MalformedRecord> {
-    let mut log_ends = LogEnds::new();
+pub(crate) fn decode_log_reports(topics: &[proto::TopicLogs]) -> Result<LogReports, MalformedRecord> {
+    let mut log_reports = LogReports::new();
     for topic in topics {
         let id = topic_id(topic)?;
         for log in &topic.logs {
             let (index, end) = decode_log(log);
-            log_ends.insert((id, index), (LeaderEpoch(log.leader_epoch), end));
+            let state = LogState::ALL.into_iter().find(|state| encode_log_state(*state) == log.state());
+            let state = state.ok_or(MalformedRecord::UnknownValue("state"))?;
+            let end = (!log.has_no_end).then_some(end);
+            log_reports.insert((id, index), LogReport { leader_epoch: LeaderEpoch(log.leader_epoch), state, end });
         }
     }
-    Ok(log_ends)
+    Ok(log_reports)
 }
 
-fn encode_log(index: PartitionIndex, leader_epoch: LeaderEpoch, end: LogEnd) -> proto::PartitionLog {
-    let (last_epoch, end_offset) = (end.epoch.0, end.offset.0);
-    proto::PartitionLog { partition: index.0, leader_epoch: leader_epoch.0, last_epoch, end_offset }
+fn encode_log_state(state: LogState) -> proto::LogState {
+    match state {
+        LogState::Unreadable => proto::LogState::Unreadable,
+        LogState::Missing => proto::LogState::Missing,
+        LogState::Truncated => proto::LogState::Truncated,
+        LogState::MaybeTruncated => proto::LogState::MaybeTruncated,
+        LogState::Intact => proto::LogState::Intact,
+    }
+}
+
+fn encode_log(index: PartitionIndex, end: LogEnd) -> proto::PartitionLog {
+    proto::PartitionLog { partition: index.0, last_epoch: end.epoch.0, end_offset: end.offset.0, ..Default::default() }
 }
 
 fn decode_log(log: &proto::PartitionLog) -> (PartitionIndex, LogEnd) {

@@ -109,7 +109,8 @@ fn encode_states<'a>(states: impl Iterator<Item = &'a PartitionState> + Clone) -
         partition_epoch: encode_column(states.clone().map(|it| it.partition_epoch.0 as u32), 0),
         recovering: encode_column(states.clone().map(|it| it.recovery == LeaderRecovery::Recovering), false),
         unclean_epoch: encode_column(states.clone().map(|it| it.unclean_epoch.map_or(0, |epoch| epoch.0 as u32)), 0),
-        restored_epoch: encode_column(states.clone().map(|it| it.restored_epoch.map_or(0, |epoch| epoch.0 as u32)), 0),
+        awaits_recovery: encode_column(states.clone().map(|it| it.awaits_recovery), false),
+        impaired: encode_column(states.clone().map(|it| it.impaired.0), 0),
         flushed: encode_column(states.clone().map(|it| it.flushed.0), 0),
         adding: encode_column(states.clone().map(|it| it.adding.0), 0),
         removing: encode_column(states.map(|it| it.removing.0), 0),
@@ -127,7 +128,8 @@ fn decode_states(states: Option<proto::PartitionStates>, count: usize) -> Result
     let partition_epoch = decode_column(it.partition_epoch, 0, count, "states.partition_epoch")?;
     let recovering = decode_column(it.recovering, false, count, "states.recovering")?;
     let unclean_epoch = decode_column(it.unclean_epoch, 0, count, "states.unclean_epoch")?;
-    let restored = decode_column(it.restored_epoch, 0, count, "states.restored_epoch")?;
+    let awaits_recovery = decode_column(it.awaits_recovery, false, count, "states.awaits_recovery")?;
+    let impaired = decode_column(it.impaired, 0, count, "states.impaired")?;
     let flushed = decode_column(it.flushed, 0, count, "states.flushed")?;
     let adding = decode_column(it.adding, 0, count, "states.adding")?;
     let removing = decode_column(it.removing, 0, count, "states.removing")?;
@@ -137,13 +139,14 @@ fn decode_states(states: Option<proto::PartitionStates>, count: usize) -> Result
             isr: ReplicaSet(isr[row]),
             elr: ReplicaSet(elr[row]),
             offline: ReplicaSet(offline[row]),
+            impaired: ReplicaSet(impaired[row]),
             leader: node(leader[row]),
             last_known_leader: node(last_known_leader[row]),
             leader_epoch: LeaderEpoch(epoch(leader_epoch[row], "states.leader_epoch")?),
             partition_epoch: PartitionEpoch(epoch(partition_epoch[row], "states.partition_epoch")?),
             recovery: if recovering[row] { LeaderRecovery::Recovering } else { LeaderRecovery::Recovered },
             unclean_epoch: Some(LeaderEpoch(epoch(unclean_epoch[row], "states.unclean_epoch")?)).filter(|it| it.0 > 0),
-            restored_epoch: Some(LeaderEpoch(epoch(restored[row], "states.restored_epoch")?)).filter(|it| it.0 > 0),
+            awaits_recovery: awaits_recovery[row],
             flushed: ReplicaSet(flushed[row]),
             adding: ReplicaSet(adding[row]),
             removing: ReplicaSet(removing[row]),

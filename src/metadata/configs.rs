@@ -72,8 +72,10 @@ impl Configs {
         self.scopes.keys().cloned()
     }
 
-    pub(crate) fn min_insync_replicas(&self, topic: TopicId) -> usize {
-        self.topic_value(topic, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS).unwrap_or(1).max(1)
+    /// Returns the value that is set for the topic or the cluster. The default depends on the partition; see
+    /// `Partition::effective_min_isr`.
+    pub(crate) fn min_insync_replicas(&self, topic: TopicId) -> Option<usize> {
+        self.topic_value(topic, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS)
     }
 
     pub(crate) fn unclean_leader_election(&self, topic: TopicId) -> bool {

@@ -73,7 +73,6 @@ impl Delta {
             | MetadataRecord::ControllerActivated { .. }
             | MetadataRecord::SecurityStageSet { .. }
             | MetadataRecord::TopicTombstones { .. }
-            | MetadataRecord::DeletedPartitionsChanged { .. }
             | MetadataRecord::TopicPurged { .. }
             | MetadataRecord::ProducerIdsAllocated { .. } => self.cluster = true,
             MetadataRecord::NodeIdAllocated { node, .. }
@@ -86,7 +85,7 @@ impl Delta {
             | MetadataRecord::NodeDiskSize { node, .. }
             | MetadataRecord::NodeSchemaRegistry { node, .. }
             | MetadataRecord::NodeStrays { node, .. }
-            | MetadataRecord::NodeLogEnds { node, .. }
+            | MetadataRecord::NodeLogReports { node, .. }
             | MetadataRecord::NodeRemoved { node } => {
                 self.nodes.insert(*node);
             }

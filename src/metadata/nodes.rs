@@ -8,15 +8,16 @@
 //!                            └─ removed                                   fenced
 //! ```
 //!
-//! A removed node keeps its replica assignments. If the node returns, the controller evaluates those replicas against
-//! its last registration, as after any other restart.
+//! A removed node keeps its replica assignments. If the node returns, it reports those logs as after any other restart.
 //!
 //! A node id stays allocated even after its node is removed. Only an active node can become a leader or join an ISR.
 
 use super::hash::{Digest, DigestKind};
 use super::record::FeatureLevel;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{
+    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, NodeId, PartitionIndex, TopicId,
+};
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use imbl::OrdMap;
@@ -46,8 +47,8 @@ pub struct Node {
     pub has_schema_registry: bool,
     /// The node's stray replicas, whose topics are not in the cluster metadata. The list survives re-registration.
     pub strays: Arc<Strays>,
-    /// The log end positions that the node has reported for leaderless partitions since it last registered.
-    pub log_ends: Arc<LogEnds>,
+    /// The logs that the node has reported for leaderless partitions since it last registered.
+    pub log_reports: Arc<LogReports>,
 }
 
 /// The information that a node sends to the controller when it registers.
@@ -67,15 +68,18 @@ pub struct Registration {
     pub max_feature_level: FeatureLevel,
 }
 
-/// The way in which a node's previous process run ended.
+/// The way in which a node's previous process run ended. No election depends on it, because brokers report each log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BootKind {
     /// A clean shutdown, with all data flushed.
     Clean,
-    /// The process crashed, but its unflushed writes are still in the page cache.
+    /// The process did not stop cleanly, and the machine has not rebooted since.
     ProcessCrash,
-    /// The page cache was lost, or may have been lost.
+    /// The process did not stop cleanly, and the machine has rebooted or the record of the run is unreadable.
     MachineCrash,
+    /// The data directory has no record of the node's last registration, so it is new or an older copy. Only the
+    /// controller can know this. It sets the value, and the broker reads it before it opens its logs.
+    Outdated,
 }
 
 /// An advertised address at which Kafka clients can reach a node.
@@ -131,7 +135,7 @@ impl Node {
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
         let digest = if self.has_schema_registry { digest.bytes(b"schema registry") } else { digest };
-        self.registration.digest(digest_reports(digest, &self.strays, &self.log_ends))
+        self.registration.digest(digest_reports(digest, &self.strays, &self.log_reports))
     }
 }
 
@@ -284,13 +288,22 @@ pub struct StrayTopic {
     pub partitions: BTreeMap<PartitionIndex, LogEnd>,
 }
 
-/// The positions at which one broker's logs end, for partitions that have no leader.
-///
-/// Each comes with the partition's leader epoch at the time of the report, and is valid only during that epoch.
-pub type LogEnds = BTreeMap<(TopicId, PartitionIndex), (LeaderEpoch, LogEnd)>;
+/// One broker's reports about its replicas of the partitions that have no leader.
+pub type LogReports = BTreeMap<(TopicId, PartitionIndex), LogReport>;
 
-/// Hashes a node's `strays` and `log_ends` into `digest`.
-fn digest_reports(mut digest: Digest, strays: &Strays, log_ends: &LogEnds) -> Digest {
+/// A broker's report about its replica of a partition that has no leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogReport {
+    /// The partition's leader epoch at the time of the report. The report is valid only in that epoch, because logs
+    /// change while there is a leader.
+    pub leader_epoch: LeaderEpoch,
+    pub state: LogState,
+    /// The end of the log that the replica would lead with, or `None` if no log is open.
+    pub end: Option<LogEnd>,
+}
+
+/// Hashes a node's `strays` and `log_reports` into `digest`.
+fn digest_reports(mut digest: Digest, strays: &Strays, log_reports: &LogReports) -> Digest {
     let with_end = |digest: Digest, index: &PartitionIndex, end: &LogEnd| {
         digest.pair(index.0 as u32, end.epoch.0 as u32).word(end.offset.0 as u64)
     };
@@ -298,8 +311,9 @@ fn digest_reports(mut digest: Digest, strays: &Strays, log_ends: &LogEnds) -> Di
         digest = digest.bytes(&id.0.0).bytes(topic.name.as_bytes()).word(topic.bytes);
         digest = topic.partitions.iter().fold(digest, |digest, (index, end)| with_end(digest, index, end));
     }
-    for ((id, index), (leader_epoch, end)) in log_ends {
-        digest = with_end(digest.bytes(&id.0.0).word(leader_epoch.0 as u64), index, end);
+    for ((id, index), report) in log_reports {
+        digest = digest.bytes(&id.0.0).word(index.0 as u64).pair(report.leader_epoch.0 as u32, report.state as u32);
+        digest = report.end.iter().fold(digest, |digest, end| with_end(digest, index, end));
     }
     digest
 }

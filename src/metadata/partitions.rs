@@ -1,7 +1,7 @@
 //! Partition metadata: the replica assignment, leader, ISR and ELR.
 //!
-//! The ISR, the ELR and the offline set are disjoint subsets of the replicas, and the leader is in the ISR. During a
-//! reassignment, the replica list holds the target replicas in order, then those being removed.
+//! The ISR is disjoint from the ELR and from the offline set, and the leader is in the ISR. During a reassignment, the
+//! replica list holds the target replicas in order, then those being removed.
 
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionEpoch};
 use std::fmt;
@@ -9,6 +9,16 @@ use std::sync::Arc;
 
 /// The maximum number of replicas per partition, which is the bit width of a [`ReplicaSet`].
 pub(crate) const MAX_REPLICAS: usize = 32;
+
+/// Returns the ISR size that a partition with `replicas` replicas needs to commit, given the `configured` value of
+/// `min.insync.replicas`.
+///
+/// Without a configured value, three or more replicas need two, so that no single disk holds the only copy of an
+/// acknowledged record. Smaller partitions need one, because they could otherwise not survive a restart of one broker.
+pub(crate) fn effective_min_isr(configured: Option<usize>, replicas: usize) -> usize {
+    let default = if replicas >= 3 { 2 } else { 1 };
+    configured.unwrap_or(default).min(replicas).max(1)
+}
 
 /// The replica assignment and replication state of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,22 +34,26 @@ pub struct PartitionState {
     /// The in-sync replicas, which have all committed records and must acknowledge new ones.
     pub isr: ReplicaSet,
     /// The eligible leader replicas (KIP-966). They left the ISR when it fell below `min.insync.replicas`. Nothing is
-    /// committed while the ISR is that small, so they still have all committed records.
+    /// committed while the ISR is that small, so they have received all committed records. They stay in this set if
+    /// they restart or lose a disk. Their reports tell an election whether they still have those records.
     pub elr: ReplicaSet,
-    /// The replicas with a failed disk or a corrupt log. They stay offline until they are rebuilt or their node
-    /// registers again.
+    /// The replicas that their nodes cannot use, for example because a disk has failed.
     pub offline: ReplicaSet,
+    /// The replicas on a stalled disk or with a damaged log. They lead only if no other replica can, and stay in the
+    /// ISR only if it would otherwise be too small.
+    pub impaired: ReplicaSet,
     pub leader: Option<NodeId>,
     /// The previous leader, set only while the partition has no leader.
     pub last_known_leader: Option<NodeId>,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     pub recovery: LeaderRecovery,
-    /// The latest leader epoch that began with an unclean election. It is never cleared: a replica that missed the
-    /// election can return at any time, and must then truncate the records that the elected leader lacked.
+    /// The latest leader epoch whose leader was not known to have all committed records. It is never cleared: a replica
+    /// that missed the election can return at any time, and must then truncate the records that the leader lacked.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// The leader epoch in which the topic was last restored after a deletion. That epoch has no leader.
-    pub restored_epoch: Option<LeaderEpoch>,
+    /// Whether the partition is waiting for its first leader after the metadata was recovered from a copy that may be
+    /// out of date. Its ELR, and even its list of replicas, may then be older than the logs.
+    pub awaits_recovery: bool,
     /// The replicas in the ISR or ELR that have flushed all committed records, as reported by the leader. They keep
     /// those records even if their machine crashes. `durability=fsync` alone does not guarantee this, because records
     /// committed before it was set may still be only in memory.
@@ -100,29 +114,21 @@ impl Partition {
         self.replicas[0]
     }
 
-    /// Returns the ISR size that is required to commit: `min.insync.replicas`, capped at the replica count. Replicas
+    /// Returns the ISR size that is required to commit, given the `configured` value of `min.insync.replicas`. Replicas
     /// that are being added are not counted, because adding one could otherwise block writes.
-    pub(crate) fn effective_min_isr(&self, min_insync_replicas: usize) -> usize {
-        min_insync_replicas.min(self.replicas.len() - self.state.adding.len())
+    pub(crate) fn effective_min_isr(&self, configured: Option<usize>) -> usize {
+        effective_min_isr(configured, self.replicas.len() - self.state.adding.len())
+    }
+
+    /// Returns whether `node` is a replica and belongs to `set`.
+    pub fn is_in(&self, node: NodeId, set: ReplicaSet) -> bool {
+        self.position(node).is_some_and(|position| set.contains(position))
     }
 
     /// Returns whether any replica is missing from the ISR, ignoring replicas that are being added.
     pub(crate) fn is_under_replicated(&self) -> bool {
         let original = self.all().without(self.state.adding);
         !original.is_subset_of(self.state.isr)
-    }
-
-    /// Returns whether the partition is still waiting for its first leader after a disaster recovery.
-    ///
-    /// Only a metadata recovery leaves an unclean epoch without a leader: an unclean election always sets one.
-    pub(crate) fn awaits_recovery(&self) -> bool {
-        self.state.leader.is_none() && self.state.unclean_epoch == Some(self.state.leader_epoch)
-    }
-
-    /// Returns whether the partition is still waiting for its first leader after its deleted topic was restored. If
-    /// it also awaits a metadata recovery, the rules for the recovery apply instead.
-    pub fn awaits_restore(&self) -> bool {
-        self.state.restored_epoch == Some(self.state.leader_epoch) && !self.awaits_recovery()
     }
 
     pub fn is_reassigning(&self) -> bool {
@@ -143,6 +149,7 @@ impl Partition {
             isr: moved(old.isr),
             elr: moved(old.elr),
             offline: moved(old.offline),
+            impaired: moved(old.impaired),
             flushed: moved(old.flushed),
             adding: moved(old.adding),
             removing: moved(old.removing),

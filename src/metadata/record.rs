@@ -8,7 +8,7 @@ use super::acls::Acl;
 use super::configs::ConfigScope;
 use super::deleted::Deletion;
 use super::features::TEST_FEATURE;
-use super::nodes::{LogEnds, Registration, Strays};
+use super::nodes::{LogReports, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 use super::security::{AclVersion, SecurityStage};
@@ -39,7 +39,7 @@ pub enum MetadataRecord {
     NodeDiskSize { node: NodeId, bytes: u64 },
     NodeSchemaRegistry { node: NodeId, is_enabled: bool },
     NodeStrays { node: NodeId, strays: Arc<Strays> },
-    NodeLogEnds { node: NodeId, log_ends: Arc<LogEnds> },
+    NodeLogReports { node: NodeId, log_reports: Arc<LogReports> },
     NodeRemoved { node: NodeId },
 
     TopicCreated { topic: TopicId, name: String },
@@ -51,7 +51,6 @@ pub enum MetadataRecord {
 
     // `deleted.rs` describes these records. `TopicRestored` has the new state of every partition of the topic.
     TopicSoftDeleted { topic: TopicId, deletion: Deletion },
-    DeletedPartitionsChanged { topic: TopicId, changes: Vec<PartitionChange> },
     TopicRestored { topic: TopicId, changes: Vec<PartitionChange> },
     TopicPurged { topic: TopicId },
 
@@ -87,7 +86,7 @@ impl MetadataRecord {
             | Self::NodeDiskSize { .. }
             | Self::NodeSchemaRegistry { .. }
             | Self::NodeStrays { .. }
-            | Self::NodeLogEnds { .. }
+            | Self::NodeLogReports { .. }
             | Self::NodeRemoved { .. }
             | Self::TopicCreated { .. }
             | Self::TopicDeleted { .. }
@@ -96,7 +95,6 @@ impl MetadataRecord {
             | Self::PartitionsChanged { .. }
             | Self::PartitionsReassigned { .. }
             | Self::TopicSoftDeleted { .. }
-            | Self::DeletedPartitionsChanged { .. }
             | Self::TopicRestored { .. }
             | Self::TopicPurged { .. }
             | Self::ConfigSet { .. }

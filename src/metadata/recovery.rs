@@ -2,7 +2,7 @@
 //!
 //! The brokers' disks may reflect metadata changes that the image lacks. So every counter jumps past the values that
 //! such changes could have used, and every partition loses its leader until the logs have been compared
-//! (`controller/elections.rs`).
+//! (`controller/election_rule.rs`).
 
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::record::MetadataRecord;
@@ -52,8 +52,8 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     recovered
 }
 
-/// Makes a partition leaderless after a disaster recovery (see [`Partition::awaits_recovery`]). Its ISR members become
-/// eligible leader replicas (ELR), because they had all committed records when the metadata was saved.
+/// Makes a partition leaderless after a disaster recovery (see [`PartitionState::awaits_recovery`]). Its ISR members
+/// become eligible leader replicas (ELR), because they had all committed records when the metadata was saved.
 fn await_recovery(partition: &mut Partition, epoch: LeaderEpoch) {
     let old = partition.state;
     partition.state = PartitionState {
@@ -64,6 +64,7 @@ fn await_recovery(partition: &mut Partition, epoch: LeaderEpoch) {
         leader_epoch: epoch,
         unclean_epoch: Some(epoch),
         recovery: LeaderRecovery::Recovered,
+        awaits_recovery: true,
         ..old
     };
 }

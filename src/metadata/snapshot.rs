@@ -76,9 +76,11 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
     let size = it.disk_bytes.map(|bytes| MetadataRecord::NodeDiskSize { node, bytes });
     let registry = it.has_schema_registry.then_some(MetadataRecord::NodeSchemaRegistry { node, is_enabled: true });
     let strays = (!it.strays.is_empty()).then(|| MetadataRecord::NodeStrays { node, strays: it.strays.clone() });
-    let log_ends =
-        (!it.log_ends.is_empty()).then(|| MetadataRecord::NodeLogEnds { node, log_ends: it.log_ends.clone() });
-    [Some(registered), unfenced, shutting_down, draining, full, size, registry, strays, log_ends].into_iter().flatten()
+    let log_reports = (!it.log_reports.is_empty())
+        .then(|| MetadataRecord::NodeLogReports { node, log_reports: it.log_reports.clone() });
+    [Some(registered), unfenced, shutting_down, draining, full, size, registry, strays, log_reports]
+        .into_iter()
+        .flatten()
 }
 
 fn topic_records(it: &Topic) -> impl Iterator<Item = MetadataRecord> + '_ {

@@ -4,7 +4,7 @@ use super::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use super::codec::{self, MalformedRecord, MetadataError};
 use super::configs::ConfigScope;
 use super::features::TEST_FEATURE;
-use super::nodes::{BootKind, Registration};
+use super::nodes::{BootKind, LogReport, LogReports, Registration};
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use super::record::{Activation, FeatureLevel, MetadataHeader, PartitionChange, RecordOrigin};
@@ -13,8 +13,8 @@ use super::users::{ScramCredential, ScramMechanism};
 use super::{Delta, Image, MetadataBatch, MetadataRecord, StateHash, snapshot};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch,
-    PartitionIndex, ProducerId, TopicId, Uuid,
+    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset,
+    PartitionEpoch, PartitionIndex, ProducerId, TopicId, Uuid,
 };
 use crate::rpc::metadata as proto;
 use prost::Message;
@@ -82,6 +82,7 @@ fn cluster_history() -> Vec<MetadataRecord> {
         MetadataRecord::NodeDiskSize { node: leaving, bytes: 1 << 40 },
         MetadataRecord::NodeSchemaRegistry { node: leaving, is_enabled: true },
         MetadataRecord::NodeSchemaRegistry { node: NodeId(2), is_enabled: true },
+        MetadataRecord::NodeLogReports { node: NodeId(2), log_reports: Arc::new(log_reports()) },
         MetadataRecord::TopicTombstones { topics: vec![TopicId(Uuid([0xee; 16]))] },
         MetadataRecord::NodeFull { node: leaving, epoch: leaving_epoch, log_dirs: vec!["/a".into(), "/b".into()] },
         config_set(ConfigScope::Node(NodeId(1)), "log.cleaner.threads", "2"),
@@ -91,6 +92,15 @@ fn cluster_history() -> Vec<MetadataRecord> {
         MetadataRecord::NodeShuttingDown { node: leaving, epoch: leaving_epoch },
     ]);
     records
+}
+
+/// Returns a report of each log state, with and without an end.
+fn log_reports() -> LogReports {
+    let end = LogEnd { epoch: LeaderEpoch(1), offset: Offset(40) };
+    let reports = LogState::ALL.into_iter().flat_map(|state| {
+        [None, Some(LogEnd::EMPTY), Some(end)].map(|end| LogReport { leader_epoch: LeaderEpoch(2), state, end })
+    });
+    (0..).map(|index| (ORDERS, PartitionIndex(index))).zip(reports).collect()
 }
 
 fn acl(name: &str) -> Acl {
@@ -137,6 +147,7 @@ fn topic_history() -> Vec<MetadataRecord> {
         isr: ReplicaSet(0b10),
         elr: ReplicaSet(0b001),
         offline: ReplicaSet(0b100),
+        impaired: ReplicaSet(0b010),
         leader: Some(NodeId(2)),
         leader_epoch: LeaderEpoch(1),
         partition_epoch: PartitionEpoch(1),
@@ -151,6 +162,7 @@ fn topic_history() -> Vec<MetadataRecord> {
         partition_epoch: PartitionEpoch(2),
         unclean_epoch: Some(LeaderEpoch(1)),
         last_known_leader: Some(NodeId(2)),
+        awaits_recovery: true,
         ..PartitionState::default()
     };
     let mut moving = partition(&[3, 1, 2], 1);
@@ -392,6 +404,9 @@ fn invalid_records_are_rejected() {
         (changed(|it| it.isr = ReplicaSet(0b101)), "the leader is not in the ISR"),
         (changed(|it| it.isr = ReplicaSet(0b1111)), "an ISR or ELR member is not a replica"),
         (changed(|it| it.elr = ReplicaSet(0b001)), "a replica is both in the ISR and in the ELR"),
+        (changed(|it| it.offline = ReplicaSet(0b001)), "an offline replica is in the ISR"),
+        (changed(|it| it.impaired = ReplicaSet(0b1000)), "invalid set of impaired replicas"),
+        (changed(|it| it.awaits_recovery = true), "a partition that awaits a recovery has a leader"),
         (MetadataRecord::ClusterCreated { cluster: ClusterId::default() }, "the cluster already exists"),
         (MetadataRecord::NodeUnfenced { node, epoch }, "invalid node state transition"),
         (MetadataRecord::NodeFenced { node, epoch: BrokerEpoch(9) }, "the broker epoch does not match"),
@@ -417,7 +432,7 @@ fn topics_are_indexed_by_id_name_and_node() {
     assert_eq!(topics.hosted_by(NodeId(1)).count(), 131);
     assert_eq!(topics.hosted_by(NodeId(3)).count(), 131, "partition 130 was reassigned to node 3");
     assert_eq!(topics.get(ORDERS).map(|topic| topic.partition_count()), Some(131));
-    assert_eq!(image.configs().min_insync_replicas(ORDERS), 2);
+    assert_eq!(image.configs().min_insync_replicas(ORDERS), Some(2));
     assert!(image.configs().commits_are_flushed(ORDERS));
 }
 

@@ -1,27 +1,23 @@
 //! Starts and stops a node's data plane: the broker and its Kafka listeners.
 
-use std::io;
-use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::error::StartError;
-use super::health::watch_controllers;
+use super::health::{watch_controllers, watch_disks};
 use super::membership::Membership;
 use super::ports::Port;
-use super::session;
 use crate::base::World;
-use crate::base::disk::Disk;
-use crate::base::executor::{Reactor, Task, Worker};
-use crate::base::ids::{BrokerEpoch, IncarnationId};
+use crate::base::executor::{Reactor, Task};
+use crate::base::ids::IncarnationId;
 use crate::base::limits::SHUTDOWN_LINGER;
-use crate::broker::{Broker, BrokerIdentity, EpochWriter, JoinInfo, RunningBroker};
+use crate::broker::{Broker, BrokerIdentity, RunningBroker};
 use crate::config::listener::ListenerConfig;
 use crate::config::{NodeConfig, key};
-use crate::log::{DirMeta, LastShutdown};
-use crate::metadata::nodes::{BootKind, BrokerEndpoint as AdvertisedListener, Registration};
+use crate::log::DirMeta;
+use crate::metadata::nodes::{BrokerEndpoint as AdvertisedListener, Registration};
 use crate::metadata::record::FeatureLevel;
 use crate::server::authorizer::NodeAuthorizer;
 use crate::server::kafka::listener::{BoundListener, KafkaPort};
@@ -42,7 +38,7 @@ pub(super) struct DataPlane {
     port: KafkaPort,
     running: RunningBroker,
     addresses: String,
-    _health: (Task, Option<Task>),
+    _health: (Task, Task, Option<Task>),
     _authorizer_check: Task,
 }
 
@@ -64,21 +60,27 @@ impl DataPlane {
             let (name, is_address_guessed, protocol) = (listener.name.clone(), is_guessed(listener), listener.protocol);
             bound.push(BoundListener { name, is_address_guessed, protocol, tls, listener: socket });
         }
-        let writers = SessionWriters::new(world, config, membership);
-        let identity = broker_identity(config, membership, listeners, admin_address, &writers);
+        let identity = broker_identity(config, membership, listeners, admin_address);
         let running = RunningBroker::start(world, identity, &config.settings, reactors)
             .map_err(|cause| StartError::LogDirs { cause: cause.to_string() })?;
         let check = check_authorizer(running.broker.clone(), security.authorizer.clone());
         let _authorizer_check = world.executor.spawn("authorizer.check", Box::pin(check));
         let port = KafkaPort::open(&running.broker, reactors, bound, security);
-        let recovered = (writers.recovered, world.executor.worker("node-state"));
-        let watcher = watch_broker_state(running.broker.clone(), membership.incarnation, health.clone(), recovered);
+        let watcher = watch_broker_state(running.broker.clone(), membership.incarnation, health.clone());
         let watcher = world.executor.spawn_essential("broker.health", Box::pin(watcher));
+        let disks = watch_disks(running.broker.clone(), health.clone());
+        let disks = world.executor.spawn_essential("node.disks", Box::pin(disks));
         let controllers = (!is_controller).then(|| {
             let watcher = watch_controllers(running.broker.clone(), health.clone());
             world.executor.spawn_essential("node.health", Box::pin(watcher))
         });
-        Ok(Self { port, running, addresses: addresses.join(","), _health: (watcher, controllers), _authorizer_check })
+        Ok(Self {
+            port,
+            running,
+            addresses: addresses.join(","),
+            _health: (watcher, disks, controllers),
+            _authorizer_check,
+        })
     }
 
     pub(super) fn broker(&self) -> &Broker {
@@ -112,17 +114,10 @@ impl DataPlane {
         }
     }
 
-    /// Closes the Kafka listeners, stops the broker and its logs, and records a clean shutdown.
-    pub(super) async fn stop(self, world: &World, config: &NodeConfig, incarnation: IncarnationId) {
+    /// Closes the Kafka listeners, and stops the broker and its logs.
+    pub(super) async fn stop(self) {
         self.port.close().await;
-        let Some(epoch) = self.running.stop().await else { return };
-        if let Err(error) = session::mark_clean(&*world.disk, &config.data_dir, epoch, incarnation) {
-            warn!(
-                event = "node.state_write_failed",
-                %error,
-                "failed to record the clean shutdown. The next start will treat it as a crash"
-            );
-        }
+        self.running.stop().await;
     }
 }
 
@@ -132,31 +127,13 @@ async fn check_authorizer(broker: Broker, authorizer: NodeAuthorizer) {
     authorizer.warn_about_policy(&broker.image());
 }
 
-/// Updates the node's health when the broker is fenced or unfenced. Also records when log recovery has finished.
-async fn watch_broker_state(
-    broker: Broker,
-    incarnation: IncarnationId,
-    health: Health,
-    (recovered, worker): (EpochWriter, Arc<dyn Worker>),
-) {
+/// Updates the node's health when the broker is fenced or unfenced.
+async fn watch_broker_state(broker: Broker, incarnation: IncarnationId, health: Health) {
     let mut image = broker.image();
-    let mut recovered = Some(recovered);
     loop {
         let me = image.nodes().get(broker.node());
         let is_unfenced = me.is_some_and(|me| me.is_active() && me.registration.incarnation == incarnation);
         health.set(Condition::Broker, is_unfenced);
-        // Log recovery is over once the broker is unfenced in its own image, which it publishes only after all assigned
-        // logs are open or offline.
-        if let Some(epoch) = broker.epoch().filter(|_| is_unfenced && broker.offline_replicas().is_empty())
-            && let Some(writer) = recovered.take()
-            && let Err(error) = worker.call(move || writer(epoch)).await
-        {
-            warn!(
-                event = "node.state_write_failed",
-                %error,
-                "failed to record that log recovery finished. A process crash will be treated as a machine crash"
-            );
-        }
         image = broker.image_after(image.applied()).await;
     }
 }
@@ -191,12 +168,11 @@ fn broker_identity(
     membership: &Membership,
     listeners: Vec<AdvertisedListener>,
     admin_address: &str,
-    writers: &SessionWriters,
 ) -> BrokerIdentity {
     let registration = Registration {
         incarnation: membership.incarnation,
         directories: vec![membership.directory],
-        boot: membership.previous_run.boot,
+        boot: membership.previous_run.boot(),
         roles: config.roles,
         listeners,
         peer_address: membership.peer_address.clone(),
@@ -216,59 +192,9 @@ fn broker_identity(
         },
         data_dir: config.data_dir.clone(),
         log_dirs: config.log_dirs.clone(),
-        last_run: match membership.previous_run.boot {
-            BootKind::ProcessCrash => LastShutdown::ProcessCrash,
-            _ if membership.previous_run.may_have_failed_sync => LastShutdown::DiskFailure,
-            // The broker recognises a clean shutdown by a marker in each log directory. Without the marker, assume a
-            // machine crash: a later run may have crashed without updating `session.toml`.
-            BootKind::Clean | BootKind::MachineCrash => LastShutdown::MachineCrash,
-        },
-        expected_last_run: membership
-            .previous_run
-            .epoch
-            .map(|epoch| (epoch, membership.previous_run.boot == BootKind::Clean)),
+        previous_run: membership.previous_run.clone(),
         controllers: membership.controllers.iter().map(|member| member.address.clone()).collect(),
-        join_info: JoinInfo {
-            registration,
-            previous_epoch: membership.previous_run.epoch,
-            save_epoch: Arc::clone(&writers.recovered),
-            save_unrecovered: Arc::clone(&writers.unrecovered),
-            mark_untrusted: Arc::clone(&writers.disk_failed),
-        },
-    }
-}
-
-/// Callbacks that record the state of this process run in `session.toml`.
-///
-/// After a machine crash, the page cache is not trusted until all logs are recovered. Otherwise a process crash during
-/// recovery would make the next run trust writes that the first crash had torn.
-struct SessionWriters {
-    unrecovered: EpochWriter,
-    recovered: EpochWriter,
-    /// Records a disk failure in the session file. Later writes to the file cannot erase this record.
-    disk_failed: EpochWriter,
-}
-
-type WriteSession = fn(&dyn Disk, &Path, BrokerEpoch, IncarnationId) -> io::Result<()>;
-
-impl SessionWriters {
-    fn new(world: &World, config: &NodeConfig, membership: &Membership) -> Self {
-        let has_failed = Arc::new(Mutex::new(false));
-        let writer = |is_failure: bool, write: WriteSession| -> EpochWriter {
-            let (disk, dir): (Arc<dyn Disk>, _) = (Arc::clone(&world.disk), config.data_dir.clone());
-            let (incarnation, has_failed) = (membership.incarnation, Arc::clone(&has_failed));
-            Arc::new(move |epoch| {
-                let mut has_failed = has_failed.lock().unwrap_or_else(PoisonError::into_inner);
-                *has_failed |= is_failure;
-                let write = if *has_failed { session::mark_unreliable } else { write };
-                write(&*disk, &dir, epoch, incarnation)
-            })
-        };
-        Self {
-            unrecovered: writer(false, session::mark_unreliable),
-            recovered: writer(false, session::mark_registered),
-            disk_failed: writer(true, session::mark_unreliable),
-        }
+        registration,
     }
 }
 

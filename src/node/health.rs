@@ -1,4 +1,5 @@
-//! Tracks whether this node can reach an active controller, updates its health, and logs each outage once.
+//! Updates the health of this node when it loses the active controller or a disk stalls. Logs each controller outage
+//! once.
 
 use std::time::Duration;
 
@@ -39,6 +40,19 @@ pub(super) async fn watch_controllers(broker: Broker, health: Health) {
         let is_active = broker.has_controller_contact();
         tracker.update(is_active, || broker.controller_addresses());
         sleep(poll_interval(is_active)).await;
+    }
+}
+
+/// Marks the node as degraded while one of its log directories is stalled. Never returns.
+pub(super) async fn watch_disks(broker: Broker, health: Health) {
+    let mut stalled = broker.watch_stalled_disks();
+    loop {
+        let is_responding = stalled.borrow_and_update().is_empty();
+        health.set(Condition::Disks, is_responding);
+        if stalled.changed().await.is_err() {
+            // The broker is stopping, which must not count as a failure of this task.
+            return std::future::pending().await;
+        }
     }
 }
 

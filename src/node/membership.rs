@@ -7,11 +7,11 @@ use tracing::{error, warn};
 
 use super::error::StartError;
 use super::identity::NodeIdentity;
-use super::session::PreviousRun;
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, DirectoryId, IncarnationId, NodeId};
 use crate::base::limits::REDISCOVERY_INTERVAL;
 use crate::broker::Broker;
+use crate::broker::PreviousRun;
 use crate::config::NodeConfig;
 use crate::quorum::{Bootstrap, Member, Quorum, Roster, SetOnce};
 

@@ -18,7 +18,6 @@ mod membership;
 mod ports;
 pub mod recovery;
 mod security;
-pub mod session;
 
 use std::io;
 use std::net::SocketAddr;
@@ -57,7 +56,6 @@ const LOCK_FILE: &str = ".lock";
 pub struct RunningNode {
     health: Health,
     membership: Membership,
-    config: NodeConfig,
     world: World,
     _watchers: Vec<Task>,
     registry: Option<RegistryPort>,
@@ -139,7 +137,6 @@ impl RunningNode {
         Ok(Self {
             health,
             membership,
-            config: config.clone(),
             world: world.clone(),
             _watchers: watchers,
             registry,
@@ -195,7 +192,7 @@ impl RunningNode {
         }
         drop(self.registry);
         if let Some(data) = self.data {
-            data.stop(&self.world, &self.config, self.membership.incarnation).await;
+            data.stop().await;
         }
         drop((self._watchers, self.control)); // stop the controller before stopping Raft
         if let Some(quorum) = quorum {

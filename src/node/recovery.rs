@@ -39,6 +39,13 @@ use crate::telemetry::{Condition, Health};
 /// How often a healthy Raft leader checks whether the cluster was recovered without it, in `REDISCOVERY_INTERVAL`s.
 const HEALTHY_PROBE_ROUNDS: u64 = 10;
 
+/// The most topics that a summary names as rejecting writes. It counts all of them.
+const MAX_LISTED_TOPICS: usize = 1_000;
+
+/// What an operator can do about topics that have fewer replicas left than their min ISR.
+const MIN_ISR_REMEDY: &str = "start an empty node with the id of each lost node, or accept fewer copies until then \
+                              with `dohle config set min.insync.replicas=1 --topic NAME`";
+
 /// An error that aborted a disaster recovery. The data directory is still usable as before.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
@@ -107,6 +114,40 @@ pub struct RecoverySummary {
     pub partitions_losing_replicas: Vec<String>,
     /// The partitions whose in-sync replicas were all on lost nodes. They stay offline.
     pub partitions_offline: Vec<String>,
+    /// The topics that will reject writes with `acks=all`, if there are any.
+    pub topics_rejecting_writes: Option<RejectingTopics>,
+}
+
+/// The topics with a partition that has fewer replicas left than its min ISR. A recovery never lowers that setting,
+/// because only the operator can decide that fewer copies are acceptable.
+#[derive(Serialize, Debug)]
+pub struct RejectingTopics {
+    pub count: usize,
+    /// The first `MAX_LISTED_TOPICS` names. Internal topics come first, because all groups depend on them.
+    pub names: Vec<String>,
+    pub remedy: &'static str,
+}
+
+impl RejectingTopics {
+    fn find(recovered: &Image) -> Option<Self> {
+        let survives = |node: &NodeId| recovered.nodes().get(*node).is_some();
+        let mut names = Vec::new();
+        for topic in recovered.topics().iter_by_name() {
+            let configured = recovered.configs().min_insync_replicas(topic.id);
+            // A partition without a surviving replica is reported as offline, and a lower min ISR would not help it.
+            let rejects_writes = topic.partitions().any(|(_, partition)| {
+                let survivors = partition.replicas.iter().copied().filter(survives).count();
+                survivors > 0 && survivors < partition.effective_min_isr(configured)
+            });
+            if rejects_writes {
+                names.push(topic.name.to_string());
+            }
+        }
+        let count = names.len();
+        names.sort_by_key(|name| !recovered.is_internal_topic(name));
+        names.truncate(MAX_LISTED_TOPICS);
+        (count > 0).then_some(Self { count, names, remedy: MIN_ISR_REMEDY })
+    }
 }
 
 impl PreparedRecovery {
@@ -237,6 +278,7 @@ impl RecoverySummary {
             awaited_brokers: awaited_brokers(recovered).map(|node| node.0).collect(),
             partitions_losing_replicas,
             partitions_offline,
+            topics_rejecting_writes: RejectingTopics::find(recovered),
         }
     }
 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::effects::PartitionEffects;
 use super::full_log_dirs::FullLogDirs;
 use super::read::tail_memory::TailMemory;
+use super::read::workers::ReadWorkers;
 use super::replication::lease::Lease;
 use super::replication::suspects::Suspects;
 use super::replication::throttle::ReassignmentThrottle;
@@ -33,6 +34,7 @@ pub struct BrokerContext {
     pub full_log_dirs: FullLogDirs,
     pub tail_memory: TailMemory,
     pub copy_throttle: ReassignmentThrottle,
+    pub(super) read_workers: ReadWorkers,
     /// The event loops that run replication. Their tasks own this context, so strong references would form a cycle.
     reactors: Vec<Weak<dyn Reactor>>,
     /// The counter that selects the next entry of `reactors`, in round-robin order.
@@ -52,6 +54,7 @@ impl BrokerContext {
             full_log_dirs: FullLogDirs::default(),
             tail_memory: TailMemory::default(),
             copy_throttle: ReassignmentThrottle::default(),
+            read_workers: ReadWorkers::default(),
             reactors: Vec::new(),
             cursor: AtomicUsize::default(),
             started: Instant::now(),

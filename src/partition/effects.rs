@@ -32,6 +32,8 @@ pub enum PartitionEffect {
     DiskFailed(Arc<Partition>, LogError),
     /// Marks only this partition as failed, because its log failed but the disk did not (`broker/partitions.rs`).
     LogFailed(Arc<Partition>, Arc<str>),
+    /// Moves leadership away from a damaged replica and rebuilds it. `Partition::damage` returns the reason.
+    Damaged(Arc<Partition>),
     /// Marks the partition's log directory as full (`full_log_dirs.rs`).
     DiskFull(Arc<Partition>),
     /// Schedules log maintenance, such as segment deletion, to run soon (`broker/storage/maintenance.rs`).

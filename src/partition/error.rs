@@ -62,8 +62,6 @@ pub enum PartitionError {
     /// An error from the coordinator that stores its state in this partition.
     #[error("the coordinator that owns this partition rejected the request")]
     Coordinator { code: ErrorCode },
-    #[error("the metadata was rolled back to a leader epoch older than the log's; see docs/recovery.md")]
-    NewerThanMetadata,
     #[error("the log of this partition failed: {0}")]
     Storage(String),
 }
@@ -165,7 +163,7 @@ impl PartitionError {
             Self::TooManyProducers | Self::SchemaRegistryUnavailable => ErrorCode::NotEnoughReplicas,
             Self::Record(error) => record_code(error),
             Self::Coordinator { code } => *code,
-            Self::NoSpace | Self::NewerThanMetadata | Self::Storage(_) => ErrorCode::KafkaStorageError,
+            Self::NoSpace | Self::Storage(_) => ErrorCode::KafkaStorageError,
         }
     }
 }

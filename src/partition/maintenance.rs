@@ -140,17 +140,33 @@ impl Partition {
     /// failed write only once, so a later flush would succeed although the records are not on disk.
     pub fn flush(self: &Arc<Self>, on_sync_failure: impl FnOnce(&LogError)) -> Result<(), PartitionError> {
         let _flush_guard = self.lock_flush();
-        let flush = self.begin_flush()?;
-        match flush.run() {
-            Ok(()) => self.finish_flush(&flush),
-            Err(error @ LogError::TooManyFiles { .. }) => return Err(error.into()),
-            Err(error) => {
-                self.on_failed_flush(&error);
-                on_sync_failure(&error);
-                return Err(PartitionError::Storage(error.to_string()));
+        self.flush_exclusively(|error| on_sync_failure(&error)).inspect_err(|_| {
+            let now = self.context.now();
+            self.with_state(|state, after| state.settle_truncation(self, now, after));
+        })
+    }
+
+    /// Flushes the log like `flush`, for a caller that already holds the flush lock.
+    pub(super) fn flush_exclusively(
+        self: &Arc<Self>,
+        on_sync_failure: impl FnOnce(LogError),
+    ) -> Result<(), PartitionError> {
+        loop {
+            let flush = self.begin_flush()?;
+            match flush.run() {
+                Ok(()) => self.finish_flush(&flush),
+                Err(error @ LogError::TooManyFiles { .. }) => return Err(error.into()),
+                Err(error) => {
+                    let reason = error.to_string();
+                    self.on_failed_flush(&error);
+                    on_sync_failure(error);
+                    return Err(PartitionError::Storage(reason));
+                }
+            }
+            if !flush.is_partial() {
+                return Ok(());
             }
         }
-        Ok(())
     }
 
     /// Performs the first step of `flush`. The caller must run the result, and then call `finish_flush`.
@@ -165,8 +181,9 @@ impl Partition {
     /// Advances the recovery point after a successful flush and notifies the replica state machine.
     pub fn finish_flush(self: &Arc<Self>, flush: &Flush) {
         let now = self.context.now();
-        self.with_state(|state, _| {
+        self.with_state(|state, after| {
             state.log.finish_flush(flush);
+            state.settle_truncation(self, now, after);
             let flushed_end = state.log.recovery_point().min(state.log.log_end());
             match &mut state.role {
                 Role::Leading(leader) => leader.core.on_flushed(flushed_end, now, &mut leader.effects),
@@ -204,6 +221,11 @@ impl Partition {
     /// Flushes and closes the log for a clean shutdown. Blocks on disk I/O.
     pub fn close(self: &Arc<Self>) -> Result<(), PartitionError> {
         let _flush_guard = self.lock_flush();
+        // The final flush opens the files of all unflushed segments at once, so only a few may be left.
+        let has_backlog = self.lock().log.has_flush_backlog();
+        if has_backlog {
+            self.flush_exclusively(drop)?;
+        }
         let flush = self.with_state(|state, after| {
             state.resign(after);
             state.follower().core.detach();
@@ -227,7 +249,7 @@ impl Partition {
             return Ok(None);
         }
         let bound = state.last_stable_offset();
-        let dirty = state.log.dirty_range(&rules, bound, wall)?;
+        let dirty = state.log.dirty_range(&rules, bound, wall).map_err(|error| self.on_locked_read_failed(error))?;
         Ok(dirty.should_compact(&rules).then_some(dirty))
     }
 

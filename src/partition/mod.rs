@@ -4,10 +4,12 @@
 //! - The state machine and the log agree on the log end offset whenever the lock is free.
 //! - A waiting producer gets exactly one response, when its records are committed or leadership is lost.
 //! - Side effects run only after the lock is released.
+//! - No sync runs under the lock, so applying a role never waits for one.
 //!
 //! Start with `state` and `role`. Then read `write` (appends and transactions), `read` (fetches), `replication` (the
 //! leader and follower roles) and `maintenance` (flushing, retention and compaction).
 
+mod damage;
 mod effects;
 mod error;
 mod full_log_dirs;
@@ -32,7 +34,7 @@ pub use maintenance::DeleteResult;
 pub use read::fetch::{FetchResult, FetchSpec, Isolation};
 pub(crate) use read::watch::Watches;
 pub use read::watch::{Watch, WatchQueue};
-pub(crate) use replication::streams::OutgoingData;
+pub(crate) use replication::streams::{OutgoingData, ReadCheck};
 pub use replication::suspects::Suspects;
 pub use replication::throttle::ReassignmentThrottle;
 pub use role::TargetRole;

@@ -37,7 +37,6 @@ impl Partition {
 
     /// Switches to the role that the metadata assigns. Applying the same role again has no effect.
     pub fn apply_role(self: &Arc<Self>, target_role: &TargetRole) -> Result<(), PartitionError> {
-        let _role_guard = self.lock_role();
         self.with_state(|state, after| state.apply_role(self, target_role, after))
     }
 
@@ -48,7 +47,6 @@ impl Partition {
         settings: TopicSettings,
         target_role: &TargetRole,
     ) -> Result<(), PartitionError> {
-        let _role_guard = self.lock_role();
         self.with_state(|state, after| {
             state.settings = settings;
             state.log.set_options(settings.log);
@@ -60,8 +58,14 @@ impl Partition {
     /// Stops all disk writes by this replica, because it is being deleted or its log has failed. This also stops tasks
     /// that still reference the replica, which could otherwise write into a new replica's directory of the same name.
     pub(crate) fn mark_removed(&self) {
-        let wait_for_disk_calls = self.lock().log.mark_removed();
-        wait_for_disk_calls();
+        self.lock().log.mark_removed();
+    }
+
+    /// Blocks until the disk calls that started before `mark_removed` have returned. Call this before the log's
+    /// directory is renamed or reused.
+    pub(crate) fn wait_for_disk_calls(&self) {
+        let wait = self.lock().log.disk_call_waiter();
+        wait();
     }
 
     pub(crate) fn is_removed(&self) -> bool {
@@ -74,6 +78,11 @@ impl Partition {
         self.with_state(|state, _| {
             if let Role::Leading(leader) = &mut state.role {
                 leader.core.on_broker_changed(id, status, now, &mut leader.effects);
+            }
+            if let Some(Some(assignment)) = state.deferred_lead()
+                && let Some(replica) = assignment.replicas.iter_mut().find(|replica| replica.id == id)
+            {
+                replica.status = status;
             }
         });
     }
@@ -126,12 +135,20 @@ impl Role {
 }
 
 impl PartitionInner {
-    fn apply_role(
+    pub(super) fn apply_role(
         &mut self,
         partition: &Arc<Partition>,
         target_role: &TargetRole,
         after: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
+        // A replica cannot lead until its pending reset is done. See `replication/truncation.rs`.
+        if let Some(deferred_lead) = self.deferred_lead() {
+            *deferred_lead = None;
+            if let TargetRole::Lead(assignment) = target_role {
+                *deferred_lead = Some(assignment.clone());
+                return Ok(());
+            }
+        }
         let (context, now) = (&partition.context, partition.context.now());
         self.wake_follower_readers(after);
         match target_role {

@@ -1,7 +1,7 @@
 //! Defines [`Partition`] and the state behind its lock: the log, the replica's role and the waiting requests.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use tokio::sync::oneshot;
 
@@ -16,7 +16,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, Topi
 use crate::base::time::Millis;
 use crate::log::Log;
 use crate::replica::follower::{Follower, FollowerEffects, Watermarks};
-use crate::replica::leader::{Leader, LeaderEffects};
+use crate::replica::leader::{Leader, LeaderAssignment, LeaderEffects};
 use crate::replica::producers::Producers;
 use crate::replica::verifications::Verifications;
 use crate::replica::waiters::ProduceWaiters;
@@ -35,11 +35,12 @@ pub struct Partition {
     pub traffic: Arc<Traffic>,
     pub(super) context: Arc<BrokerContext>,
     pub(super) state: Mutex<PartitionInner>,
-    /// Prevents a role change while a follower empties and restarts its log, because the checkpoints are only valid for
-    /// a follower during that time. This lock must be acquired before `state`.
-    role_lock: Mutex<()>,
-    /// Keeps the final flush at shutdown from overlapping another one, because only one of two concurrent syncs would
-    /// see an I/O error. This lock must be acquired before the others.
+    /// The reason why this replica is damaged. It is outside the lock, so that reading it never waits for a disk.
+    pub(super) damage: OnceLock<Arc<str>>,
+    /// A reference to this partition, for the reads that continue after the call that started them.
+    this: Weak<Self>,
+    /// Keeps flushes from overlapping, because only one of two concurrent syncs would see an I/O error. Truncations
+    /// hold it too. This lock must be acquired before `state`.
     flush_lock: Mutex<()>,
 }
 
@@ -70,6 +71,8 @@ pub(super) struct PartitionInner {
     pub(super) failure_reported: bool,
     /// The number of log truncations. A reader that replays the log must restart when this changes.
     pub(super) truncations: u64,
+    /// The truncation or reset that a worker is making durable, if any.
+    pub(super) truncation: Option<Box<Truncation>>,
     /// The current leader and its epoch, used to redirect clients that contact the wrong broker.
     pub(super) leader_hint: Option<(NodeId, LeaderEpoch)>,
 }
@@ -129,10 +132,27 @@ pub(super) fn log_ends(log: &Log) -> LogOffsets {
     LogOffsets { log_start: log.log_start(), end: log.log_end(), flushed_end: log.recovery_point().min(log.log_end()) }
 }
 
+/// A truncation or reset that can no longer be cancelled and is not durable yet.
+#[derive(Default)]
+pub(super) struct Truncation {
+    /// The reset whose checkpoint is being written, if any.
+    pub(super) reset: Option<PendingReset>,
+    /// Whether the follower tried to open a stream, and must be asked to try again.
+    pub(super) is_open_deferred: bool,
+}
+
+pub(super) struct PendingReset {
+    pub(super) at: Offset,
+    /// The leadership to take up after the reset.
+    pub(super) deferred_lead: Option<LeaderAssignment>,
+}
+
 /// The leader's state for one follower's open replication stream.
 pub(super) struct LeaderStream {
     pub(super) id: StreamId,
     pub(super) queue: Arc<SendQueue>,
+    /// The end of the follower's log when it opened the stream.
+    pub(super) opened_at: Offset,
     pub(super) sent_end: Offset,
     pub(super) sent: Watermarks,
     /// Whether the stream is queued to send records or has a send in progress. Prevents queueing it twice.
@@ -204,11 +224,27 @@ impl Partition {
             has_coordinator: false,
             failure_reported: false,
             truncations: 0,
+            truncation: None,
             leader_hint: None,
         };
         let traffic = Arc::default();
-        let (state, role_lock, flush_lock) = (Mutex::new(state), Mutex::default(), Mutex::default());
-        Arc::new(Self { topic, name, index, log_dir, traffic, context, state, role_lock, flush_lock })
+        let state = Mutex::new(state);
+        Arc::new_cyclic(|this| Self {
+            topic,
+            name,
+            index,
+            log_dir,
+            traffic,
+            context,
+            state,
+            damage: OnceLock::new(),
+            this: Weak::clone(this),
+            flush_lock: Mutex::default(),
+        })
+    }
+
+    pub(super) fn to_arc(&self) -> Arc<Self> {
+        self.this.upgrade().expect("a partition that is borrowed should still have an owner")
     }
 
     /// Locks the partition's state.
@@ -221,11 +257,6 @@ impl Partition {
             self.context.world.executor.failure().report(reason.clone());
             panic!("{reason}")
         })
-    }
-
-    /// Prevents leader/follower switches until the guard is dropped. Blocks while the log is being emptied.
-    pub(super) fn lock_role(&self) -> MutexGuard<'_, ()> {
-        self.role_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for a running flush to finish, and prevents others until the guard is dropped.
@@ -247,6 +278,10 @@ impl Partition {
     pub fn checkpoint(&self) -> [Offset; 4] {
         let state = self.lock();
         let log = &state.log;
+        // A periodic checkpoint must not undo the one that a reset has just written.
+        if let Some(at) = state.pending_reset() {
+            return [state.role.high_watermark().min(at), Offset(0), at, log.cleaned_to()];
+        }
         [state.role.high_watermark(), log.recovery_point(), log.log_start(), log.cleaned_to()]
     }
 
@@ -264,7 +299,12 @@ impl Partition {
 
     /// Returns the log's last leader epoch and end offset. Leader elections use these values to compare replicas.
     pub fn end_with_epoch(&self) -> LogEnd {
-        self.lock().log.end_with_epoch()
+        let state = self.lock();
+        match state.pending_reset() {
+            // An election must not count on records that are about to be discarded.
+            Some(offset) => LogEnd { offset, ..LogEnd::EMPTY },
+            None => state.log.end_with_epoch(),
+        }
     }
 
     /// Returns the high watermark minus the last stable offset.

@@ -66,7 +66,7 @@ pub(crate) enum DataAction {
 }
 
 /// A replica that copies its leader's log, or waits for a leader to be elected.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Follower {
     log: LogOffsets,
     /// Records below this offset are known to be committed. Only an unclean leader election may truncate them. See
@@ -80,8 +80,6 @@ pub(crate) struct Follower {
     rejections: u32,
     /// Whether this follower must discard its log and copy it from the leader before it joins the ISR.
     needs_fresh_copy: bool,
-    /// Whether the log has at some point reached a leader's high watermark.
-    has_caught_up: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,8 +101,7 @@ impl Follower {
     pub fn new(log: LogOffsets, high_watermark: Offset) -> Self {
         assert!(high_watermark <= log.end, "log end {} is below the high watermark {high_watermark}", log.end);
         let (leadership, matched_epoch, phase) = (None, None, Phase::Detached);
-        let (needs_fresh_copy, has_caught_up) = (false, false);
-        Self { log, high_watermark, leadership, matched_epoch, phase, rejections: 0, needs_fresh_copy, has_caught_up }
+        Self { log, high_watermark, leadership, matched_epoch, phase, rejections: 0, needs_fresh_copy: false }
     }
 
     /// Creates a follower from a replica that was the leader in `leader_epoch`.
@@ -302,8 +299,9 @@ impl Follower {
         self.high_watermark
     }
 
-    pub fn has_caught_up(&self) -> bool {
-        self.has_caught_up
+    /// Returns the leader epoch of the latest unclean election, if there was one and the partition has a leader.
+    pub fn unclean_epoch(&self) -> Option<LeaderEpoch> {
+        self.leadership.and_then(|leadership| leadership.unclean_epoch)
     }
 
     /// Returns whether this follower is receiving records on `stream`.
@@ -378,7 +376,6 @@ impl Follower {
     /// replication rule R5.
     fn apply_watermarks(&mut self, watermarks: Watermarks, effects: &mut FollowerEffects) {
         let reached = self.log.end.min(watermarks.high_watermark);
-        self.has_caught_up |= reached == watermarks.high_watermark;
         if reached > self.high_watermark {
             self.high_watermark = reached;
             effects.push(FollowerEffect::HighWatermark(reached));

@@ -34,7 +34,8 @@ pub struct BrokerStatus {
 /// The topic and broker settings that control how a leader commits records and maintains the ISR.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IsrPolicy {
-    pub min_insync_replicas: usize,
+    /// The value of `min.insync.replicas`, if one is set.
+    pub min_insync_replicas: Option<usize>,
     pub durability: Durability,
     pub replica_lag_time_max_ms: u64,
 }

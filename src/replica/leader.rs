@@ -21,6 +21,7 @@ use super::{Durability, EpochEnd, EpochLookup, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
+use crate::metadata::partitions::effective_min_isr;
 
 /// The output buffer for a leader's effects. The caller owns and reuses it.
 pub type LeaderEffects = Vec<LeaderEffect>;
@@ -65,7 +66,7 @@ pub struct OffsetNotAvailable {
 }
 
 /// A replica that leads its partition in one leader epoch.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Leader {
     me: NodeId,
     my_broker_epoch: BrokerEpoch,
@@ -446,7 +447,7 @@ impl Leader {
     fn effective_min_isr(&self) -> usize {
         let local = usize::from(!self.self_adding);
         let existing = local + self.followers.iter().filter(|follower| !follower.adding).count();
-        self.policy.min_insync_replicas.min(existing).max(1)
+        effective_min_isr(self.policy.min_insync_replicas, existing)
     }
 
     fn isr_len(&self) -> usize {

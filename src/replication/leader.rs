@@ -28,7 +28,6 @@ use tracing::debug;
 
 use super::codec;
 use super::frames::{self, MalformedFrame, StreamHandle};
-use crate::base::executor::Worker;
 use crate::base::ids::{BrokerEpoch, NodeId};
 use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_HELLO_TIMEOUT};
 use crate::base::mutants::Mutant;
@@ -45,8 +44,6 @@ use sender::FrameSender;
 pub struct ReplicationLeader {
     context: Arc<BrokerContext>,
     pub(super) broker_view: Arc<dyn BrokerView>,
-    /// The worker that runs blocking disk reads.
-    read_worker: Arc<dyn Worker>,
     connections: Mutex<Vec<Weak<FollowerConnection>>>,
 }
 
@@ -77,8 +74,7 @@ enum StreamRequest {
 
 impl ReplicationLeader {
     pub fn new(context: Arc<BrokerContext>, broker_view: Arc<dyn BrokerView>) -> Arc<Self> {
-        let read_worker = context.world.executor.worker("replication.read");
-        Arc::new(Self { context, broker_view, read_worker, connections: Mutex::default() })
+        Arc::new(Self { context, broker_view, connections: Mutex::default() })
     }
 
     /// Serves a follower's `Replicate` call. The request and the response stream frames until the connection ends.

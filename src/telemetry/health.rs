@@ -23,18 +23,21 @@ pub enum Condition {
     Metadata,
     /// The node's broker is unfenced, if the node has the broker role.
     Broker,
+    /// No log directory is stalled.
+    Disks,
     /// All of the node's servers are listening.
     Started,
 }
 
 impl Condition {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::DataDirectory,
         Self::Cluster,
         Self::QuorumLeader,
         Self::Vote,
         Self::Metadata,
         Self::Broker,
+        Self::Disks,
         Self::Started,
     ];
 
@@ -47,15 +50,25 @@ impl Condition {
             Self::Vote => "votes in the quorum",
             Self::Metadata => "metadata caught up",
             Self::Broker => "broker unfenced",
+            Self::Disks => "disks respond",
             Self::Started => "servers open",
         }
     }
 
     /// Returns the warning to show while this condition is unmet, or `None` if it is required for readiness.
     pub(crate) fn degradation(self) -> Option<&'static str> {
-        let degradation = "this node lost its quorum vote when its disk was replaced; until it votes again, the \
-             cluster tolerates one controller failure fewer (see `dohle quorum status`)";
-        (self == Self::Vote).then_some(degradation)
+        match self {
+            Self::Vote => Some(
+                "this node lost its quorum vote when its disk was replaced; until it votes again, the cluster \
+                 tolerates one controller failure fewer (see `dohle quorum status`)",
+            ),
+            // The node must stay ready, because its other disks still serve clients.
+            Self::Disks => Some(
+                "a log directory does not respond; until it does, other nodes lead its partitions where possible (see \
+                 `dohle explain cluster`)",
+            ),
+            _ => None,
+        }
     }
 }
 
@@ -111,7 +124,7 @@ mod tests {
     #[test]
     fn node_is_ready_only_while_conditions_are_met() {
         let health = Health::default();
-        assert_eq!(health.missing().len(), Condition::ALL.len() - 1);
+        assert_eq!(health.missing().len(), Condition::ALL.len() - 2);
         Condition::ALL.into_iter().for_each(|condition| health.set(condition, true));
         assert_eq!(health.missing(), []);
         health.clone().set(Condition::Started, false);
@@ -120,11 +133,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn node_without_its_vote_is_ready_but_degraded() {
-        let health = Health::default();
-        Condition::ALL.into_iter().for_each(|condition| health.set(condition, condition != Condition::Vote));
-        health.ready().await;
-        assert_eq!(health.missing(), []);
-        assert_eq!(health.degraded().len(), 1);
+    async fn node_without_its_vote_or_with_a_stalled_disk_is_ready_but_degraded() {
+        for unmet in [Condition::Vote, Condition::Disks] {
+            let health = Health::default();
+            Condition::ALL.into_iter().for_each(|condition| health.set(condition, condition != unmet));
+            health.ready().await;
+            assert_eq!(health.missing(), []);
+            assert_eq!(health.degraded().len(), 1);
+        }
     }
 }

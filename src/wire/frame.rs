@@ -3,6 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::base::disk::FileRange;
+use crate::base::read_origin::ReadOrigin;
 
 const LENGTH_BYTES: usize = 4;
 
@@ -26,7 +27,7 @@ impl Frame {
 
     /// Returns the number of bytes held in memory, which excludes records that are sent from files.
     pub fn memory_bytes(&self) -> usize {
-        let stored = |(_, records): &(usize, Records)| matches!(records, Records::Stored(_)).then(|| records.len());
+        let stored = |(_, records): &(usize, Records)| matches!(records, Records::Stored(..)).then(|| records.len());
         self.size() - self.splices.iter().filter_map(stored).sum::<usize>()
     }
 
@@ -111,7 +112,7 @@ impl FrameError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Records {
     Memory(Bytes),
-    Stored(FileRange),
+    Stored(FileRange, ReadOrigin),
 }
 
 impl Records {
@@ -119,7 +120,7 @@ impl Records {
     pub fn len(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
-            Self::Stored(range) => range.length,
+            Self::Stored(range, _) => range.length,
         }
     }
 
@@ -131,7 +132,7 @@ impl Records {
     pub fn bytes(&self) -> &Bytes {
         match self {
             Self::Memory(bytes) => bytes,
-            Self::Stored(range) => unreachable!("expected in-memory bytes, found the file range {range:?}"),
+            Self::Stored(range, _) => unreachable!("expected in-memory bytes, found the file range {range:?}"),
         }
     }
 }

@@ -16,10 +16,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dohle::base::disk::{Disk, OpenMode};
-use dohle::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
+use dohle::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
 use dohle::base::{self, clock::WallMillis, time::Millis};
 use dohle::log::{
-    LastShutdown, Log, LogError, LogOptions, ProducerEntry, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams,
+    LastShutdown, Log, LogError, LogOptions, Manifest, ProducerEntry, ReadOutcome, ReadRequest, RecoveredLog,
+    RecoveryParams,
 };
 use dohle::partition::{Moment, ProducerLoader};
 use dohle::record::{Batch, BatchBuilder, BatchHeader, EndTxnMarker, TxnOutcome, check};
@@ -29,7 +30,7 @@ use memory_disk::MemoryDisk;
 
 const DIRECTORY: &str = "/log/topic-0";
 const NOW: WallMillis = WallMillis(1_700_000_000_000);
-const SHUTDOWNS: [LastShutdown; 3] = [LastShutdown::MachineCrash, LastShutdown::ProcessCrash, LastShutdown::CleanStop];
+const SHUTDOWNS: [LastShutdown; 3] = [LastShutdown::Crash, LastShutdown::DiskFailure, LastShutdown::CleanStop];
 
 /// Marks the start of a log file in the fuzz input. It is followed by one byte for the file type, one byte for the
 /// segment's base offset, and the file's contents.
@@ -57,7 +58,7 @@ fn run(input: &[u8]) {
         recovery_point: Offset((*recovery_point).into()),
         log_start: Offset((*log_start).into()),
     };
-    let is_fully_verified = params.shutdown == LastShutdown::MachineCrash && params.recovery_point == Offset(0);
+    let is_fully_verified = params.shutdown != LastShutdown::CleanStop && params.recovery_point == Offset(0);
     let disk = create_disk(files);
     let mut log = match open(&disk, params) {
         Ok(opened) => opened.log,
@@ -155,7 +156,8 @@ fn file_path(file_type: &str, base: Offset) -> PathBuf {
 /// unless the input disables that by setting the top bit of the byte that selects the file type.
 fn create_disk(files: &[u8]) -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
-    Log::create(Arc::clone(&disk), Path::new(DIRECTORY), TopicId(Uuid([1; 16])), OPTIONS, NOW).unwrap();
+    let manifest = Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0));
+    Log::create(Arc::clone(&disk), Path::new(DIRECTORY), &manifest, OPTIONS, NOW).unwrap();
     for file in common::split(files, FILE_SEPARATOR) {
         let [type_byte, base, contents @ ..] = file else { continue };
         let (file_type, mut contents) = (FILE_TYPES[usize::from(*type_byte) % FILE_TYPES.len()], contents.to_vec());
@@ -183,8 +185,7 @@ fn repair_batches(mut bytes: &mut [u8]) {
 /// Returns the initial fuzz inputs: snapshots of a growing log with several epochs, segments and transactions.
 fn seeds() -> Vec<Vec<u8>> {
     let disk = create_disk(&[]);
-    let params =
-        RecoveryParams { shutdown: LastShutdown::MachineCrash, recovery_point: Offset(0), log_start: Offset(0) };
+    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(0) };
     let mut seeds = Vec::new();
     for round in 0..4 {
         let mut log = open(&disk, params).unwrap().log;

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use dohle::wire::ErrorCode;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use serde_json::Value;
 
@@ -11,6 +12,7 @@ use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, quorum};
 use crate::history_store::wait_for_history;
 use crate::kafka_api::WireClient;
+use crate::kafka_api::wire::batch;
 use crate::process::{eventually, poll_until};
 
 const CLUSTER_ID: &str = "dohle.cluster.id=4L6g3nShT-eMCtK--X86sw";
@@ -136,7 +138,7 @@ fn the_longest_log_is_elected_after_a_power_loss() {
     create_and_fill(&cluster, "orders");
     cluster.kill_all();
     for id in 1..=3 {
-        // A session file that cannot be parsed counts as a machine crash.
+        // A session file that cannot be parsed is evidence that every log may have lost records.
         fs::write(cluster.data_directory(id).join("session.toml"), "").unwrap();
     }
     truncate_to_half(&cluster.partition_dir(3, "orders-0").join("00000000000000000000.log"));
@@ -189,7 +191,7 @@ fn a_torn_log_is_repaired_although_the_session_file_is_stale() {
     let session_file = cluster.data_directory(1).join("session.toml");
     let clean_session = fs::read(&session_file).unwrap();
     cluster.restart(1);
-    // Write enough to create index entries, because recovery after a process crash starts at the last index entry.
+    // Write enough to create index entries, because recovery after a clean stop starts at the last index entry.
     let mut wire = WireClient::connect(cluster.kafka(1));
     let topic = wire.topic_id("orders");
     (0..RECORDS).for_each(|_| wire.produce(topic, 0, &[1; 100_000]));
@@ -245,6 +247,34 @@ fn a_survivor_recovers_the_quorum_and_former_voters_rejoin_it() {
     append(&cluster, "orders", 1);
     assert_eq!(end_offset(&cluster, "orders"), RECORDS + 1);
     wait_for_history(&cluster, 2, &["topic orders: created", "the history lacks the changes between"]);
+}
+
+#[test]
+fn a_quorum_recovery_names_the_topics_that_will_reject_writes() {
+    let mut cluster = Cluster::start(3, &[]);
+    assert_healthy(&cluster);
+    json(&cluster, 1, "topic create relaxed --partitions 1 --config min.insync.replicas=1");
+    json(&cluster, 1, "topic create orders --partitions 1");
+    append(&cluster, "orders", 1);
+    cluster.kill_all();
+
+    assert_rejected(run_offline(&cluster, 1, "quorum recover"), 5, "These topics will reject writes");
+    let (code, summary) = run_offline(&cluster, 1, "quorum recover --yes -o json");
+    assert_eq!(code, Some(0), "{summary}");
+    let summary: Value = serde_json::from_str(&summary).unwrap();
+    assert_eq!(summary["topics_rejecting_writes"]["names"], serde_json::json!(["orders"]));
+
+    // The recovery does not lower the setting, and the remedy that it names works.
+    cluster.restart(1);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let mut wait_for_code = |topic: &str, expected: ErrorCode| {
+        let send = || wire.try_produce(topic, batch(b"record"));
+        poll_until(&format!("a write to {topic} returns {expected:?}"), send, |code| *code == expected);
+    };
+    wait_for_code("relaxed", ErrorCode::None);
+    wait_for_code("orders", ErrorCode::NotEnoughReplicas);
+    json(&cluster, 1, "config set min.insync.replicas=1 --topic orders");
+    wait_for_code("orders", ErrorCode::None);
 }
 
 #[test]

@@ -11,14 +11,14 @@ use dohle::base::executor::BoxFuture;
 use dohle::base::ids::{
     BrokerEpoch, ControllerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
 };
-use dohle::broker::{BrokerIdentity, ControllerLink, JoinInfo, RunningBroker, SubmitError};
+use dohle::broker::{BrokerIdentity, ControllerLink, PreviousRun, RunningBroker, SubmitError};
 use dohle::config::{ResolvedConfig, Roles};
 use dohle::controller::codec::{decode_command, encode_rejection, encode_reply};
 use dohle::controller::{
     AlterPartitions, AlteredPartition, Command, DeleteTopics, DeletedTopic, Rejection, RejectionCode, Reply,
     TopicNameOrId,
 };
-use dohle::log::{DirMeta, LastShutdown};
+use dohle::log::DirMeta;
 use dohle::metadata::partitions::{Partition, PartitionState};
 use dohle::metadata::record::{FeatureLevel, MetadataBatch, MetadataHeader, RecordOrigin};
 use dohle::metadata::{Image, MetadataRecord, codec};
@@ -136,7 +136,7 @@ struct TestBroker {
     running: RunningBroker,
     world: World,
     _ports: Vec<PeerPort>,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl TestBroker {
@@ -163,7 +163,7 @@ impl TestBroker {
             addresses.push(address);
         }
         let running = RunningBroker::start(&world, identity(&dir, addresses), &ResolvedConfig::default(), &[]).unwrap();
-        Self { running, world, _ports: ports, _dir: dir }
+        Self { running, world, _ports: ports, dir }
     }
 
     async fn wait_for_image(&self, image: &Image) {
@@ -183,16 +183,9 @@ fn identity(dir: &TempDir, controllers: Vec<String>) -> BrokerIdentity {
         directory: DirMeta { cluster: CLUSTER.to_string(), node, directory, bootstrap: Default::default() },
         data_dir: dir.path().to_owned(),
         log_dirs: vec![dir.path().to_owned()],
-        last_run: LastShutdown::ProcessCrash,
-        expected_last_run: None,
+        previous_run: PreviousRun::default(),
         controllers,
-        join_info: JoinInfo {
-            registration,
-            previous_epoch: None,
-            save_epoch: Arc::new(|_| Ok(())),
-            save_unrecovered: Arc::new(|_| Ok(())),
-            mark_untrusted: Arc::new(|_| Ok(())),
-        },
+        registration,
     }
 }
 
@@ -297,9 +290,8 @@ async fn a_peer_request_is_accepted_only_from_the_same_cluster() {
 async fn a_removed_broker_stops_even_if_a_replica_is_offline() {
     let (topic, node, epoch) = (TopicId(Uuid([1; 16])), NodeId(1), BrokerEpoch(7));
     let dir = TempDir::new().unwrap();
-    std::fs::create_dir(dir.path().join("t-0")).unwrap();
-    std::fs::write(dir.path().join("t-0/partition.metadata"), "damaged").unwrap();
-    let registration = identity(&dir, Vec::new()).join_info.registration;
+    std::fs::write(dir.path().join("t-0"), "a file in the place of the log's directory").unwrap();
+    let registration = identity(&dir, Vec::new()).registration;
     let joins = vec![
         MetadataRecord::NodeIdAllocated { node, directory: registration.directories[0] },
         MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration: Box::new(registration) },
@@ -350,7 +342,9 @@ async fn a_shutdown_before_the_logs_were_opened_is_not_clean() {
         }
     };
     timeout(TIMEOUT, registered).await.expect("the broker did not register in time");
-    assert_eq!(fixture.running.stop().await, None);
+    fixture.running.stop().await;
+    let session = fixture.dir.path().join("session.toml");
+    assert!(!session.exists(), "a run that has not begun must not replace the last one");
 }
 
 /// A broker resends a topic deletion to the controller if the response is lost. The retry must not delete a new topic

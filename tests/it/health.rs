@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use dohle::wire::ErrorCode;
+use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
 use dohle::wire::messages::unregister_broker::UnregisterBrokerRequest;
 use serde_json::{Value, json};
 
@@ -71,6 +72,13 @@ fn a_controller_with_a_replaced_disk_serves_clients_and_becomes_a_voter_again() 
     cluster.wait_for_event(3, "node.vote_lost");
     let emptied = cluster.wait_for_event(3, "broker.replicas_lost")["partitions"].clone();
     assert!(emptied.as_str().unwrap().starts_with("alone-"), "{emptied}");
+
+    // The partition has lost its only log, so it starts again only when an operator accepts the loss.
+    let status = || dohle(&cluster, 1, "cluster status").1;
+    poll_until("the partition waits", status, |status| status.contains("an unclean election is needed"));
+    let unclean =
+        ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 30_000, ..Default::default() };
+    wire.call_latest(&unclean);
     let (code, text) = dohle(&cluster, 1, "cluster status --wait");
     assert_eq!(code, Some(0), "{text}");
     let (admin_2, admin_3) = (cluster.admin(2).to_owned(), cluster.admin(3).to_owned());

@@ -567,6 +567,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         Mutant::UnknownTopicDeleted
         | Mutant::BootstrapIdOmitted
         | Mutant::LastLeaderElected
+        | Mutant::MachineCrashUnnoticed
         | Mutant::FixedRaftTimeouts
         | Mutant::StaleLeaderOutOfRange
         | Mutant::RolledBackMoveDeleted => Suite::Accidents,

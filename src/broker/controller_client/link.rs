@@ -3,6 +3,9 @@
 //! A controller that stops responding to heartbeats becomes a suspect, and its pending calls are retried elsewhere. A
 //! frozen process keeps its connections open, so those calls would otherwise run until they time out.
 //!
+//! A call to the active controller may take as long as the caller allows, unless another controller takes over. A
+//! controller with a slow disk would otherwise commit every retry, and none of its replies would arrive in time.
+//!
 //! A command is retried only if it certainly had no effect, or if it is idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -118,7 +121,7 @@ impl ControllerLink {
         };
         let (mut retries, mut is_retry) = (Retries::new(timeout), false);
         loop {
-            match self.try_submit(&request, retries.next_timeout()?).await {
+            match self.try_submit(&request, retries.remaining()?).await {
                 // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
                 // them.
                 Ok(Ok((Reply::AlteredPartitions(all), _))) if is_retry && all.iter().any(|it| it.outcome.is_err()) => {
@@ -138,7 +141,7 @@ impl ControllerLink {
         let request = proto::DescribeRequest { cluster_id: self.cluster.encode() };
         let mut retries = Retries::new(timeout);
         loop {
-            match self.try_describe(&request, retries.next_timeout()?).await {
+            match self.try_describe(&request, retries.remaining()?).await {
                 Ok(state) => return Ok(state),
                 Err(reason) => retries.back_off(reason).await,
             }
@@ -203,13 +206,30 @@ impl ControllerLink {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let (address, peer) = self.pick();
-        let response = self.unless_suspected(&address, peer.call(timeout, call)).await;
+        let is_active = self.state().active.as_ref() == Some(&address);
+        let timeout = if is_active { timeout } else { timeout.min(COMMAND_ATTEMPT_TIMEOUT) };
+        let response = tokio::select! {
+            biased;
+            response = self.unless_suspected(&address, peer.call(timeout, call)) => response,
+            () = self.wait_for_successor(&address) => Err(format!("{address} is no longer the active controller")),
+        };
         match response.and_then(|response| response.map_err(|error| error.to_string())) {
             Ok(response) => Ok((address, response)),
             Err(reason) => {
                 self.clear_active(&address);
                 Err(reason)
             }
+        }
+    }
+
+    /// Waits until a controller other than `address` is active. A deposed leader may never answer its pending calls.
+    ///
+    /// Always waits for [`COMMAND_ATTEMPT_TIMEOUT`] first, because after an orderly handover the reply still arrives.
+    async fn wait_for_successor(&self, address: &str) {
+        let has_successor = || self.state().active.as_deref().is_some_and(|active| active != address);
+        sleep(COMMAND_ATTEMPT_TIMEOUT).await;
+        while !has_successor() {
+            sleep(CONTROLLER_RETRY).await;
         }
     }
 
@@ -340,13 +360,13 @@ impl Retries {
         Self { deadline: Instant::now() + timeout, last_error: "no controller is reachable".to_owned() }
     }
 
-    /// Returns the timeout for the next attempt, or an error if the deadline has passed.
-    fn next_timeout(&self) -> Result<Duration, SubmitError> {
+    /// Returns the time until the deadline, or an error if it has passed.
+    fn remaining(&self) -> Result<Duration, SubmitError> {
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         if remaining.is_zero() {
             return Err(SubmitError::NotReady(self.last_error.clone()));
         }
-        Ok(remaining.min(COMMAND_ATTEMPT_TIMEOUT))
+        Ok(remaining)
     }
 
     async fn back_off(&mut self, reason: String) {
@@ -405,15 +425,16 @@ pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
         "ControlledShutdown" => "controlled shutdown",
         "CreateTopics" => "a client needed the internal topic",
         "CreateDeadLetterTopic" => "a share group needed its dead-letter topic",
-        "BringOnline" => "the node recreated the replicas of a failed disk on another one",
+        "ReportOnline" => "the node can use the replicas again",
+        "ReportImpaired" => "a disk of the node does not respond, or a log is damaged",
         "AlterConfigs" => "the node's configuration sets a value that the cluster lacked",
         "AllocateProducerIds" => "the node needed more producer ids",
-        "TakeOffline" => "the node could not read or write the replicas",
+        "ReportOffline" => "the node could not read or write the replicas",
         "ReportFull" => "a log directory became full, or has free space again",
         "ReportDiskSize" => "the node measured its disks",
         "ReportSchemaRegistry" => "the node's configuration turns the schema registry on or off",
         "ReportStrays" => "the node compared the replicas on its disks with the metadata",
-        "ReportLogEnds" => "the node reported its logs for partitions without a leader",
+        "ReportLogs" => "the node reported its logs for partitions without a leader",
         _ => "",
     };
     let (principal, api, reason) = ("broker".to_owned(), api.to_owned(), reason.to_owned());

@@ -157,7 +157,7 @@ impl MetadataSubscriber {
                     self.broker.0.link.set_active(progress.active.map(|active| active.address));
                     self.broker.set_controllers(progress.controllers);
                 }
-                self.broker.retry_no_space_opens();
+                self.broker.0.partitions.retry_delayed_opens();
                 Ok(())
             }
             Frame::Batches(batches) => {

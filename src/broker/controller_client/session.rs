@@ -15,45 +15,29 @@ use tracing::{debug, info, warn};
 
 use super::link::{ControllerLink, SubmitError, broker_origin, client};
 use crate::base::executor::Task;
-use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId};
 use crate::base::limits::{
     COMMAND_TIMEOUT, CONTROLLER_RETRY, FEED_TIMEOUT, HEARTBEAT_INTERVAL, HEARTBEAT_TIMEOUT, MAX_PROBES,
-    MAX_QUEUED_SESSION_MESSAGES, REBUILD_CHECK_INTERVAL,
+    MAX_QUEUED_SESSION_MESSAGES,
 };
 use crate::broker::Broker;
-use crate::broker::handle::JoinInfo;
 use crate::config::{cluster_settings, key, schema_registry_listen};
 use crate::controller::{
-    AlterConfigs, Command, ConfigOperation, ConfigTarget, Register, Rejection, RejectionCode, Reply, ReportFull,
-    TakeOffline, Unfence, describe_duplicate_id,
+    AlterConfigs, Command, ConfigOperation, ConfigTarget, Register, Rejection, RejectionCode, ReplicaHealth, Reply,
+    ReportFull, ReportHealth, Unfence, describe_duplicate_id,
 };
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::nodes::Node;
 use crate::net::{LivenessResult, Prober};
-use crate::partition::Partition;
 use crate::rpc::controller as proto;
 
 /// Registers the broker and keeps it unfenced. On shutdown, tries to notify every controller before returning.
-pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
-    let epoch = register(&broker, &join_info).await;
-    let (save_epoch, recorder) = (Arc::clone(&join_info.save_epoch), broker.clone());
-    let save_epoch = move || {
-        // Write the epoch to the log directories first, or a crash before that would make them look outdated.
-        recorder.record_run(epoch, false);
-        save_epoch(epoch)
-    };
-    if let Err(error) = broker.0.openers[0].call(save_epoch).await {
-        // After a restart, the broker will report an older epoch, so the controller will assume it lost records.
-        warn!(event = "broker.session_write_failed", %error, "failed to save the broker epoch to disk");
-    }
+pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {
+    let epoch = register(&broker, previous_epoch).await;
     broker.0.epoch.send_replace(Some(epoch));
-    if broker.0.log_dirs.any_failed() {
-        let broker = broker.clone();
-        broker.0.openers[0].clone().call(move || broker.mark_untrusted()).await;
-    }
     info!(event = "broker.registered", node = %broker.node(), %epoch, "registered with the controller");
-    let mut strays = broker.0.log_dirs.watch_strays();
+    let (mut strays, mut stalled) = (broker.0.log_dirs.watch_strays(), broker.0.log_dirs.watch_stalled());
     let mut sessions: BTreeMap<String, Task> = BTreeMap::new();
     let (mut images, mut was_unfenced) = (broker.0.image.subscribe(), false);
     let (mut offline, mut full) = (broker.0.partitions.watch_offline(), broker.0.context.full_log_dirs.watch());
@@ -64,7 +48,7 @@ pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
         sessions.retain(|address, _| controllers.contains(address));
         for address in controllers {
             let session =
-                maintain_session(broker.clone(), address.clone(), epoch, join_info.registration.peer_address.clone());
+                maintain_session(broker.clone(), address.clone(), epoch, broker.0.registration.peer_address.clone());
             let start = || broker.0.context.world.executor.spawn("session", Box::pin(session));
             sessions.entry(address).or_insert_with(start);
         }
@@ -79,7 +63,7 @@ pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
                     changed = strays.changed() => changed,
                     changed = images.changed() => changed,
                     changed = membership.changed() => changed,
-                    () = sleep(REBUILD_CHECK_INTERVAL), if !rebuilding_replicas(&broker, &image).is_empty() => Ok(()),
+                    changed = stalled.changed() => changed,
                 },
                 Err(error) => {
                     info!(event = "broker.join_delayed", %error, "failed to update the broker's state, retrying");
@@ -101,12 +85,12 @@ pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
     }
 }
 
-async fn register(broker: &Broker, join_info: &JoinInfo) -> BrokerEpoch {
+async fn register(broker: &Broker, previous_epoch: Option<BrokerEpoch>) -> BrokerEpoch {
     let request = Command::Register(Register {
         cluster: broker.cluster(),
         node: broker.node(),
-        previous_epoch: join_info.previous_epoch,
-        registration: join_info.registration.clone(),
+        previous_epoch,
+        registration: broker.0.registration.clone(),
     });
     let (mut last_error, mut duplicate_since) = (String::new(), None);
     loop {
@@ -163,8 +147,9 @@ async fn report_and_unfence(
         broker.abort(&reason);
         return pending().await;
     }
-    report_offline(broker, image, epoch).await?;
-    report_rebuilt(broker, image, epoch).await?;
+    // The logs come first, so that an outdated report cannot elect a replica that returns or a broker that is unfenced.
+    report_logs(broker, image, epoch).await?;
+    report_health(broker, image, epoch).await?;
     report_full_dirs(broker, image, epoch).await?;
     report_disk_size(broker, image, epoch).await?;
     report_schema_registry(broker, image, epoch).await?;
@@ -172,7 +157,7 @@ async fn report_and_unfence(
     if report_strays(broker, image, epoch).await? {
         request_unfence(broker, image, epoch, was_unfenced).await?;
     }
-    report_log_ends(broker, image, epoch).await
+    Ok(())
 }
 
 /// Returns this broker's registration for `epoch`, or `None` if `image` does not have it yet.
@@ -197,17 +182,17 @@ async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Re
     }
 }
 
-/// Reports the log end of each leaderless local replica to the controller, unless it is already in the metadata.
-async fn report_log_ends(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
-    let Some(me) = own_registration(broker, image, epoch).filter(|me| me.is_active()) else { return Ok(()) };
-    let log_ends = Arc::new(broker.0.partitions.leaderless_log_ends(image));
-    // Obsolete log ends are harmless, so clear them only once no partition is leaderless, not after every election.
-    let is_known = log_ends.iter().all(|(partition, end)| me.log_ends.get(partition) == Some(end));
-    if is_known && log_ends.is_empty() == me.log_ends.is_empty() {
+/// Reports the log of each leaderless local replica to the controller, unless the metadata has that report already.
+async fn report_logs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let Some(me) = own_registration(broker, image, epoch) else { return Ok(()) };
+    let log_reports = Arc::new(broker.0.partitions.log_reports(image));
+    // Obsolete reports are harmless, so clear them only once no partition is leaderless, not after every election.
+    let is_known = log_reports.iter().all(|(partition, report)| me.log_reports.get(partition) == Some(report));
+    if is_known && log_reports.is_empty() == me.log_reports.is_empty() {
         return Ok(());
     }
-    let request = Command::ReportLogEnds { node: me.id, epoch, log_ends };
-    broker.submit(&request, &broker_origin("ReportLogEnds"), COMMAND_TIMEOUT).await.map(drop)
+    let request = Command::ReportLogs { node: me.id, epoch, log_reports };
+    broker.submit(&request, &broker_origin("ReportLogs"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Returns the reason to stop, if this broker was removed or another process has registered with its node id.
@@ -251,44 +236,24 @@ async fn report_schema_registry(broker: &Broker, image: &Image, epoch: BrokerEpo
     broker.submit(&request, &broker_origin("ReportSchemaRegistry"), COMMAND_TIMEOUT).await.map(drop)
 }
 
-/// Reports offline replicas, so that the controller removes them from the ISR and does not elect them.
-async fn report_offline(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
-    let is_known = |topic: TopicId, index: PartitionIndex| {
-        let assigned = image.topics().get(topic).and_then(|topic| topic.partition(index));
-        assigned.is_none_or(|it| it.only(broker.node()).is_subset_of(it.state.offline))
-    };
-    let mut replicas = broker.0.partitions.failed_replicas();
-    replicas.retain(|(topic, index)| !is_known(*topic, *index));
-    if replicas.is_empty() {
-        return Ok(());
+/// Reports the replicas that have become offline, impaired or online again.
+async fn report_health(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let Some(me) = own_registration(broker, image, epoch) else { return Ok(()) };
+    // The worst news goes first, because producers are waiting for it.
+    for (health, replicas) in broker.0.partitions.health_changes(image).into_iter().rev() {
+        let api = match health {
+            ReplicaHealth::Online => "ReportOnline",
+            ReplicaHealth::Impaired => "ReportImpaired",
+            ReplicaHealth::Offline => {
+                let replicas = replicas.len();
+                warn!(event = "broker.replicas_offline", replicas, "reporting offline replicas to the controller");
+                "ReportOffline"
+            }
+        };
+        let request = Command::ReportHealth(ReportHealth { node: me.id, epoch, health, replicas });
+        broker.submit(&request, &broker_origin(api), COMMAND_TIMEOUT).await?;
     }
-    warn!(event = "broker.replicas_offline", replicas = replicas.len(), "reporting offline replicas to the controller");
-    let request = Command::TakeOffline(TakeOffline { node: broker.node(), epoch, replicas });
-    broker.submit(&request, &broker_origin("TakeOffline"), COMMAND_TIMEOUT).await.map(drop)
-}
-
-/// Returns the replicas of a failed disk that have a new log on another one, and are still marked as offline.
-fn rebuilding_replicas(broker: &Broker, image: &Image) -> Vec<Arc<Partition>> {
-    if !broker.0.log_dirs.any_failed() {
-        return Vec::new();
-    }
-    let offline = image
-        .topics()
-        .hosted_by(broker.node())
-        .filter(|(_, _, it)| it.only(broker.node()).is_subset_of(it.state.offline) && it.state.leader.is_some());
-    offline.filter_map(|(topic, index, _)| broker.0.partitions.get(topic.id, index)).collect()
-}
-
-/// Reports the rebuilt replicas that have caught up, so that they may rejoin the ISR. Until then they stay offline,
-/// which keeps an unclean election from choosing an almost empty log.
-async fn report_rebuilt(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
-    let rebuilt = rebuilding_replicas(broker, image).into_iter().filter(|it| it.has_caught_up());
-    let (node, replicas) = (broker.node(), Vec::from_iter(rebuilt.map(|it| (it.topic, it.index))));
-    if replicas.is_empty() {
-        return Ok(());
-    }
-    let request = Command::BringOnline(TakeOffline { node, epoch, replicas });
-    broker.submit(&request, &broker_origin("BringOnline"), COMMAND_TIMEOUT).await.map(drop)
+    Ok(())
 }
 
 /// Asks the controller to unfence this broker, once the broker's registration appears in `image`. If the broker has

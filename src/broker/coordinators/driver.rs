@@ -1,6 +1,7 @@
 //! The background task that loads and activates this broker's group and transaction coordinators and runs timers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
@@ -9,7 +10,7 @@ use super::alarm::locked;
 use super::{Coordinators, Shard, ShardStateMachine};
 use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
-use crate::base::limits::{COORDINATOR_LOAD_THREADS, STANDBY_REPLAY_INTERVAL};
+use crate::base::limits::STANDBY_REPLAY_INTERVAL;
 use crate::broker::Broker;
 
 /// How long the coordinators' background task sleeps when no timer is pending.
@@ -18,19 +19,16 @@ const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 /// Drives all coordinators for as long as the broker runs.
 pub(in crate::broker) async fn run(broker: Broker) {
     let executor = &broker.world().executor;
-    let loaders: Vec<_> = (0..COORDINATOR_LOAD_THREADS).map(|_| executor.worker("coordinator-load")).collect();
     let ticker = executor.worker("coordinator-tick");
-    let groups = Driver { coordinators: &*broker.0.groups, loaders: &loaders, ticker: &*ticker };
-    let transactions = Driver { coordinators: &*broker.0.transactions, loaders: &loaders, ticker: &*ticker };
-    let schemas = Driver { coordinators: &*broker.0.schemas, loaders: &loaders, ticker: &*ticker };
-    let share_states = Driver { coordinators: &*broker.0.share_states, loaders: &loaders, ticker: &*ticker };
+    let groups = Driver { coordinators: &*broker.0.groups, ticker: &*ticker };
+    let transactions = Driver { coordinators: &*broker.0.transactions, ticker: &*ticker };
+    let schemas = Driver { coordinators: &*broker.0.schemas, ticker: &*ticker };
+    let share_states = Driver { coordinators: &*broker.0.share_states, ticker: &*ticker };
     tokio::join!(groups.run(), transactions.run(), schemas.run(), share_states.run());
 }
 
 struct Driver<'a, C: ShardStateMachine> {
     coordinators: &'a Coordinators<C>,
-    /// The workers that replay coordinator logs. Each log always uses the same worker, so its replays never overlap.
-    loaders: &'a [Arc<dyn Worker>],
     /// The worker that runs coordinator timers. It is separate so that log replays cannot delay the timers.
     ticker: &'a dyn Worker,
 }
@@ -95,9 +93,17 @@ impl<C: ShardStateMachine> Driver<'_, C> {
 
     /// Loads and activates a coordinator on a worker thread, so that requests and heartbeats are not blocked.
     async fn advance(&self, shard: &Arc<Shard<C>>) {
-        let loader = &self.loaders[shard.partition.index.0.unsigned_abs() as usize % self.loaders.len()];
+        // One queued job is enough. More would fill the queue of a disk that hangs, and then this task would wait too.
+        if shard.is_advance_queued.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let loader = shard.partition.replay_reader();
         let shard = Arc::clone(shard);
-        loader.submit(Box::new(move || shard.advance())).await;
+        let job = move || {
+            shard.is_advance_queued.store(false, Ordering::SeqCst);
+            shard.advance();
+        };
+        loader.submit(Box::new(job)).await;
     }
 
     /// Runs a short job for one coordinator on the worker thread that handles coordinator timers.

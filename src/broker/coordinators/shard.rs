@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 
 use bytes::Bytes;
@@ -32,6 +33,10 @@ pub struct Shard<C: ShardStateMachine> {
     /// Fires when the partition has new records for this coordinator to replay while it is not the leader.
     pub(super) watch: Arc<Watch>,
     pub(super) alarm: Arc<Alarm>,
+    /// Whether a call of `advance` is waiting for a worker.
+    pub(super) is_advance_queued: AtomicBool,
+    /// Keeps replays from overlapping when the log moves to another disk, which has other workers.
+    replay_lock: Mutex<()>,
     state: Mutex<ShardState<C>>,
     /// A snapshot of the committed state and the offset after its last record, if the state machine has snapshots.
     committed: Mutex<Option<(Offset, C)>>,
@@ -101,7 +106,9 @@ impl<C: ShardStateMachine> Shard<C> {
         alarm: Arc<Alarm>,
     ) -> Self {
         let (state, committed) = (Mutex::new(ShardState::new()), Mutex::default());
-        Self { partition, context, shared, image, watch, alarm, state, committed }
+        let is_advance_queued = AtomicBool::new(false);
+        let replay_lock = Mutex::default();
+        Self { partition, context, shared, image, watch, alarm, is_advance_queued, replay_lock, state, committed }
     }
 
     /// # Panics
@@ -117,6 +124,7 @@ impl<C: ShardStateMachine> Shard<C> {
 
     /// Replays the log. Activates the coordinator if this broker leads its partition, else deactivates it. Blocks.
     pub(super) fn advance(&self) {
+        let _replay_guard = locked(&self.replay_lock);
         loop {
             let led_epoch = self.partition.epoch_if_leader();
             let watch = led_epoch.is_none().then_some(&self.watch);

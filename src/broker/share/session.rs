@@ -14,7 +14,6 @@ use tokio::time::{Instant, timeout_at};
 use super::config::ShareConfig;
 use super::groups::{GroupState, GroupTable, SessionPartition, SessionState, ShareGroup, SharePartition};
 use super::task;
-use crate::base::executor::Worker;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{MAX_SHARE_READ_BYTES, MIN_SHARE_READ_BYTES, SHARE_WRITE_TIMEOUT};
 use crate::base::mutants::Mutant;
@@ -254,21 +253,20 @@ impl ShareSession {
         Ok(confirmation)
     }
 
-    /// Reads a partition once and locks records, without waiting for new ones. `worker` runs reads that need the disk.
+    /// Reads a partition once and locks records, without waiting for new ones.
     /// The first batch is returned even if it exceeds `max_bytes`, provided that `at_least_one` is set.
     pub async fn acquire(
         &self,
         replica: &Arc<Partition>,
         demand: Demand,
         (max_bytes, at_least_one): (usize, bool),
-        worker: &(dyn Worker + 'static),
     ) -> Result<Option<Acquisition>, PartitionError> {
         let Some((spec, watch)) = self.plan_read(replica, demand, (max_bytes, at_least_one))? else { return Ok(None) };
         let (key, from) = ((replica.topic.0, replica.index.0), spec.offset.0);
         let (batches, gap_end) = match replica.fetch(&spec, Some(&watch)) {
             Ok(mut fetched) => {
                 if !fetched.try_load() {
-                    fetched = worker.call(move || fetched.load()).await?;
+                    fetched = replica.reader().call(move || fetched.load()).await?;
                 }
                 let (parts, next) = fetched.loaded();
                 let gap_end = if parts.is_empty() { next.min(fetched.readable_end(spec.isolation)).0 } else { from };

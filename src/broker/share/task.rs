@@ -286,7 +286,7 @@ async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetRe
         OffsetReset::ByDurationMs(ago) => {
             let (end, time) = (latest()?, WallMillis(broker.0.context.moment().wall.0.saturating_sub(ago).max(0)));
             let (search, _) = replica.search_timestamp(time, Isolation::ReadUncommitted)?;
-            Ok(broker.share_worker().call(move || search.run()).await?.map_or(end, |found| found.offset.min(end)))
+            Ok(replica.run_search(search).await?.map_or(end, |found| found.offset.min(end)))
         }
     }
 }

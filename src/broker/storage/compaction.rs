@@ -1,5 +1,5 @@
-//! Compacts logs one at a time on a dedicated worker, dirtiest first, throttled to
-//! `log.cleaner.io.max.bytes.per.second`.
+//! Compacts the logs of one disk, one at a time and dirtiest first. The disks share `log.cleaner.dedupe.buffer.size`
+//! and `log.cleaner.io.max.bytes.per.second` equally.
 //!
 //! Log maintenance (`maintenance.rs`) finds the dirty logs, and checks each again after a pass because one pass may not
 //! be enough. A log whose compaction failed is not retried until it has changed.
@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
+use super::log_dirs::DiskIndex;
 use crate::base::executor::Worker;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::broker::Broker;
@@ -24,6 +25,7 @@ use crate::partition::Partition;
 /// The queue of logs to compact, and the compaction pass in progress.
 pub(crate) struct CompactionQueue {
     broker: Broker,
+    disk: DiskIndex,
     worker: Arc<dyn Worker>,
     /// The queued logs, ordered by descending dirty ratio in parts per million.
     queued: BTreeMap<(Reverse<u32>, TopicId, PartitionIndex), Weak<Partition>>,
@@ -31,9 +33,9 @@ pub(crate) struct CompactionQueue {
 }
 
 impl CompactionQueue {
-    pub(crate) fn new(broker: &Broker) -> Self {
-        let worker = broker.world().executor.worker("log-compaction");
-        Self { broker: broker.clone(), worker, queued: BTreeMap::new(), current_pass: None }
+    pub(crate) fn new(broker: &Broker, disk: DiskIndex) -> Self {
+        let worker = broker.world().executor.disk_worker("log-compaction", &broker.0.log_dirs.dirs()[disk].path);
+        Self { broker: broker.clone(), disk, worker, queued: BTreeMap::new(), current_pass: None }
     }
 
     /// Queues a log for compaction, replacing any earlier entry for it.
@@ -57,7 +59,7 @@ impl CompactionQueue {
                         continue;
                     };
                     self.current_pass =
-                        Some(Box::pin(compact(self.broker.clone(), partition, Arc::clone(&self.worker))));
+                        Some(Box::pin(compact(self.broker.clone(), self.disk, partition, Arc::clone(&self.worker))));
                 }
                 None => std::future::pending().await,
             }
@@ -65,20 +67,26 @@ impl CompactionQueue {
     }
 }
 
-async fn compact(broker: Broker, partition: Arc<Partition>, worker: Arc<dyn Worker>) -> Vec<(DeletedFiles, Duration)> {
+async fn compact(
+    broker: Broker,
+    disk: DiskIndex,
+    partition: Arc<Partition>,
+    worker: Arc<dyn Worker>,
+) -> Vec<(DeletedFiles, Duration)> {
     let settings = broker.settings();
+    let disks = broker.0.log_dirs.dirs().len();
     let key_bytes = usize::try_from(settings.number(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
-    let bytes_per_second = settings.double(key!("log.cleaner.io.max.bytes.per.second")).max(1.0);
+    let key_bytes = key_bytes / disks;
+    let bytes_per_second = (settings.double(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
     let mut obsolete = Vec::new();
     let (topic, index) = (&partition.name, partition.index);
     let started = {
         let (broker, partition) = (broker.clone(), Arc::clone(&partition));
         let begin = move || {
             let Some(dirty_range) = partition.dirty_range()? else { return Ok(None) };
-            // Recovery treats the offset gaps in a compacted log as corruption unless they are below the checkpointed
-            // recovery point, so write the checkpoint first.
-            let unwritten = broker.write_checkpoints_for(std::iter::once(&partition));
-            let is_written = !unwritten.contains(&&*partition.log_dir());
+            // `begin_compaction` requires that the recovery point has been checkpointed.
+            let written = broker.0.log_dirs.checkpoint(disk, std::iter::once(&partition));
+            let is_written = broker.check_checkpoint(disk, written) && broker.0.log_dirs.disk_of(&partition) == disk;
             if is_written { partition.begin_compaction(&dirty_range, key_bytes) } else { Ok(None) }
         };
         worker.call(begin).await
@@ -138,7 +146,7 @@ enum StepOutcome {
 
 /// Runs one step of a compaction pass. Returns the pass, unless it has ended, and the outcome of the step.
 fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>, Result<StepOutcome, String>) {
-    let outcome = match pass.step() {
+    let outcome = match partition.step_compaction(&mut pass) {
         Ok(CompactionStep::More { bytes }) => Ok(StepOutcome::Progress { bytes, replaced: None }),
         Ok(CompactionStep::Swap(cleaned)) => match partition.swap_segments(*cleaned) {
             Ok(None) => return (None, Ok(StepOutcome::Finished)),

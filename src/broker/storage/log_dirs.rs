@@ -1,62 +1,80 @@
-//! Manages this node's log directories: which one holds each partition, and the checkpoints in each.
+//! Manages this node's log directories and the copies of logs in them.
 //!
-//! If a log directory fails, at startup or later, the node continues with the others. Calls block on disk I/O, so make
-//! them on a worker or during startup. The invariants are:
+//! If a log directory fails, at startup or later, the node continues with the others. The invariants are:
 //!
-//! - A partition directory is used only for the topic whose id it contains.
-//! - Durable data is never removed because that id is corrupt.
-//! - A checkpoint never claims more than is durable, and describes only the partition that currently has its name.
-//! - The clean shutdown marker exists only while no log is open.
-//! - A partition has one log, in one log directory.
-//!
-//! To remove a partition, the broker detaches its log (`Partition::mark_removed`), renames its directory, drops it from
-//! the checkpoints, and later deletes its files.
+//! - Every directory that is named like a partition has one entry in the catalog, which its manifest identifies.
+//! - A copy is moved or deleted only as `copies::classify` decides, and only while it has no user.
+//! - A checkpoint never claims more than is durable, and marks a log as open before the log is written to.
+//! - A method that blocks on disk I/O touches only one disk, except while the broker starts or stops.
 
-mod deleted;
+mod catalog;
+mod checkpoint;
 mod dir;
 mod last_run;
+mod open;
 mod relocation;
 mod saved_ids;
-mod strays;
+mod scan;
+mod settle;
 
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
-use tracing::{error, info, warn};
+use tracing::warn;
 
-use super::relocation_state::{LogMove, Rebuilds};
+use super::copies::{self, Access, Assignment, CopyInfo, Disposition, PartitionKey};
+use super::relocation_state::LogMove;
 use crate::base::disk::DiskSpace;
-use crate::base::ids::{BrokerEpoch, DirectoryId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{BootstrapId, ClusterIdentity, DirectoryId, LogState, NodeId, Offset, RecoveryId, TopicId};
 use crate::base::world::World;
-use crate::log::{DirMeta, LastShutdown, Log, LogError, RecoveryParams};
+use crate::log::{DirMeta, DiskStats, LastShutdown, LogError};
 use crate::metadata::nodes::Strays;
-use crate::partition::{BrokerContext, FullLogDirs, Partition, PartitionError, ProducerLoader, TopicSettings};
-pub(crate) use deleted::KeptSizes;
-use dir::{CheckpointEntry, Dir};
+use crate::partition::{Partition, PartitionError};
+pub use catalog::DiskIndex;
+use catalog::{Catalog, CopyId, Entry, Place, SavedOffsets, User};
+use checkpoint::RunStamp;
+pub(crate) use dir::Dir;
+pub use last_run::PreviousRun;
+pub use open::{OpenError, OpenOutcome, OpenRequest};
+pub use relocation::Relocation;
 pub use saved_ids::{MissingLogDir, check_for_missing_log_dirs};
+pub(crate) use settle::KeptSizes;
+
+/// The node that owns the log directories, and what it remembers of its last run.
+pub struct LogDirsOwner {
+    /// The contents of `meta.properties` for a new directory, apart from the directory's id.
+    pub meta: DirMeta,
+    pub cluster: ClusterIdentity,
+    /// The node's data directory, which holds the record of the last run and the ids of the log directories.
+    pub data_dir: PathBuf,
+    pub previous_run: PreviousRun,
+}
 
 /// All log directories of a node.
 pub struct LogDirs {
     world: World,
+    me: NodeId,
+    bootstrap: BootstrapId,
+    recovery: RecoveryId,
+    data_dir: PathBuf,
     dirs: Vec<Dir>,
-    last_shutdown: LastShutdown,
-    /// Set once the broker has tried to open every replica that it had at startup.
-    is_loaded: AtomicBool,
-    /// Whether removed partitions may still have files to delete. Initially true, as a previous run may have left some.
-    has_discarded: AtomicBool,
-    /// The replicas that are kept on disk although they are not assigned to this broker, as of the last disk scan.
+    previous_run: PreviousRun,
+    /// Whether a directory of the last run is no longer among `dirs`.
+    has_lost_disk: bool,
+    catalog: Mutex<Catalog>,
+    /// This run, as the checkpoints record it. Its epoch is 0 until the run has begun.
+    stamp: Mutex<RunStamp>,
+    session_lock: Mutex<()>,
+    /// The number of copies that this run has created.
+    created: AtomicU64,
+    /// The copies that are kept although the metadata does not list them. `None` until the logs have been loaded.
     strays: watch::Sender<Option<Arc<Strays>>>,
-    are_strays_changed: AtomicBool,
-    /// False if no log directory has held an unassigned (stray) replica since startup.
-    may_have_strays: AtomicBool,
-    kept: Mutex<deleted::Kept>,
-    last_run: Mutex<last_run::LastRun>,
-    /// The directory for the markers of logs that were rebuilt in another log directory.
-    rebuilt_dir: Option<PathBuf>,
-    rebuilds: Mutex<Rebuilds>,
+    kept: Mutex<settle::Kept>,
+    /// The directories in which a call has exceeded its deadline and has not returned yet.
+    stalled: watch::Sender<BTreeSet<PathBuf>>,
 }
 
 /// The disk usage and partitions of one log directory.
@@ -69,78 +87,161 @@ pub(crate) struct LogDirReport {
     pub incoming: Vec<LogMove>,
 }
 
+/// The health and the I/O statistics of one log directory.
+pub(crate) struct DiskStatus {
+    pub path: Arc<Path>,
+    pub is_stalled: bool,
+    pub stats: DiskStats,
+}
+
 impl LogDirs {
-    /// Opens or creates the log directories, at least one of which must be readable. `crashed` is the kind of shutdown
-    /// to assume if a directory has no clean shutdown marker. `meta` identifies the owning node; each directory gets
-    /// its own id.
-    pub fn open(world: &World, paths: &[PathBuf], meta: &DirMeta, crashed: LastShutdown) -> Result<Self, LogError> {
-        let mut dirs = Vec::new();
-        let mut first_failure = None;
-        for path in paths {
-            match Dir::open(world, path, meta) {
-                Ok(dir) => dirs.push(dir),
-                Err(error @ (LogError::Io { .. } | LogError::NoSpace { .. })) => {
-                    let dir = path.display();
-                    error!(
-                        event = "log_dir.open_failed",
-                        %dir,
-                        %error,
-                        "failed to open a log directory; fix the directory and restart the broker"
-                    );
-                    dirs.push(Dir::failed(world, path, &error));
-                    first_failure.get_or_insert(error);
-                }
-                Err(error) => return Err(error),
+    /// Opens or creates the log directories, at least one of which must be readable, and finds the logs in them.
+    /// Blocks on disk I/O.
+    pub fn open(world: &World, paths: &[PathBuf], owner: LogDirsOwner) -> Result<Self, LogError> {
+        let LogDirsOwner { meta, cluster, data_dir, previous_run } = owner;
+        let saved_ids = saved_ids::read_any(&*world.disk, &data_dir, paths);
+        let (mut dirs, mut disks) = read_disks(world, paths, &meta)?;
+
+        let origin = ClusterIdentity { recovery: RecoveryId::default(), ..cluster };
+        let mut stamp = RunStamp { cluster: origin.to_string(), recovery: cluster.recovery.0, ..RunStamp::default() };
+        for (dir, contents) in dirs.iter_mut().zip(&disks) {
+            dir.id = dir.id.or_else(|| saved_ids.get(&*dir.path).copied());
+            let found = contents.run.as_ref().filter(|found| found.cluster == stamp.cluster);
+            let id = dir.id.map(|id| id.to_string()).unwrap_or_default();
+            dir.is_outdated = dir.is_usable() && !contents.is_new && previous_run.is_missed_by(&id, found);
+            if dir.is_outdated {
+                let dir = dir.path.display();
+                warn!(event = "log_dir.outdated", %dir, "a log directory is out of date and may be missing records");
+            }
+            if let Some(found) = found.filter(|it| it.recovery == stamp.recovery)
+                && found.metadata_index > stamp.metadata_index
+            {
+                (stamp.metadata_index, stamp.metadata_hash) = (found.metadata_index, found.metadata_hash);
             }
         }
-        let after = if dirs.iter().all(|dir| dir.was_clean) { LastShutdown::CleanStop } else { crashed };
-        let (is_loaded, has_discarded) = (AtomicBool::new(false), AtomicBool::new(true));
-        let (strays, are_strays_changed) = (watch::Sender::new(None), AtomicBool::new(true));
-        let may_have_strays = dirs.iter().any(|dir| !dir.files.stray_topics().is_ok_and(|topics| topics.is_empty()));
-        let (world, may_have_strays) = (world.clone(), AtomicBool::new(may_have_strays));
+
         let log_dirs = Self {
-            world,
+            world: world.clone(),
+            me: meta.node,
+            bootstrap: meta.bootstrap,
+            recovery: cluster.recovery,
+            data_dir,
+            previous_run,
+            has_lost_disk: saved_ids.values().any(|id| dirs.iter().all(|dir| dir.id != Some(*id))),
+            catalog: Mutex::new(scan::build_catalog(world, &dirs, &mut disks, &meta)),
             dirs,
-            last_shutdown: after,
-            is_loaded,
-            has_discarded,
-            strays,
-            are_strays_changed,
-            may_have_strays,
+            stamp: Mutex::new(stamp),
+            session_lock: Mutex::default(),
+            created: AtomicU64::new(0),
+            strays: watch::Sender::new(None),
             kept: Mutex::default(),
-            last_run: Mutex::default(),
-            rebuilt_dir: None,
-            rebuilds: Mutex::default(),
+            stalled: watch::Sender::default(),
         };
-        match first_failure {
-            Some(error) if log_dirs.all_failed() => Err(error),
-            _ => Ok(log_dirs),
+        for (disk, contents) in disks.into_iter().enumerate() {
+            if let Some(bootstrap) = contents.other_bootstrap {
+                log_dirs.take_over(disk, bootstrap, &contents.run.unwrap_or_default(), &meta)?;
+            }
         }
+        log_dirs.limit_open_files();
+        log_dirs.inspect_rivals();
+        Ok(log_dirs)
     }
 
-    /// Looks up the saved ids of log directories that failed to open, so that those disks are not reported as lost.
-    /// Then saves all directory ids for the next start. Must be called before the node registers.
-    pub fn with_saved_ids(mut self, data_dir: &Path) -> Self {
+    /// Claims a disk that another bootstrap of the cluster has used. Its logs keep a note of their origin, because the
+    /// current metadata does not describe them, even if it has adopted their topic.
+    fn take_over(&self, disk: DiskIndex, origin: BootstrapId, run: &RunStamp, meta: &DirMeta) -> Result<(), LogError> {
+        let text = {
+            let mut catalog = self.catalog();
+            let in_use = catalog.on_disk(disk).filter(|(_, entry)| entry.place == Place::Top);
+            let in_use: Vec<CopyId> = in_use.map(|(id, _)| id).collect();
+            in_use.into_iter().for_each(|id| catalog.update(id, |entry| entry.origin = entry.origin.or(Some(origin))));
+            checkpoint::encode(run, catalog.on_disk(disk).map(|(_, entry)| entry))
+        };
+        let dir = &self.dirs[disk];
+        dir.write_checkpoint(&text)?;
+        dir.files.write_meta(&DirMeta { directory: dir.id.unwrap_or(meta.directory), ..meta.clone() })
+    }
+
+    /// Saves the ids of the directories for the next start. Each log directory gets a copy too, in case the data
+    /// directory's volume goes missing.
+    fn save_directory_ids(&self) {
+        let ids = self.dirs.iter().filter_map(|dir| Some((dir.path.to_path_buf(), dir.id?))).collect();
         let disk = &*self.world.disk;
-        let saved = saved_ids::read(disk, data_dir);
-        for dir in &mut self.dirs {
-            dir.id = dir.id.or_else(|| saved.get(dir.files.path()).copied());
-        }
-        let ids = self.dirs.iter().filter_map(|dir| Some((dir.files.path().to_owned(), dir.id?))).collect();
-        // Save the ids in every log directory too, in case the data directory's volume goes missing.
-        for path in self.usable().map(|dir| dir.files.path()).chain([data_dir]) {
+        for path in self.usable().map(|(_, dir)| &*dir.path).chain([&*self.data_dir]) {
             if ids != saved_ids::read(disk, path)
                 && let Err(error) = saved_ids::write(disk, path, &ids)
             {
                 warn!(event = "log_dir.id_write_failed", %error, "failed to save the log directory ids");
             }
         }
-        self
     }
 
-    /// Returns whether the logs must be recovered as after a power loss.
-    pub(crate) fn may_be_torn(&self) -> bool {
-        self.last_shutdown.may_have_lost_writes()
+    /// Gives the disks equal shares of half the open file limit. The rest is for connections and short-lived files.
+    pub(crate) fn limit_open_files(&self) {
+        let Some(limit) = self.world.disk.max_open_files() else { return };
+        let share = (limit / 2 / self.dirs.len()).max(1);
+        self.dirs.iter().for_each(|dir| dir.gate.set_max_open_files(share));
+    }
+
+    fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the disposition of each copy of a partition, and lowers the state of the live one accordingly.
+    fn classify(
+        &self,
+        catalog: &mut Catalog,
+        key: PartitionKey,
+        assignment: Assignment<'_>,
+    ) -> Vec<(CopyId, Disposition)> {
+        let (ids, infos): (Vec<_>, Vec<_>) = catalog.of(key).map(|(id, entry)| (id, self.info_of(entry))).unzip();
+        let dispositions = copies::classify(&infos, assignment, self.recovery);
+        for ((id, infos), disposition) in ids.iter().zip(&infos).zip(&dispositions) {
+            if let Disposition::Live { at_most } = *disposition
+                && at_most < infos.state
+            {
+                catalog.update(*id, |entry| entry.distrust(at_most));
+            }
+        }
+        ids.into_iter().zip(dispositions).collect()
+    }
+
+    fn info_of(&self, entry: &Entry) -> CopyInfo {
+        let access = match entry.user {
+            _ if entry.place == Place::Gone => Access::Gone,
+            _ if !self.dirs[entry.disk].is_usable() => Access::Unreadable,
+            User::Opener | User::Replica(_) => Access::Open,
+            User::None | User::Mover => Access::Closed,
+        };
+        CopyInfo {
+            generation: entry.manifest.generation,
+            created_in: entry.manifest.leader_epoch,
+            access,
+            is_detached: entry.origin.map_or(entry.place == Place::Stray, |origin| origin != self.bootstrap),
+            is_superseded: entry.is_superseded,
+            state: entry.state,
+            end: entry.end,
+        }
+    }
+
+    pub(crate) fn dirs(&self) -> &[Dir] {
+        &self.dirs
+    }
+
+    fn usable(&self) -> impl Iterator<Item = (DiskIndex, &Dir)> {
+        self.dirs.iter().enumerate().filter(|(_, dir)| dir.is_usable())
+    }
+
+    /// Returns the disk that holds an open replica. Does not take the partition lock.
+    pub fn disk_of(&self, partition: &Partition) -> DiskIndex {
+        if self.dirs.len() == 1 {
+            return 0;
+        }
+        self.disk_at(&partition.log_dir()).expect("every partition should be in one of the log directories")
+    }
+
+    pub fn disk_at(&self, path: &Path) -> Option<DiskIndex> {
+        self.dirs.iter().position(|dir| *dir.path == *path)
     }
 
     /// Returns the ids of all log directories, including failed ones whose id is known.
@@ -150,377 +251,322 @@ impl LogDirs {
 
     /// Returns the total size of the usable disks, assuming that each log directory is on a separate disk.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        self.usable().map(|dir| dir.disk_bytes).fold(0, u64::saturating_add)
+        self.dirs.iter().filter_map(Dir::space).map(|space| space.total).fold(0, u64::saturating_add)
     }
 
-    /// Returns whether any log directory failed to open or has failed since.
-    pub fn any_failed(&self) -> bool {
-        self.dirs.iter().any(|dir| dir.failure_reason().is_some())
-    }
-
-    pub(crate) fn failed_count(&self) -> usize {
-        self.dirs.iter().filter(|dir| dir.failure_reason().is_some()).count()
-    }
-
-    /// Marks a log directory as failed. Returns false if it had already failed.
-    pub fn fail(&self, path: &Path, reason: &str) -> bool {
-        self.dirs.iter().filter(|dir| dir.files.path() == path).any(|dir| dir.fail(reason))
+    pub fn failed_count(&self) -> usize {
+        self.dirs.len() - self.usable().count()
     }
 
     pub fn all_failed(&self) -> bool {
         self.usable().next().is_none()
     }
 
-    /// Returns whether a log directory that was full has enough free space again.
-    pub(crate) fn has_free_space(&self, path: &Path) -> bool {
-        let mut dirs = self.usable().filter(|dir| dir.files.path() == path);
-        dirs.any(|dir| dir.has_free_space(&*self.world.disk).unwrap_or(false))
+    /// Marks a log directory as failed. Returns false if it had already failed.
+    pub fn fail(&self, disk: DiskIndex, reason: &str) -> bool {
+        self.set_stalled(disk, false);
+        self.dirs[disk].fail(reason)
     }
 
     /// Returns the reason that a partition's log directory failed, if it has.
     pub fn failure_reason(&self, partition: &Partition) -> Option<&Arc<str>> {
-        self.dir_of(partition).failure_reason()
+        self.dirs[self.disk_of(partition)].failure_reason()
     }
 
-    /// Records that startup has tried to open every existing replica. From now on, a replica without a log is new.
-    pub fn mark_loaded(&self) {
-        self.is_loaded.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn is_loaded(&self) -> bool {
-        self.is_loaded.load(Ordering::Acquire)
-    }
-
-    /// Returns whether a partition's directory exists, or might exist in a failed log directory. Blocks on disk I/O.
-    pub(crate) fn may_contain(&self, name: &str, index: PartitionIndex) -> bool {
-        let is_missing = |dir: &Dir| {
-            let found = self.world.disk.list(&dir.files.partition_path(name, index));
-            found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-        };
-        self.dirs.iter().any(|dir| dir.failure_reason().is_some() || !is_missing(dir))
-    }
-
-    /// Returns whether it is certain that no log directory holds the replica. Blocks on disk I/O.
-    pub(crate) fn lacks(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<bool, PartitionError> {
-        Ok(!self.any_failed() && self.dir_for_existing(topic, name, index)?.is_none())
-    }
-
-    /// Returns whether a checkpoint shows records for a partition whose directory is gone. Blocks on disk I/O.
-    pub(crate) fn has_lost(&self, topic: TopicId, name: &str, index: PartitionIndex) -> bool {
-        let had_records = |entry: CheckpointEntry| {
-            entry.may_belong_to(topic) && (entry.has_durable_records() || entry.high_watermark > entry.log_start)
-        };
-        self.usable().any(|dir| dir.entry(name, index).is_some_and(had_records)) && !self.may_contain(name, index)
-    }
-
-    /// Opens a partition's log, or creates an empty one.
-    pub fn open_partition(
-        &self,
-        context: &Arc<BrokerContext>,
-        (topic, name, index): (TopicId, Arc<str>, PartitionIndex),
-        settings: TopicSettings,
-    ) -> Result<Arc<Partition>, PartitionError> {
-        let (dir, exists) = self.dir_for(&context.full_log_dirs, topic, &name, index)?;
-        let opened = self.open_in(dir, exists, context, (topic, name, index), settings);
-        opened.inspect_err(|error| {
-            if *error == PartitionError::NoSpace {
-                context.full_log_dirs.mark_full(dir.files.path());
-            }
+    /// Records whether a disk is stalled. Returns whether that is a change.
+    pub(crate) fn set_stalled(&self, disk: DiskIndex, is_stalled: bool) -> bool {
+        let path = &*self.dirs[disk].path;
+        self.stalled.send_if_modified(|stalled| match is_stalled {
+            true => stalled.insert(path.to_path_buf()),
+            false => stalled.remove(path),
         })
     }
 
-    fn open_in(
-        &self,
-        dir: &Dir,
-        exists: bool,
-        context: &Arc<BrokerContext>,
-        (topic, name, index): (TopicId, Arc<str>, PartitionIndex),
-        settings: TopicSettings,
-    ) -> Result<Arc<Partition>, PartitionError> {
-        let path = dir.files.partition_path(&name, index);
-        let now = self.world.clock.now();
-        let disk = &self.world.disk;
-        let mut found = ProducerLoader::new(context.moment());
-        let (log, high_watermark) = match exists {
-            true => {
-                let entry = dir.entry(&name, index).unwrap_or_default();
-                let shutdown = if entry.is_restored && !self.may_be_torn() {
-                    LastShutdown::MachineCrash
-                } else {
-                    self.last_shutdown
-                };
-                let CheckpointEntry { recovery_point, log_start, .. } = entry;
-                let known = RecoveryParams { shutdown, recovery_point, log_start };
-                let mut opened = Log::open(Arc::clone(disk), &path, settings.log, known, &mut found, now)?;
-                opened.log.set_cleaned_to(entry.cleaned_to);
-                if settings.cleanup.compact.is_some() {
-                    opened.log.assume_compacted();
+    pub(crate) fn is_stalled(&self, disk: DiskIndex) -> bool {
+        self.stalled.borrow().contains(&*self.dirs[disk].path)
+    }
+
+    pub(crate) fn watch_stalled(&self) -> watch::Receiver<BTreeSet<PathBuf>> {
+        self.stalled.subscribe()
+    }
+
+    /// Returns the partitions that have a copy on any disk, or only those of `topic`.
+    pub fn keys(&self, topic: Option<TopicId>) -> BTreeSet<PartitionKey> {
+        let catalog = self.catalog();
+        match topic {
+            Some(topic) => catalog.keys_of(topic).collect(),
+            None => catalog.iter().map(|(id, _)| id.0).collect(),
+        }
+    }
+
+    pub(crate) fn has_copy(&self, key: PartitionKey) -> bool {
+        self.catalog().of(key).next().is_some()
+    }
+
+    /// Returns the usable disks that have files of a partition.
+    pub(crate) fn disks_with(&self, key: PartitionKey) -> Vec<DiskIndex> {
+        let catalog = self.catalog();
+        let with_files = catalog.of(key).filter(|(_, entry)| entry.place != Place::Gone);
+        with_files.map(|(_, entry)| entry.disk).filter(|disk| self.dirs[*disk].is_usable()).collect()
+    }
+
+    /// Returns the open replicas on a disk.
+    pub(crate) fn replicas_on(&self, disk: DiskIndex) -> Vec<Arc<Partition>> {
+        self.catalog().on_disk(disk).filter_map(|(_, entry)| entry.replica().cloned()).collect()
+    }
+
+    /// Returns the partitions whose copy on a disk is open, is being opened, or takes part in a move.
+    pub(crate) fn keys_in_use(&self, disk: DiskIndex) -> Vec<PartitionKey> {
+        self.catalog().on_disk(disk).filter(|(_, entry)| !entry.is_free()).map(|(id, _)| id.0).collect()
+    }
+
+    /// Returns the state to report for an open replica's log.
+    pub fn state_of(&self, partition: &Partition) -> LogState {
+        let catalog = self.catalog();
+        let Some((id, entry)) = catalog.used_by(partition) else { return LogState::Unreadable };
+        let has_unreadable_copy = catalog.of(id.0).any(|(_, other)| self.info_of(other).access == Access::Unreadable);
+        let may_have_unreadable_copy = has_unreadable_copy || self.dirs.iter().any(|dir| dir.is_unscanned);
+        // A log that replaces one on a failed disk says nothing about the old one, until it has rejoined the ISR.
+        match entry.state {
+            LogState::Missing if may_have_unreadable_copy => LogState::Unreadable,
+            LogState::Truncated if has_unreadable_copy => LogState::Unreadable,
+            state => state,
+        }
+    }
+
+    /// Records that an open replica is in the ISR, so that its log has every committed record unless it is damaged.
+    pub fn mark_intact(&self, partition: &Partition) {
+        let mut catalog = self.catalog();
+        let Some((id, entry)) = catalog.used_by(partition) else { return };
+        if entry.state == LogState::Intact || entry.is_damaged {
+            return;
+        }
+        // Until the checkpoint is written, a crash would bring back the old state and could delay an election.
+        self.dirs[entry.disk].checkpoint_due.notify_one();
+        catalog.update(id, |entry| entry.state = LogState::Intact);
+    }
+
+    /// Records that an open replica is damaged, and how much room its replacement needs. Takes the partition lock.
+    pub(crate) fn mark_damaged(&self, partition: &Partition) {
+        let bytes = partition.size();
+        self.update_used(partition, |entry| {
+            (entry.is_damaged, entry.bytes) = (true, Some(bytes));
+            entry.distrust(LogState::Truncated);
+        });
+    }
+
+    fn update_used(&self, partition: &Partition, change: impl FnOnce(&mut Entry)) {
+        let mut catalog = self.catalog();
+        if let Some((id, _)) = catalog.used_by(partition) {
+            catalog.update(id, change);
+        }
+    }
+
+    /// Flushes and closes a replica's log, so that it needs no recovery. Blocks on disk I/O.
+    pub fn close(&self, partition: &Arc<Partition>) -> Result<(), PartitionError> {
+        let closed = partition.close();
+        let offsets = SavedOffsets::of(partition);
+        self.update_used(partition, |entry| {
+            entry.offsets = offsets;
+            match &closed {
+                Ok(()) => (entry.shutdown, entry.may_be_open) = (LastShutdown::CleanStop, false),
+                // The kernel may have dropped the records that it failed to write.
+                Err(PartitionError::Storage(_)) => {
+                    entry.shutdown = LastShutdown::DiskFailure;
+                    entry.distrust(LogState::Truncated);
                 }
-                if let Some(cut) = &opened.truncated {
-                    let (end, bytes, reason) = (cut.end, cut.bytes, &cut.reason);
-                    let partition = path.display();
-                    info!(
-                        event = "log.tail_truncated",
-                        %partition,
-                        %end,
-                        bytes,
-                        reason,
-                        "truncated an incomplete log tail"
-                    );
-                }
-                (opened.log, entry.high_watermark)
+                Err(_) => {}
             }
-            false => {
-                self.remove_leftovers(Some(dir), &name, index)?;
-                // Drop the checkpoints of any older partition with this name, or a crash would apply them to this log.
-                dir.forget_durably(&name, index)?;
-                (Log::create(Arc::clone(disk), &path, topic, settings.log, now)?, Offset(0))
+        });
+        closed
+    }
+
+    /// Closes the logs on all disks that respond, and ends the run. Blocks on disk I/O.
+    pub fn close_all(&self) {
+        let mut disks: Vec<_> = self.usable().filter(|(disk, _)| !self.is_stalled(*disk)).collect();
+        // A slow disk may have hung before its deadline. It goes last, so that the others are done by then.
+        disks.sort_by_key(|(_, dir)| dir.is_slow.load(Ordering::Relaxed));
+        let mut previous = None;
+        for (disk, _) in disks {
+            if let Some(done) = previous.replace(disk) {
+                drop(self.write_checkpoint(done)); // ending the run writes it again, and reports an error
             }
-        };
-        dir.track_topic(topic, &name, index);
-        // An interrupted move leaves an entry in both log directories.
-        self.usable().filter(|other| !std::ptr::eq(*other, dir)).for_each(|other| other.forget(&name, index));
-        self.take_unmoved((topic, index));
-        Ok(Partition::new(Arc::clone(context), (topic, name, index), log, found.producers, high_watermark, settings))
-    }
-
-    /// Returns the log directory for a partition, and whether the partition already exists there. A new partition goes
-    /// to the log directory with the fewest partitions, preferably one that is not full.
-    fn dir_for(
-        &self,
-        full_log_dirs: &FullLogDirs,
-        topic: TopicId,
-        name: &str,
-        index: PartitionIndex,
-    ) -> Result<(&Dir, bool), PartitionError> {
-        if let Some(dir) = self.dir_for_existing(topic, name, index)? {
-            return Ok((dir, true));
-        }
-        if let Some(dir) = self.rebuild_target(name, index) {
-            return Ok((dir.check_present().map(|()| dir)?, false));
-        }
-        self.check_failed_dirs(name, index)?;
-        let mut dirs: Vec<_> = self.usable().collect();
-        dirs.sort_by_key(|dir| (full_log_dirs.is_full(dir.files.path()), dir.partition_count()));
-        let emptiest = dirs.into_iter().find(|dir| dir.check_present().is_ok());
-        let no_dir = || PartitionError::Storage("no log directory is writable".to_owned());
-        Ok((emptiest.ok_or_else(no_dir)?, false))
-    }
-
-    /// Returns the log directory that holds the partition, if any. A log with another topic id is moved out of the way.
-    fn dir_for_existing(
-        &self,
-        topic: TopicId,
-        name: &str,
-        index: PartitionIndex,
-    ) -> Result<Option<&Dir>, PartitionError> {
-        let mut holder: Option<&Dir> = None;
-        for dir in self.usable() {
-            match self.read_topic_id(dir, topic, name, index)? {
-                Some(found) if found != topic => self.set_aside(dir, found, name, index)?,
-                Some(_) if let Some(other) = holder => return Err(duplicate_log_error([other, dir], name, index)),
-                Some(_) => holder = Some(dir),
-                None => {}
-            }
-        }
-        Ok(holder)
-    }
-
-    /// Reads the topic id from a partition's directory in `dir`. Fails if the id looks corrupt, so that a valid log is
-    /// not discarded: the id is malformed, almost equal to `topic`, or missing from a log with flushed records.
-    fn read_topic_id(
-        &self,
-        dir: &Dir,
-        topic: TopicId,
-        name: &str,
-        index: PartitionIndex,
-    ) -> Result<Option<TopicId>, PartitionError> {
-        let (disk, path) = (&*self.world.disk, dir.files.partition_path(name, index));
-        let may_be_corrupt = match Log::topic_id(disk, &path) {
-            Ok(Some(found)) if found == topic || !found.0.resembles(topic.0) => return Ok(Some(found)),
-            Ok(None) => {
-                let has_records = dir.entry(name, index).is_some_and(|entry| entry.has_durable_records());
-                has_records && disk.list(&path).is_ok_and(|files| !files.is_empty())
-            }
-            Ok(Some(_)) | Err(LogError::Malformed { .. }) => true,
-            Err(error) => return Err(error.into()),
-        };
-        if !may_be_corrupt {
-            return Ok(None);
-        }
-        let path = path.display();
-        Err(PartitionError::Storage(format!(
-            "{path}/partition.metadata is missing or damaged. Set `topic_id: {topic}` in it if the log belongs to that \
-             topic, or remove the directory to copy the replica again, then restart"
-        )))
-    }
-
-    /// Removes this partition's directory from every log directory except `chosen`. Such leftovers occur when a machine
-    /// crash loses a replica's topic id file.
-    fn remove_leftovers(&self, chosen: Option<&Dir>, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
-        for dir in self.usable().filter(|dir| chosen.is_none_or(|chosen| !std::ptr::eq(*dir, chosen))) {
-            let path = dir.files.partition_path(name, index);
-            match self.world.disk.remove_dir(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(PartitionError::Storage(format!("{}: {error}", path.display())));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn usable(&self) -> impl Iterator<Item = &Dir> {
-        self.dirs.iter().filter(|dir| dir.failure_reason().is_none())
-    }
-
-    /// Fails if the partition may be in a failed log directory. Creating the partition elsewhere would leave two logs
-    /// for it once the failed directory is repaired.
-    fn check_failed_dirs(&self, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
-        let mut failed = self.dirs.iter().filter_map(|dir| Some((dir, dir.failure_reason()?)));
-        let Some((dir, reason)) = failed.find(|(dir, _)| !self.is_loaded() || dir.entry(name, index).is_some()) else {
-            return Ok(());
-        };
-        dir.track(name, index);
-        Err(PartitionError::Storage(format!(
-            "the replica is unavailable because it is in {}, a log directory that has failed: {reason}",
-            dir.files.path().display()
-        )))
-    }
-
-    /// Removes a replica that was deleted or reassigned. `remove_discarded` deletes its files later.
-    pub fn remove_partition(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
-        self.take_unmoved((topic, index));
-        self.rebuilds().remove(&(name.to_owned(), index));
-        for dir in &self.dirs {
-            if dir.failure_reason().is_some() {
-                dir.forget(name, index); // the files are found again once the log directory is repaired
-                continue;
-            }
-            match self.read_topic_id(dir, topic, name, index) {
-                Ok(Some(found)) if found != topic => {}
-                Ok(None) => dir.forget(name, index),
-                // Discard the log even if its topic id is corrupt: it is not needed, and no other topic has this name.
-                Ok(Some(_)) | Err(_) => self.discard(dir, name, index)?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Renames a replica's directory to mark it for deletion. `remove_discarded` later syncs and deletes it.
-    fn discard(&self, dir: &Dir, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
-        let discarded = dir.files.discard(name, index, self.world.entropy.uuid());
-        self.has_discarded.store(true, Ordering::Relaxed);
-        // Drop the checkpoint even if the rename failed. The log is no longer needed, and must not be mistaken for the
-        // lost log of a new topic with the same name.
-        dir.forget(name, index);
-        discarded.map(drop)?;
-        Ok(())
-    }
-
-    /// Returns whether removed partitions may still have files to delete.
-    pub fn has_discarded(&self) -> bool {
-        self.has_discarded.load(Ordering::Relaxed)
-    }
-
-    /// Deletes the files of partitions that were removed, including before the last restart. This can be slow.
-    pub fn remove_discarded(&self) {
-        self.has_discarded.store(false, Ordering::Relaxed);
-        for dir in self.usable() {
-            // Checkpoint first, or after a crash a new topic with the same name could seem to have lost its directory.
-            drop(dir.write_if_dirty()); // the next checkpoint reports any error
-            let discarded = dir.files.list_discarded().unwrap_or_default();
-            // If a rename were lost in a crash, a half-deleted directory would look like a partition.
-            if discarded.is_empty() || dir.files.sync().is_err() {
-                continue;
-            }
-            for path in discarded {
-                if let Err(error) = self.world.disk.remove_dir(&path) {
-                    let path = path.display();
-                    warn!(event = "partition.delete_failed", %path, %error, "failed to delete a removed partition");
+            for partition in self.replicas_on(disk).iter().filter(|partition| !partition.is_removed()) {
+                if let Err(error) = self.close(partition) {
+                    let (topic, index) = (&partition.name, partition.index);
+                    warn!(event = "log.close_failed", %topic, partition = %index, %error, "failed to close a log");
                 }
             }
         }
+        self.end_run();
     }
 
-    /// Updates the checkpoint entries of these partitions and writes the files. Returns the directories that failed.
-    pub fn checkpoint<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<(&Path, LogError)> {
+    /// Ends a replica's use of its copy. The replica can no longer touch the files. Waits for its running disk calls,
+    /// unless its disk has failed.
+    pub fn release(&self, partition: &Partition) {
+        partition.mark_removed();
+        if self.failure_reason(partition).is_none() {
+            partition.wait_for_disk_calls();
+        }
+        let (end, bytes) = (partition.end_with_epoch(), partition.size());
+        self.update_used(partition, |entry| {
+            (entry.user, entry.end, entry.bytes) = (User::None, Some(end), Some(bytes))
+        });
+    }
+
+    /// Writes a disk's checkpoint, with the current offsets of all its open replicas. Blocks on disk I/O.
+    pub fn checkpoint_all(&self, disk: DiskIndex) -> Result<(), LogError> {
+        let is_rebuilding = |(_, entry): (_, &Entry)| entry.state == LogState::Missing && !entry.is_free();
+        if !self.catalog().on_disk(disk).any(is_rebuilding) {
+            self.dirs[disk].promised_bytes.store(0, Ordering::Relaxed);
+        }
+        self.checkpoint(disk, self.replicas_on(disk).iter())
+    }
+
+    /// Writes a disk's checkpoint, with the current offsets of those `partitions` that are on it. Blocks on disk I/O.
+    pub fn checkpoint<'a>(
+        &self,
+        disk: DiskIndex,
+        partitions: impl Iterator<Item = &'a Arc<Partition>>,
+    ) -> Result<(), LogError> {
+        let guard = self.dirs[disk].lock_checkpoint();
         for partition in partitions {
-            self.update_entry(partition, |_| CheckpointEntry::of(partition));
+            let offsets = SavedOffsets::of(partition);
+            // Once a log is removed, its flush reports success without syncing.
+            if partition.is_removed() {
+                continue;
+            }
+            let mut catalog = self.catalog();
+            if let Some((id, entry)) = catalog.used_by(partition)
+                && entry.disk == disk
+                && entry.offsets != offsets
+                && entry.shutdown != LastShutdown::CleanStop
+            {
+                catalog.update(id, |entry| entry.offsets = offsets);
+            }
         }
-        self.usable().filter_map(|dir| Some((dir.files.path(), dir.write_if_dirty().err()?))).collect()
+        self.write_locked(disk, &guard)
     }
 
-    /// Describes each log directory, listing those of `partitions` that it holds.
-    pub(crate) fn report(&self, partitions: &[Arc<Partition>], moves: &[LogMove]) -> Vec<LogDirReport> {
-        let report = |dir: &Dir| LogDirReport {
-            path: dir.files.path().to_path_buf(),
-            space: self.world.disk.space(dir.files.path()).ok().filter(|_| dir.failure_reason().is_none()),
-            partitions: partitions.iter().filter(|held| std::ptr::eq(self.dir_of(held), dir)).cloned().collect(),
-            incoming: moves.iter().filter(|it| *it.target == *dir.files.path()).cloned().collect(),
+    /// Writes a disk's checkpoint if it has changed. On success, all earlier changes are durable.
+    fn write_checkpoint(&self, disk: DiskIndex) -> Result<(), LogError> {
+        self.checkpoint(disk, std::iter::empty())
+    }
+
+    fn write_locked(&self, disk: DiskIndex, _guard: &MutexGuard<'_, ()>) -> Result<(), LogError> {
+        let dir = &self.dirs[disk];
+        dir.check_usable()?;
+        let entries: Vec<Entry> = {
+            let mut catalog = self.catalog();
+            if !catalog.take_dirty(disk) {
+                return Ok(());
+            }
+            catalog.on_disk(disk).map(|(_, entry)| entry.clone()).collect()
         };
-        self.dirs.iter().map(report).collect()
-    }
-
-    /// Copies a partition's records from offset `from` on to a new directory, and returns that directory.
-    pub(crate) fn save_records(&self, partition: &Partition, from: Offset) -> Result<PathBuf, LogError> {
-        self.dir_of(partition).files.save_records(&partition.name, partition.index, from, self.world.entropy.uuid())
+        let stamp = self.stamp().clone();
+        let text = checkpoint::encode(&stamp, entries.iter());
+        dir.write_checkpoint(&text).inspect_err(|_| self.catalog().mark_dirty(disk))
     }
 
     /// Durably lowers a partition's checkpointed offsets to `to`. Must be called before truncating the log to `to`.
     pub fn lower_recovery_point(&self, partition: &Partition, to: Offset) -> Result<(), LogError> {
-        let lower = |entry: CheckpointEntry| CheckpointEntry {
-            high_watermark: entry.high_watermark.min(to),
-            recovery_point: entry.recovery_point.min(to),
-            cleaned_to: entry.cleaned_to.min(to),
-            ..entry
-        };
-        self.update_entry(partition, lower).write_if_dirty()
+        self.change_offsets(partition, |offsets| {
+            offsets.high_watermark = offsets.high_watermark.min(to);
+            offsets.recovery_point = offsets.recovery_point.min(to);
+            offsets.cleaned_to = offsets.cleaned_to.min(to);
+        })
     }
 
     /// Durably checkpoints `start` as a partition's log start offset. Must be called before resetting the log.
     pub fn reset_log_start(&self, partition: &Partition, start: Offset) -> Result<(), LogError> {
-        let reset = |entry: CheckpointEntry| CheckpointEntry {
-            high_watermark: entry.high_watermark.min(start),
-            recovery_point: Offset(0),
-            log_start: start,
-            ..entry
-        };
-        self.update_entry(partition, reset).write_if_dirty()
+        self.change_offsets(partition, |offsets| {
+            offsets.high_watermark = offsets.high_watermark.min(start);
+            offsets.recovery_point = Offset(0);
+            offsets.log_start = start;
+        })
     }
 
-    /// Updates a partition's checkpoint entry. Read the partition's offsets inside `change`, which runs under a lock.
-    /// Offsets read earlier could be made stale by a concurrent truncation or removal.
-    fn update_entry(&self, partition: &Partition, change: impl FnOnce(CheckpointEntry) -> CheckpointEntry) -> &Dir {
-        let dir = self.dir_of(partition);
-        // If the replica has just moved, its new directory already has the offsets from the time of the move.
-        let is_here = || !partition.is_removed() && *partition.log_dir() == *dir.files.path();
-        dir.update_entry(&partition.name, partition.index, |entry| is_here().then(|| change(entry)));
-        dir
-    }
-
-    fn dir_of(&self, partition: &Partition) -> &Dir {
-        let path = partition.log_dir();
-        let has = |dir: &&Dir| *path == *dir.files.path();
-        self.dirs.iter().find(has).expect("every partition should be in one of the log directories")
-    }
-
-    /// Writes the clean shutdown markers, which let the next start skip recovery. All logs must be flushed and closed.
-    pub(crate) fn mark_clean_stop(&self, epoch: BrokerEpoch) {
-        for dir in self.usable() {
-            if let Err(error) = dir.files.mark_clean_shutdown(epoch) {
-                warn!(event = "log_dir.shutdown_marker_failed", %error, "failed to write the clean shutdown marker");
-            }
+    /// Changes and writes a partition's offsets. The caller holds its flush lock, so the log cannot be moved.
+    fn change_offsets(&self, partition: &Partition, change: impl FnOnce(&mut SavedOffsets)) -> Result<(), LogError> {
+        let disk = self.disk_of(partition);
+        let guard = self.dirs[disk].lock_checkpoint();
+        let saved = self.catalog().used_by(partition).map(|(_, entry)| entry.offsets);
+        let Some(before) = saved.filter(|_| !partition.is_removed()) else { return Ok(()) };
+        let mut after = before;
+        change(&mut after);
+        // Most truncations are above all saved offsets. They must not each rewrite the checkpoint after a failover.
+        if after != before {
+            self.update_used(partition, |entry| entry.offsets = after);
         }
+        // After an error the log stays as it is, so a later checkpoint must not say that it was reset.
+        self.write_locked(disk, &guard).inspect_err(|_| self.update_used(partition, |entry| entry.offsets = before))
+    }
+
+    /// Copies a partition's records from offset `from` on to a new directory, and returns that directory.
+    pub(crate) fn save_records(&self, partition: &Partition, from: Offset) -> Result<PathBuf, LogError> {
+        let files = &self.dirs[self.disk_of(partition)].files;
+        files.save_records(&partition.name, partition.index, from, self.world.entropy.uuid())
+    }
+
+    /// Describes each log directory, listing those of `partitions` that it holds.
+    pub(crate) fn report(&self, partitions: &[Arc<Partition>], moves: &[LogMove]) -> Vec<LogDirReport> {
+        let mut by_disk: BTreeMap<DiskIndex, Vec<Arc<Partition>>> = BTreeMap::new();
+        for partition in partitions {
+            by_disk.entry(self.disk_of(partition)).or_default().push(Arc::clone(partition));
+        }
+        let report = |(disk, dir): (DiskIndex, &Dir)| LogDirReport {
+            path: dir.path.to_path_buf(),
+            space: dir.space(),
+            partitions: by_disk.remove(&disk).unwrap_or_default(),
+            incoming: moves.iter().filter(|it| it.target == dir.path).cloned().collect(),
+        };
+        self.dirs.iter().enumerate().map(report).collect()
+    }
+
+    pub(crate) fn statuses(&self) -> Vec<DiskStatus> {
+        let status = |(disk, dir): (DiskIndex, &Dir)| DiskStatus {
+            path: Arc::clone(&dir.path),
+            is_stalled: self.is_stalled(disk),
+            stats: dir.gate.stats(),
+        };
+        self.dirs.iter().enumerate().map(status).collect()
     }
 }
 
-/// Builds the error for a partition found in two log directories, where either log may be the current one. This happens
-/// if the old log could not be deleted and the replica was later recreated in another log directory.
-fn duplicate_log_error(dirs: [&Dir; 2], name: &str, index: PartitionIndex) -> PartitionError {
-    let [first, second] = dirs.map(|dir| dir.files.partition_path(name, index).display().to_string());
-    PartitionError::Storage(format!(
-        "the replica has two logs: it is in {first} and in {second}. Compare them with kafka-dump-log, move the \
-         obsolete one out of its log directory, then restart"
-    ))
+/// Returns whether an error is a fault of one disk, and not a mistake in the node's configuration.
+fn concerns_only(dir: &Dir, error: &LogError) -> bool {
+    match error {
+        LogError::Io { .. } | LogError::NoSpace { .. } => true,
+        LogError::Malformed { path, .. } => *path == dir.files.checkpoint_path(),
+        _ => false,
+    }
+}
+
+/// Reads every log directory. One that cannot be read is marked as failed, unless all of them are like that.
+fn read_disks(
+    world: &World,
+    paths: &[PathBuf],
+    meta: &DirMeta,
+) -> Result<(Vec<Dir>, Vec<scan::DiskContents>), LogError> {
+    let (mut dirs, mut disks) = (Vec::new(), Vec::new());
+    let mut first_failure = None;
+    for (disk, path) in paths.iter().enumerate() {
+        let mut dir = Dir::new(world, path);
+        match scan::read_disk(world, &mut dir, disk, meta) {
+            Ok(contents) => disks.push(contents),
+            Err(error) if concerns_only(&dir, &error) => {
+                last_run::log_open_failure(path, &error);
+                dir.fail(&error.to_string());
+                dir.is_unscanned = true;
+                disks.push(scan::DiskContents::default());
+                first_failure.get_or_insert(error);
+            }
+            Err(error) => return Err(error),
+        }
+        dirs.push(dir);
+    }
+    match first_failure {
+        Some(error) if dirs.iter().all(|dir| dir.is_unscanned) => Err(error),
+        _ => Ok((dirs, disks)),
+    }
 }

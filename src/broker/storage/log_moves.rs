@@ -1,4 +1,6 @@
-//! Moves replicas between this broker's log directories (AlterReplicaLogDirs), one at a time, on a dedicated worker.
+//! Moves replicas between this broker's log directories (AlterReplicaLogDirs), one at a time.
+//!
+//! A move that waits for a stalled disk does not count, so that the moves between other disks continue.
 //!
 //! Requests are kept in memory only, so a restart cancels the moves that have not finished. A later request for a
 //! replica replaces an earlier one, and a request for the replica's current directory cancels its move.
@@ -8,16 +10,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::directory_queue::PartitionKey;
+use super::copies::PartitionKey;
+use super::log_dirs::Relocation;
 use super::relocation_state::{LogMove, MoveError};
-use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
 use crate::base::limits::{LOG_MOVE_ATTEMPTS, MAX_LOG_MOVE_STEP_BYTES};
 use crate::broker::Broker;
-use crate::log::{LogCopy, LogError};
 use crate::partition::PartitionError;
 
 /// The longest pause after a step. It limits how long a changed throttle goes unnoticed.
@@ -25,7 +28,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 const THROTTLE_KEY: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 
 impl Broker {
-    /// Queues the move of a replica to the log directory `target`. Blocks on disk I/O.
+    /// Queues the move of a replica to the log directory `target`.
     pub fn move_replica(&self, topic: &str, index: PartitionIndex, target: &Path) -> Result<(), MoveError> {
         let image = self.image();
         self.0.log_dirs.check_target(target, 0)?;
@@ -58,29 +61,29 @@ impl Broker {
 
 /// Carries out the requested moves, for as long as the broker runs.
 pub(crate) async fn run(broker: Broker) {
-    let (mut requests, mut worker) = (broker.0.log_moves.subscribe(), None);
+    let (mut requests, mut stalled) = (broker.0.log_moves.subscribe(), broker.0.log_dirs.watch_stalled());
+    let mut running: BTreeMap<PartitionKey, LogMove> = BTreeMap::new();
+    let mut tasks = FuturesUnordered::new();
     loop {
-        let first = requests.wait_for(|moves| !moves.is_empty()).await.map(|moves| moves.values().next().cloned());
-        let Ok(Some(request)) = first else { return };
-        let mover = Mover { broker: broker.clone(), request };
-        let LogMove { partition, target, .. } = &mover.request;
-        if partition.log_dir() != *target {
-            let (topic, index, to) = (&*partition.name, partition.index, target.display());
-            info!(event = "log_move.started", topic, partition = %index, %to, "moving a replica to another directory");
-            let worker = worker.get_or_insert_with(|| broker.world().executor.worker("log-move"));
-            match mover.run(&**worker).await {
-                Ok(true) => info!(event = "log_move.completed", topic, partition = %index, %to, "moved a replica"),
-                Ok(false) => info!(event = "log_move.canceled", topic, partition = %index, "canceled a move"),
-                Err(error) => {
-                    warn!(event = "log_move.failed", topic, partition = %index, %error, "failed to move a replica");
-                }
-            }
+        let next = {
+            let stalled = stalled.borrow_and_update().clone();
+            let can_progress =
+                |it: &LogMove| !stalled.contains(&*it.target) && !stalled.contains(&*it.partition.log_dir());
+            let requests = requests.borrow_and_update();
+            let mut waiting = requests.iter().filter(|(key, it)| !running.contains_key(key) && can_progress(it));
+            let next = waiting.next().map(|(key, request)| (*key, request.clone()));
+            next.filter(|_| !running.values().any(can_progress))
+        };
+        if let Some((key, request)) = next {
+            running.insert(key, request.clone());
+            tasks.push(Mover { broker: broker.clone(), request }.run_and_report());
         }
-        broker.0.log_moves.send_modify(|moves| {
-            if moves.get(&mover.key()).is_some_and(|it| mover.is_for(it)) {
-                moves.remove(&mover.key());
-            }
-        });
+        tokio::select! {
+            biased;
+            Some(key) = tasks.next() => drop(running.remove(&key)),
+            _ = requests.changed() => {}
+            _ = stalled.changed() => {}
+        }
     }
 }
 
@@ -106,11 +109,35 @@ impl Mover {
         is_current && self.broker.has_partition(&self.request.partition)
     }
 
+    /// Carries out the request, removes it, and returns its key.
+    async fn run_and_report(self) -> PartitionKey {
+        let LogMove { partition, target, .. } = &self.request;
+        if partition.log_dir() != *target {
+            let (topic, index, to) = (&*partition.name, partition.index, target.display());
+            info!(event = "log_move.started", topic, partition = %index, %to, "moving a replica to another directory");
+            match self.run().await {
+                Ok(true) => info!(event = "log_move.completed", topic, partition = %index, %to, "moved a replica"),
+                Ok(false) => info!(event = "log_move.canceled", topic, partition = %index, "canceled a move"),
+                Err(error) => {
+                    warn!(event = "log_move.failed", topic, partition = %index, %error, "failed to move a replica");
+                }
+            }
+        }
+        self.broker.0.log_moves.send_modify(|moves| {
+            if moves.get(&self.key()).is_some_and(|it| self.is_for(it)) {
+                moves.remove(&self.key());
+            }
+        });
+        self.key()
+    }
+
     /// Returns whether the replica was moved, or false if the move was canceled.
-    async fn run(&self, worker: &dyn Worker) -> Result<bool, MoveError> {
-        let mut copy = self.broker.0.log_dirs.start_copy(&self.request.partition, &self.request.target)?;
-        let partition = Arc::clone(&self.request.partition);
-        worker.call(move || partition.set_moving(true)).await;
+    async fn run(&self) -> Result<bool, MoveError> {
+        let (LogMove { partition, target, .. }, log_dirs) = (self.request.clone(), Arc::clone(&self.broker.0.log_dirs));
+        // An earlier move may have left a copy under the log's name on the target, which must be deleted first.
+        self.broker.0.partitions.queue(log_dirs.check_target(&target, 0)?).wait_until_idle().await;
+        let worker = self.broker.world().executor.disk_worker("log-move", &target);
+        let mut relocation = worker.call(move || log_dirs.start_move(&partition, &target)).await?;
         let mut failures = 0;
         let result = loop {
             if !self.is_wanted() {
@@ -119,7 +146,7 @@ impl Mover {
             let rate = self.broker.image().configs().throttle_rate(self.broker.node(), THROTTLE_KEY);
             let (mover, max_bytes) = (self.clone(), rate.unwrap_or(u64::MAX).clamp(1, MAX_LOG_MOVE_STEP_BYTES));
             let step;
-            (step, copy) = worker.call(move || (mover.step(&mut copy, max_bytes), copy)).await;
+            (step, relocation) = worker.call(move || (mover.step(&mut relocation, max_bytes), relocation)).await;
             match step {
                 Ok(None) => break Ok(true),
                 Ok(Some(bytes)) => {
@@ -128,12 +155,12 @@ impl Mover {
                     }
                 }
                 // Retention or a truncation may have removed a file during the step.
-                Err(_) if failures + 1 < LOG_MOVE_ATTEMPTS && !copy.may_be_only_log() => failures += 1,
+                Err(_) if failures + 1 < LOG_MOVE_ATTEMPTS => failures += 1,
                 Err(error) => break Err(error),
             }
         };
-        let (mover, is_moved) = (self.clone(), matches!(result, Ok(true)));
-        worker.call(move || mover.finish(copy, is_moved)).await;
+        let mover = self.clone();
+        worker.call(move || mover.finish(relocation)).await;
         result
     }
 
@@ -144,8 +171,9 @@ impl Mover {
     }
 
     /// Runs one step and publishes the progress. Returns the number of bytes copied, or `None` if the move is done.
-    fn step(&self, copy: &mut LogCopy, max_bytes: u64) -> Result<Option<u64>, MoveError> {
-        let copied = self.broker.0.log_dirs.copy_step(&self.request.partition, copy, (&self.request.target, max_bytes));
+    fn step(&self, relocation: &mut Relocation, max_bytes: u64) -> Result<Option<u64>, MoveError> {
+        let copied = self.broker.0.log_dirs.move_step(relocation, max_bytes);
+        let copy = &relocation.copy;
         self.broker.0.log_moves.send_if_modified(|moves| {
             if let Some(it) = moves.get_mut(&self.key()).filter(|it| self.is_for(it)) {
                 (it.copied_bytes, it.copied_offset) = (copy.size(), copy.reached_offset().unwrap_or(it.copied_offset));
@@ -155,17 +183,15 @@ impl Mover {
         copied
     }
 
-    fn finish(&self, copy: LogCopy, is_moved: bool) {
-        let (LogMove { partition, target, .. }, broker) = (&self.request, &self.broker);
-        partition.set_moving(false);
-        if !is_moved {
-            return broker.0.log_dirs.abandon_copy(partition, copy, target);
-        }
+    fn finish(&self, relocation: Relocation) {
+        let (partition, broker) = (&self.request.partition, &self.broker);
+        let disk = broker.0.log_dirs.disk_of(partition);
+        broker.0.log_dirs.finish_move(relocation, |error| broker.fail_log_dir(disk, &error.to_string()));
         // The target may have failed, and its replicas gone offline, just before this replica arrived.
         if let Some(cause) = broker.0.log_dirs.failure_reason(partition) {
-            let cause = LogError::Failed { dir: target.to_path_buf(), cause: Arc::clone(cause) };
-            broker.0.partitions.fail_dir(target, &cause);
+            broker.0.partitions.fail_dir(disk, cause);
         }
+        broker.0.partitions.revisit(self.key());
         partition.on_space_freed();
     }
 }

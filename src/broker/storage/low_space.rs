@@ -3,13 +3,13 @@
 //! The broker never deletes those files by its own decision. It requests a purge from the controller, which deletes
 //! the topics' replicas on all brokers. Without an active controller, the files therefore stay.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::log_dirs::KeptSizes;
+use super::log_dirs::{DiskIndex, KeptSizes};
 use crate::base::disk::DiskSpace;
 use crate::base::ids::TopicId;
 use crate::base::limits::{
@@ -21,39 +21,34 @@ use crate::controller::Command;
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 
-/// The space on the disk of each log directory that holds replicas of deleted topics.
-type Spaces = BTreeMap<PathBuf, DiskSpace>;
-
-/// Purges deleted topics whenever a log directory that holds their replicas is low on space. Never returns.
-pub(crate) async fn purge_when_low(broker: Broker) {
-    let mut previous = Spaces::new();
+/// Purges deleted topics whenever `disk` holds their replicas and is low on space. Never returns.
+pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {
+    let dir = Arc::clone(&broker.0.log_dirs.dirs()[disk].path);
+    let mut previous = None;
     loop {
         sleep(PURGE_CHECK_INTERVAL).await;
-        if broker.image().restorable().iter().next().is_none() {
-            previous.clear();
+        if !broker.0.log_dirs.kept_sizes().keys().any(|(path, _)| **path == *dir) {
+            previous = None;
             continue;
         }
         // This worker also deletes files, so the measurement includes the space that earlier purges have freed.
-        let handle = broker.clone();
-        let (sizes, spaces) = broker.0.remover.call(move || measure(&handle)).await;
-        let (image, mut topics) = (broker.image(), BTreeSet::new());
-        for (dir, space) in &spaces {
-            let is_full = broker.0.context.full_log_dirs.is_full(dir);
-            let needed = if is_full { u64::MAX } else { shortfall(space, previous.get(dir)) };
-            topics.extend(select(&image, &sizes, dir, needed));
-        }
-        previous = spaces;
+        let log_dirs = Arc::clone(&broker.0.log_dirs);
+        let measure = move || {
+            let sizes = log_dirs.kept_sizes();
+            log_dirs.remove_discarded(disk);
+            (sizes, log_dirs.dirs()[disk].measure_space())
+        };
+        let (sizes, Some(space)) = broker.0.disks[disk].remover.call(measure).await else { continue };
+        let is_full = broker.0.context.full_log_dirs.is_full(&dir);
+        let needed = if is_full { u64::MAX } else { shortfall(&space, previous.as_ref()) };
+        previous = Some(space);
+
+        let image = broker.image();
+        let topics = select(&image, &sizes, &dir, needed);
         if !topics.is_empty() {
-            purge(&broker, &image, topics.into_iter().collect()).await;
+            purge(&broker, &image, topics).await;
         }
     }
-}
-
-fn measure(broker: &Broker) -> (KeptSizes, Spaces) {
-    let sizes = broker.0.log_dirs.kept_sizes();
-    let dirs: BTreeSet<&PathBuf> = sizes.keys().map(|(dir, _)| dir).collect();
-    let spaces = dirs.into_iter().filter_map(|dir| Some((dir.clone(), broker.world().disk.space(dir).ok()?))).collect();
-    (sizes, spaces)
 }
 
 /// Returns how many more bytes should be free on a disk. `previous` is its space at the last check.

@@ -3,9 +3,9 @@
 //! Each non-empty partition is scheduled once, for the time at which some of its data can expire. A segment roll, a
 //! configuration change or DeleteRecords schedules it sooner. A round therefore visits only partitions that are due.
 //!
-//! A round runs on a dedicated worker. It advances the log start offsets and notifies followers (`expire`), writes the
-//! checkpoints once for all partitions, and then removes the expired segments (`delete_segments`). Their files are
-//! renamed immediately and deleted after `file.delete.delay.ms`.
+//! Each disk has its own schedule and worker. It advances the log start offsets and notifies followers (`expire`),
+//! writes the checkpoint once for all partitions, and then removes the expired segments (`delete_segments`). Their
+//! files are renamed immediately and deleted after `file.delete.delay.ms`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -14,8 +14,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::copies::PartitionKey;
+use super::log_dirs::DiskIndex;
 use crate::base::executor::Worker;
-use crate::base::ids::{Offset, PartitionIndex, TopicId};
+use crate::base::ids::Offset;
 use crate::base::limits::MAINTENANCE_PAUSE;
 use crate::broker::Broker;
 use crate::broker::transactions::LocalTransaction;
@@ -23,10 +25,9 @@ use crate::config::key;
 use crate::log::DeletedFiles;
 use crate::partition::Partition;
 
-type PartitionKey = (TopicId, PartitionIndex);
-
 /// The schedule of partition checks and delayed file deletions.
 pub(crate) struct LogMaintenance {
+    disk: DiskIndex,
     /// The values of `log.retention.check.interval.ms` and `log.cleaner.backoff.ms`.
     intervals: [Duration; 2],
     worker: Arc<dyn Worker>,
@@ -52,11 +53,12 @@ pub(crate) struct MaintenanceOutcome {
 }
 
 impl LogMaintenance {
-    pub(crate) fn new(broker: &Broker) -> Self {
+    pub(crate) fn new(broker: &Broker, disk: DiskIndex) -> Self {
         let interval = |name| Duration::from_millis(broker.settings().number(name).unsigned_abs());
         Self {
+            disk,
             intervals: [key!("log.retention.check.interval.ms"), key!("log.cleaner.backoff.ms")].map(interval),
-            worker: broker.world().executor.worker("log-maintenance"),
+            worker: broker.world().executor.disk_worker("log-maintenance", &broker.0.log_dirs.dirs()[disk].path),
             by_time: BTreeMap::new(),
             by_key: BTreeMap::new(),
             obsolete: BTreeMap::new(),
@@ -84,11 +86,11 @@ impl LogMaintenance {
         let due = self.take_due(now);
         let later = self.obsolete.split_off(&(now, u64::MAX));
         let removable: Vec<DeletedFiles> = std::mem::replace(&mut self.obsolete, later).into_values().collect();
-        let (intervals, worker) = (self.intervals, Arc::clone(&self.worker));
+        let (disk, intervals, worker) = (self.disk, self.intervals, Arc::clone(&self.worker));
         async move {
             let job = move || {
                 removable.into_iter().for_each(remove);
-                run_round(&broker, due, intervals)
+                run_round(&broker, disk, due, intervals)
             };
             worker.call(job).await
         }
@@ -98,7 +100,7 @@ impl LogMaintenance {
     pub(crate) fn finish_round(&mut self, outcome: MaintenanceOutcome) {
         let now = Instant::now();
         for (partition, delay) in outcome.checked {
-            if let Some(delay) = delay {
+            if let Some(delay) = delay.filter(|_| !self.is_superseded(&partition)) {
                 self.schedule(&partition, now + delay);
             }
         }
@@ -114,11 +116,15 @@ impl LogMaintenance {
         }
     }
 
+    /// Returns whether a newer replica of the partition was scheduled while a round checked this one.
+    fn is_superseded(&self, partition: &Arc<Partition>) -> bool {
+        let key = (partition.topic, partition.index);
+        let scheduled = self.by_key.get(&key).and_then(|at| self.by_time.get(&(*at, key)));
+        scheduled.is_some_and(|other| other.as_ptr() != Arc::as_ptr(partition))
+    }
+
     /// Schedules a check of a partition. If one is already scheduled, the earlier time wins.
     fn schedule(&mut self, partition: &Arc<Partition>, mut at: Instant) {
-        if partition.is_removed() {
-            return;
-        }
         let key = (partition.topic, partition.index);
         // Keep the earlier time but always replace the entry, which may point to an old replica of this partition.
         if let Some(known) = self.by_key.get(&key) {
@@ -152,13 +158,23 @@ fn remove(obsolete: DeletedFiles) {
     }
 }
 
-fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [Duration; 2]) -> MaintenanceOutcome {
+fn run_round(
+    broker: &Broker,
+    disk: DiskIndex,
+    mut due: Vec<Arc<Partition>>,
+    [check, backoff]: [Duration; 2],
+) -> MaintenanceOutcome {
+    let log_dirs = &broker.0.log_dirs;
     due.retain(|partition| broker.has_partition(partition));
+    for moved in due.extract_if(.., |partition| log_dirs.disk_of(partition) != disk) {
+        broker.workers_of(&moved).request_maintenance(Arc::clone(&moved));
+    }
     // Capture the log start offsets before checkpointing, so that segments are deleted only up to durable offsets.
     let mut expiring: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
     if !expiring.is_empty() {
-        let failed_dirs = broker.write_checkpoints_for(expiring.iter().map(|(partition, _)| *partition));
-        expiring.retain(|(partition, _)| !failed_dirs.contains(&&*partition.log_dir()));
+        let written = log_dirs.checkpoint(disk, expiring.iter().map(|(partition, _)| *partition));
+        let is_written = broker.check_checkpoint(disk, written);
+        expiring.retain(|(partition, _)| is_written && log_dirs.disk_of(partition) == disk);
     }
     let obsolete = expiring.into_iter().filter_map(|(partition, start)| delete_segments(partition, start)).collect();
     let compacts = broker.settings().boolean(key!("log.cleaner.enable"));

@@ -1,4 +1,4 @@
-//! The state and the errors of replicas that move to another log directory, or are rebuilt there.
+//! The state and the errors of replicas that move to another log directory.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::directory_queue::PartitionKey;
-use crate::base::ids::{Offset, PartitionIndex};
+use super::copies::PartitionKey;
+use crate::base::ids::Offset;
 use crate::log::LogError;
 use crate::partition::Partition;
 
@@ -22,18 +22,6 @@ pub(crate) struct LogMove {
     pub copied_bytes: u64,
     /// An offset below which all records are copied.
     pub copied_offset: Offset,
-}
-
-/// The plan for each replica of a failed directory that another directory has room for.
-pub(super) type Rebuilds = BTreeMap<(String, PartitionIndex), Rebuild>;
-
-#[derive(Clone, Copy)]
-pub(super) struct Rebuild {
-    /// The positions of the failed directory and of the target in `log.dirs`.
-    pub from: usize,
-    pub to: usize,
-    /// Whether the marker is written, so that the new log may be created.
-    pub is_started: bool,
 }
 
 /// The reason why a replica cannot move to a log directory.

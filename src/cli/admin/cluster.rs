@@ -131,6 +131,9 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     info.push(["  under-replicated".into(), counts.under_replicated.to_string()]);
     info.push(["  under min ISR".into(), counts.under_min_isr.to_string()]);
     info.push(["  offline".into(), counts.offline.to_string()]);
+    for wait in &status.election_waits {
+        info.push(["  no leader".into(), wait.clone()]);
+    }
     if status.partitions_awaiting_recovery > 0 {
         let hint = match status.awaited_brokers.as_slice() {
             [] => "if this persists, see docs/recovery.md".to_owned(),
@@ -152,8 +155,13 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     for node in status.nodes.iter().filter(|node| !node.full_log_dirs.is_empty()) {
         info.push(["full log dirs".into(), format!("node {}: {}", node.node_id, node.full_log_dirs.join(", "))]);
     }
+    for node in status.nodes.iter().filter(|node| node.impaired_replicas > 0) {
+        let (id, count) = (node.node_id, node.impaired_replicas);
+        info.push(["impaired replicas".into(), format!("node {id}: {count} (a stalled disk or a damaged log)")]);
+    }
     let mut hint = rebalance_hint(status).unwrap_or_default();
-    if counts.under_replicated + counts.offline > 0 {
+    let has_impaired = status.nodes.iter().any(|node| node.impaired_replicas > 0);
+    if counts.under_replicated + counts.offline > 0 || has_impaired {
         hint += "\nhint: run `dohle explain cluster` to see why partitions are unhealthy\n";
     }
     format!("{}\n{}{hint}", info.render(), format_nodes(&status.nodes))

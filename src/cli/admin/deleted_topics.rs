@@ -5,7 +5,7 @@ use clap::Args;
 use super::calendar::format_utc;
 use super::confirm::will_prompt;
 use super::dry_run::DryRun;
-use super::target::{AdminClient, CliError, join_ids, render};
+use super::target::{AdminClient, CliError, render};
 use crate::cli::console::{TextTable, printable};
 use crate::cli::{Console, Output};
 use crate::rpc::admin::deleted_topics_client::DeletedTopicsClient;
@@ -59,12 +59,15 @@ fn format_restored(verb: &str, restored: &RestoredTopic) -> String {
          note: committed group offsets are not restored; set them with `dohle group reset`\n"
     );
     if !restored.waiting.is_empty() {
-        let mut table = TextTable::new(["PARTITION", "WAITS-FOR-NODES", "FILES-MISSING-ON"]);
+        let mut table = TextTable::new(["PARTITION", "REASON"]);
         for it in &restored.waiting {
-            table.push([it.partition.to_string(), join_ids(&it.awaited_nodes), join_ids(&it.nodes_without_files)]);
+            table.push([it.partition.to_string(), it.reason.clone()]);
         }
-        text += "\nThese partitions have no leader until a node with their committed records is active:\n";
+        text += "\nThese partitions have no leader yet:\n";
         text += &table.render();
+        if let Some(hint) = restored.waiting.iter().find_map(|it| it.hint.as_ref()) {
+            text += &format!("hint: {hint}\n");
+        }
     }
     text
 }

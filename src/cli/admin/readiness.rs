@@ -30,6 +30,9 @@ pub(super) fn find_problem(status: &ClusterStatus) -> Option<String> {
     if let Some((node, dir)) = status.nodes.iter().find_map(|node| Some((node, node.full_log_dirs.first()?))) {
         return Some(format!("node {} is out of disk space in {dir}", node.node_id));
     }
+    if let Some(node) = status.nodes.iter().find(|node| node.impaired_replicas > 0) {
+        return Some(format!("node {} has a stalled disk or a damaged log", node.node_id));
+    }
     if let Some(replica) = status.offline_replicas.first() {
         let (topic, partition) = (&replica.topic, replica.partition);
         return Some(format!("the replica of {topic}-{partition} on node {} is offline", status.responder_id()));
@@ -124,6 +127,10 @@ mod tests {
         assert_eq!(find_problem(&fenced).as_deref(), Some("node 2 is fenced"));
         fenced.nodes[1].is_broker = false; // a controller-only node does not have to be active
         assert_eq!(find_problem(&fenced), None);
+
+        let mut impaired = healthy();
+        impaired.nodes[1].impaired_replicas = 1;
+        assert_eq!(find_problem(&impaired).as_deref(), Some("node 2 has a stalled disk or a damaged log"));
 
         let mut full = healthy();
         full.nodes[1].full_log_dirs = vec!["/data".into()];

@@ -16,7 +16,7 @@ use crate::base::limits::MAX_LOGGED_PARTITIONS;
 use crate::cli::console::TextTable;
 use crate::cli::{Console, Exit, Output};
 use crate::host;
-use crate::node::recovery::{Backup, PreparedRecovery, RecoveryError, RecoverySummary};
+use crate::node::recovery::{Backup, PreparedRecovery, RecoveryError, RecoverySummary, RejectingTopics};
 use crate::rpc::admin::BackupRequest;
 use crate::rpc::admin::metadata_client::MetadataClient;
 
@@ -214,6 +214,12 @@ fn format_summary(summary: &RecoverySummary) -> String {
             let names = &partitions[..listed];
             let _ = writeln!(text, "{consequence} ({count}):\n  {}{more}", names.join(", "));
         }
+    }
+    if let Some(RejectingTopics { count, names, remedy }) = &summary.topics_rejecting_writes {
+        let listed = &names[..names.len().min(MAX_LOGGED_PARTITIONS)];
+        let more = if listed.len() < *count { ", … (use -o json to list more)" } else { "" };
+        let consequence = "These topics will reject writes because fewer replicas than min.insync.replicas are left";
+        let _ = writeln!(text, "{consequence} ({count}):\n  {}{more}\nhint: {remedy}", listed.join(", "));
     }
     text
 }

@@ -64,6 +64,7 @@ fn orders() -> proto::Topic {
         isr: isr.into(),
         elr: elr.into(),
         offline: if partition == 0 { vec![] } else { vec![3] },
+        impaired: vec![],
         adding: vec![],
         removing: vec![],
     };
@@ -163,6 +164,7 @@ fn formats_cluster_status() {
         strays: Vec::new(),
         partitions_awaiting_recovery: 0,
         awaited_brokers: Vec::new(),
+        election_waits: Vec::new(),
         security: Some(proto::SecuritySummary { stage: "locked".into(), unconfirmed: vec![2], ..Default::default() }),
         responder_id: Some(1),
         applied_index: 1234,

@@ -224,7 +224,8 @@ fn format_list(topics: &[Measured<TopicSummary>], has_rates: bool) -> TextTable 
 /// Formats the replica list, marking the replicas that a reassignment adds or removes: `2,3,4,1 +4 -1`.
 fn format_replicas(partition: &Partition) -> String {
     let marked = |nodes: &[i32], mark| nodes.iter().map(|node| format!(" {mark}{node}")).collect::<String>();
-    join_ids(&partition.replicas) + &marked(&partition.adding, '+') + &marked(&partition.removing, '-')
+    let moving = marked(&partition.adding, '+') + &marked(&partition.removing, '-');
+    join_ids(&partition.replicas) + &moving + &marked(&partition.impaired, '!')
 }
 
 fn format_topic(topic: &TopicView<'_>) -> String {

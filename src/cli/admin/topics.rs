@@ -27,8 +27,9 @@ pub(in crate::cli) enum TopicCommand {
     /// Show a topic's configuration and the leader, replicas, offsets and size of each partition
     #[command(after_help = "Columns:
   EPOCH    The leader epoch, incremented on every leader change
+  REPLICAS The assigned nodes; !N marks a replica on a stalled disk or with a damaged log
   ISR      In-sync replicas, which have all committed records
-  ELR      Eligible leader replicas, which are out of sync but have all committed records and can become leader
+  ELR      Eligible leader replicas, which are out of sync but have received all committed records
   OFFLINE  Replicas on a failed disk or with a corrupt log; run `dohle cluster status` on that node for the reason
   START    The offset of the oldest record; ? in this and the next columns if the leader is missing or did not respond
   END      The high watermark, up to which consumers can read

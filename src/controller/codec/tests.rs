@@ -1,7 +1,7 @@
 //! Tests that commands and replies survive encoding and decoding, and that malformed messages are rejected.
 
 use super::*;
-use crate::base::ids::IncarnationId;
+use crate::base::ids::{IncarnationId, LogEnd, LogState, Offset};
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use crate::controller::tests::security::{acl, credential};
@@ -10,7 +10,7 @@ use crate::controller::{
     UserAlteration,
 };
 use crate::metadata::acls::{AclFilter, PatternFilter};
-use crate::metadata::nodes::{BootKind, BrokerEndpoint, Registration};
+use crate::metadata::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::security::SecurityStage;
@@ -66,8 +66,6 @@ fn commands() -> Vec<Command> {
         targets.map(|target| ConfigAlteration { target, operations: operations.clone(), replace_all: true });
     let expand = |assignments| NewPartitions { name: "a".to_owned(), count: 5, assignments };
     let all = vec![(String::from("a"), PartitionIndex(2))];
-    let other = TopicId(Uuid([8; 16]));
-    let offline = [(TOPIC, 0), (TOPIC, 2), (other, 1)].map(|(topic, index)| (topic, PartitionIndex(index))).into();
     let deleted = vec![TopicNameOrId::Name("a".to_owned()), TopicNameOrId::Id(TOPIC)];
     let expanded = vec![expand(None), expand(Some(Vec::new())), expand(Some(vec![vec![NodeId(1)], Vec::new()]))];
     let updates = vec![FeatureUpdate { feature: "group.version".to_owned(), level: -1, is_downgrade: true }];
@@ -87,7 +85,6 @@ fn commands() -> Vec<Command> {
         Command::ReportFull(ReportFull { node, epoch, log_dirs: vec!["/a".to_owned(), "/b".to_owned()] }),
         Command::Remove { node },
         Command::DryRun(Box::new(Command::Remove { node })),
-        Command::TakeOffline(TakeOffline { node, epoch, replicas: offline }),
         Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()], validate_only: true }),
         Command::DeleteTopics(DeleteTopics { topics: deleted, validate_only: true }),
         Command::CreatePartitions(CreatePartitions { topics: expanded, validate_only: false }),
@@ -111,6 +108,22 @@ fn commands() -> Vec<Command> {
         Command::UpdateFeatures(UpdateFeatures { updates, validate_only: true }),
         Command::AllocateProducerIds { node, epoch },
     ]
+}
+
+fn replica_reports() -> Vec<Command> {
+    let (node, epoch) = (NodeId(3), BrokerEpoch(17));
+    let other = TopicId(Uuid([8; 16]));
+    let replicas = [(TOPIC, 0), (TOPIC, 2), (other, 1)].map(|(topic, index)| (topic, PartitionIndex(index)));
+    let report_health = |health| Command::ReportHealth(ReportHealth { node, epoch, health, replicas: replicas.into() });
+    let health_reports = [ReplicaHealth::Online, ReplicaHealth::Impaired, ReplicaHealth::Offline].map(report_health);
+
+    let ends = [None, Some(LogEnd::EMPTY), Some(LogEnd { epoch: LeaderEpoch(1), offset: Offset(40) })];
+    let report_logs = |state| {
+        let reports = ends.map(|end| LogReport { leader_epoch: LeaderEpoch(2), state, end });
+        let log_reports: LogReports = replicas.into_iter().zip(reports).collect();
+        Command::ReportLogs { node, epoch, log_reports: log_reports.into() }
+    };
+    health_reports.into_iter().chain(LogState::ALL.map(report_logs)).collect()
 }
 
 const ACL: &str = "DENY,User:ada,10.0.0.7,WRITE,GROUP,PREFIXED,orders";
@@ -138,13 +151,14 @@ fn replies() -> Vec<Result<Reply, Rejection>> {
         isr: ReplicaSet(0b101),
         elr: ReplicaSet::EMPTY,
         offline: ReplicaSet(0b010),
+        impaired: ReplicaSet(0b100),
         leader: Some(NodeId(0)),
         last_known_leader: Some(NodeId(2)),
         leader_epoch: LeaderEpoch(4),
         partition_epoch: PartitionEpoch(9),
         recovery: LeaderRecovery::Recovering,
         unclean_epoch: Some(LeaderEpoch(4)),
-        restored_epoch: None,
+        awaits_recovery: false,
         flushed: ReplicaSet(0b100),
         adding: ReplicaSet(0b001),
         removing: ReplicaSet(0b010),
@@ -181,7 +195,7 @@ fn replies() -> Vec<Result<Reply, Rejection>> {
 
 #[test]
 fn broker_commands_round_trip() {
-    for command in [commands(), security_commands()].concat() {
+    for command in [commands(), replica_reports(), security_commands()].concat() {
         let sent = encode_command(&command);
         assert!(sent.is_some(), "failed to encode {command:?}");
         assert_eq!(decode_command(sent), Ok(command));

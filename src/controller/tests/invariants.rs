@@ -1,26 +1,27 @@
 //! Checks the controller's safety invariants after every batch of metadata records.
 
-use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
-use crate::controller::{AlterPartition, Command, ElectionKind};
-use crate::metadata::nodes::{BootKind, NodeState};
-use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
+use super::model::{LogModel, PartitionModel};
+use crate::base::ids::{LeaderEpoch, LogState, NodeId, PartitionIndex, TopicId};
+use crate::controller::{Command, ElectionKind, Verdict, evaluate_leaderless};
+use crate::metadata::nodes::{LogReport, NodeState};
+use crate::metadata::partitions::{LeaderRecovery, Partition, ReplicaSet};
 use crate::metadata::topics::Topic;
 use crate::metadata::{Image, snapshot};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 type PartitionKey = (TopicId, PartitionIndex);
 
-/// A model of each replica's data, used to check that elections do not lose committed records.
+/// Compares each decision of the controller with a model of what the replicas really store.
 #[derive(Default)]
 pub(crate) struct InvariantChecker {
     /// The leader of each partition in each leader epoch.
     leaders: BTreeMap<(PartitionKey, LeaderEpoch), NodeId>,
-    /// The replicas that have every committed record, assuming that leaders commit whenever the ISR is large enough.
-    complete: BTreeMap<PartitionKey, ReplicaSet>,
-    /// The replicas that have flushed every committed record, as reported by the partition's leader. Enabling `fsync`
-    /// does not add a replica here, because records that were committed earlier may still be unflushed.
-    on_disk: BTreeMap<PartitionKey, ReplicaSet>,
+    models: BTreeMap<PartitionKey, PartitionModel>,
+    /// The restored partitions that have not had a leader since.
+    restored: BTreeSet<PartitionKey>,
     pub elections: usize,
+    /// The number of elections that an ELR member won because its log was intact.
+    pub intact_elr_elections: usize,
     /// The number of elections in which the new leader may have lacked committed records.
     pub unclean_elections: usize,
     /// The number of completed reassignments, excluding cancelled ones.
@@ -30,52 +31,66 @@ pub(crate) struct InvariantChecker {
     pub purges: usize,
 }
 
+/// The effect of one command on one partition.
+struct Change<'a> {
+    /// The image after the command.
+    image: &'a Image,
+    command: &'a Command,
+    key: PartitionKey,
+    /// The previous state, with the new replica list, so that its replica sets can be compared with those of `new`.
+    old: &'a Partition,
+    new: &'a Partition,
+    min_isr: usize,
+}
+
 impl InvariantChecker {
     pub fn check(&mut self, before: &Image, after: &Image, command: &Command) {
         let rebuilt = snapshot::rebuild(after.applied(), after.hash(), snapshot::records(after));
         assert!(rebuilt.as_ref() == Ok(after), "rebuilding the image from a snapshot changed it");
         self.check_deleted(before, after, command);
+        self.track_restart(before, after, command);
         for topic in after.topics().iter() {
             let min_insync_replicas = after.configs().min_insync_replicas(topic.id);
-            for (index, partition) in topic.partitions() {
+            for (index, new) in topic.partitions() {
                 let key = (topic.id, index);
-                let min_isr = partition.effective_min_isr(min_insync_replicas);
-                check_state(after, partition, min_isr);
-                let Some(old) = find_topic(before, topic.id).and_then(|topic| topic.partition(index)) else {
-                    self.complete.insert(key, partition.state.isr);
-                    self.on_disk.insert(key, partition.state.isr); // a new partition has nothing to flush
-                    self.clear_flushed(after, key, partition, partition);
-                    continue;
-                };
-                check_epochs(old, partition);
-                if before.restorable().get(topic.id).is_some() {
-                    let has_new_epoch = partition.state.leader_epoch > old.state.leader_epoch;
-                    assert!(has_new_epoch && partition.awaits_restore(), "{key:?} was restored as {partition:?}");
+                let min_isr = new.effective_min_isr(min_insync_replicas);
+                check_state(after, new, min_isr);
+                check_leaderless(after, key, new, command);
+                match find_topic(before, topic.id).and_then(|topic| topic.partition(index)) {
+                    Some(old) => {
+                        check_epochs(old, new);
+                        self.track_assignment(before, key, old, new);
+                        let old = &old.with_replicas(&new.replicas);
+                        let change = Change { image: after, command, key, old, new, min_isr };
+                        self.track_catch_up(&change);
+                        self.check_election(&change);
+                    }
+                    None => {
+                        self.models.insert(key, PartitionModel::new(new));
+                    }
                 }
-                self.reassign(key, old, partition);
-                let old = &old.with_replicas(&partition.replicas);
-                let lost = self.track_loss(before, after, key, old, command);
-                self.check_election(after, key, old, partition, lost, command);
-                self.commit(key, partition, min_isr);
-                self.track_flush(key, old, partition, command);
-                self.clear_flushed(after, key, old, partition);
+                self.model(key).replicate(new, min_isr, after.configs().commits_are_flushed(topic.id));
             }
         }
     }
 
-    /// Checks that topics are purged only on request, and tracks the records that the replicas of deleted topics lose.
+    /// Returns what a replica really stores, so that a test can report it truthfully.
+    pub(super) fn log(&self, key: PartitionKey, node: NodeId) -> LogModel {
+        self.models[&key].log(node)
+    }
+
+    fn model(&mut self, key: PartitionKey) -> &mut PartitionModel {
+        self.models.get_mut(&key).expect("every partition should have a model")
+    }
+
+    /// Checks that topics are deleted and purged only on request.
     fn check_deleted(&mut self, before: &Image, after: &Image, command: &Command) {
         let is_deletion = matches!(command, Command::DeleteTopics(_));
         for topic in before.topics().iter().filter(|topic| after.topics().get(topic.id).is_none()) {
             assert!(is_deletion, "topic {} was removed by {command:?}", topic.name);
         }
         for topic in before.restorable().iter().map(|it| &it.topic) {
-            if let Some(kept) = after.restorable().get(topic.id) {
-                for ((index, old), (_, new)) in topic.partitions().zip(kept.topic.partitions()) {
-                    check_epochs(old, new);
-                    self.track_loss(before, after, (topic.id, index), old, command);
-                }
-            } else if after.topics().get(topic.id).is_none() {
+            if find_topic(after, topic.id).is_none() {
                 self.purges += 1;
                 let is_requested = match command {
                     Command::PurgeTopics { topics } => topics.contains(&topic.id),
@@ -88,75 +103,53 @@ impl InvariantChecker {
         }
     }
 
-    /// Updates the model after a partition's replica list changes. Removed replicas lose their logs.
-    fn reassign(&mut self, key: PartitionKey, old: &Partition, new: &Partition) {
-        if old.replicas == new.replicas {
-            return;
+    /// Applies a restart to all logs of the node, including those of deleted topics.
+    fn track_restart(&mut self, before: &Image, after: &Image, command: &Command) {
+        let Command::Register(request) = command else { return };
+        let Some(previous) = before.nodes().last_registration(request.node) else { return };
+        let current = after.nodes().get(request.node).expect("the node should have registered");
+        for ((topic, index), model) in &mut self.models {
+            if let Some(partition) = find_topic(after, *topic).and_then(|topic| topic.partition(*index)) {
+                model.restart(partition, previous, current);
+            }
         }
-        let get = |sets: &BTreeMap<PartitionKey, ReplicaSet>| sets.get(&key).copied().unwrap_or_default();
-        let state =
-            PartitionState { isr: get(&self.complete), flushed: get(&self.on_disk), ..PartitionState::default() };
-        let moved = Partition { replicas: old.replicas.clone(), state }.with_replicas(&new.replicas).state;
-        self.complete.insert(key, moved.isr);
-        self.on_disk.insert(key, moved.flushed);
-        let added = old.members(old.state.adding).any(|node| new.position(node).is_some());
-        self.reassignments += usize::from(added && !new.is_reassigning());
     }
 
-    /// Records and returns the replicas that may lack committed records after going offline, crashing or losing a disk.
-    fn track_loss(
-        &mut self,
-        before: &Image,
-        after: &Image,
-        key: PartitionKey,
-        old: &Partition,
-        command: &Command,
-    ) -> ReplicaSet {
-        let none = ReplicaSet::EMPTY;
-        if let Command::TakeOffline(request) = command {
-            let is_target = before.nodes().get(request.node).is_some_and(|node| node.epoch == request.epoch)
-                && request.replicas.contains(&key);
-            return if is_target { self.mark_incomplete(key, old.only(request.node)) } else { none };
+    /// Tracks restores and changes of the replica list.
+    fn track_assignment(&mut self, before: &Image, key: PartitionKey, old: &Partition, new: &Partition) {
+        if before.restorable().get(key.0).is_some() {
+            let has_new_epoch = new.state.leader_epoch > old.state.leader_epoch;
+            assert!(has_new_epoch && new.state.leader.is_none(), "{key:?} was restored as {new:?}");
+            self.restored.insert(key);
         }
-        let Command::Register(request) = command else { return none };
-        let (previous, current) = (before.nodes().last_registration(request.node), after.nodes().get(request.node));
-        let (Some(previous), Some(current)) = (previous, current) else {
-            return none;
-        };
-        let replica = old.only(request.node);
-        let wiped = previous.registration.directories.iter().any(|it| !current.registration.directories.contains(it));
-        let unproven = request.previous_epoch != Some(previous.epoch);
-        let is_outdated = request.previous_epoch < Some(previous.epoch);
-        let crashed =
-            current.epoch != previous.epoch && (unproven || request.registration.boot == BootKind::MachineCrash);
-        let has_kept_records = !crashed || !is_outdated && replica.is_subset_of(self.on_disk[&key]);
-        if !wiped && has_kept_records {
-            return none;
+        if old.replicas != new.replicas {
+            self.model(key).assign(new);
+            let added = old.members(old.state.adding).any(|node| new.position(node).is_some());
+            self.reassignments += usize::from(added && !new.is_reassigning());
         }
-        self.mark_incomplete(key, replica)
     }
 
-    fn mark_incomplete(&mut self, key: PartitionKey, replicas: ReplicaSet) -> ReplicaSet {
-        let complete = self.complete.entry(key).or_default();
-        *complete = complete.without(replicas);
-        replicas
+    /// Tracks the logs that a command shows to have been copied, flushed or replaced.
+    fn track_catch_up(&mut self, change: &Change<'_>) {
+        let Change { command, key, old, new, .. } = *change;
+        let model = self.model(key);
+        match command {
+            Command::AlterPartitions(request) if old.state.partition_epoch != new.state.partition_epoch => {
+                for proposal in request.partitions.iter().filter(|it| (it.topic, it.partition) == key) {
+                    model.accept(old, proposal);
+                }
+            }
+            // While there is a leader, a replica that comes back online may have been rebuilt on another disk.
+            Command::ReportHealth(_) if old.state.leader.is_some() => {
+                new.members(old.state.offline.without(new.state.offline)).for_each(|node| model.wipe(node));
+            }
+            _ => {}
+        }
     }
 
-    /// Checks that a new leader has every committed record, unless an unclean election was allowed.
-    fn check_election(
-        &mut self,
-        image: &Image,
-        key: PartitionKey,
-        old: &Partition,
-        new: &Partition,
-        lost: ReplicaSet,
-        command: &Command,
-    ) {
-        let complete = self.complete.entry(key).or_default();
-        if let Command::AlterPartitions(_) = command {
-            // replicas that join the ISR have caught up
-            *complete = complete.with(new.state.isr.without(old.state.isr));
-        }
+    /// Checks that a new leader has every committed record, unless the metadata says that it may lack some.
+    fn check_election(&mut self, change: &Change<'_>) {
+        let Change { command, key, old, new, .. } = *change;
         let Some(leader) = new.state.leader else { return };
         let first = *self.leaders.entry((key, new.state.leader_epoch)).or_insert(leader);
         assert_eq!(first, leader, "{key:?} has two leaders in epoch {}", new.state.leader_epoch);
@@ -164,64 +157,76 @@ impl InvariantChecker {
             return;
         }
         self.elections += 1;
-        let replica = new.only(leader);
-        let requested = matches!(command, Command::ElectLeaders(request) if request.kind == ElectionKind::Unclean);
-        if old.awaits_restore() {
-            self.elections_after_restore += 1;
-            let report = image.nodes().get(leader).and_then(|node| node.log_ends.get(&key));
-            let has_log =
-                report.is_some_and(|(epoch, end)| *epoch == old.state.leader_epoch && *end != LogEnd::MISSING);
-            assert!(has_log || requested, "{key:?}: the leader has not reported a restored log: {new:?}");
-        }
-        if !replica.is_subset_of(*complete) {
+        self.elections_after_restore += usize::from(self.restored.remove(&key));
+
+        if new.state.unclean_epoch == Some(new.state.leader_epoch) {
             self.unclean_elections += 1;
-            let is_enabled = image.configs().unclean_leader_election(key.0) && !old.awaits_restore();
-            let allowed = requested || is_enabled || new.replicas.len() == 1;
-            let no_clean_candidate = old.state.isr.with(old.state.elr).is_subset_of(lost);
-            let end = |node: &NodeId| image.nodes().get(*node)?.log_ends.get(&key).map(|(_, end)| *end);
-            let is_no_better = |node| end(node).is_some() && end(node) <= end(&leader);
-            let is_best_left = new.replicas.iter().all(is_no_better);
-            let is_justified = allowed || no_clean_candidate && is_best_left;
-            assert!(is_justified, "{key:?}: the leader lacks committed records: {new:?}");
-            let recovery = new.state.recovery;
-            assert_eq!(recovery, LeaderRecovery::Recovering, "{key:?}: the unclean leader is not recovering: {new:?}");
-            let epoch = Some(new.state.leader_epoch);
-            assert_eq!(new.state.unclean_epoch, epoch, "{key:?}: the unclean epoch was not recorded: {new:?}");
-            *complete = replica;
+            let model = self.model(key);
+            check_unclean_election(change, model, leader);
+            model.adopt_history_of(leader);
+            return;
+        }
+        assert!(self.model(key).is_complete(leader), "{key:?}: the leader lacks committed records: {new:?}");
+        let is_from_isr = old.is_in(leader, old.state.isr) || matches!(command, Command::AlterPartitions(_));
+        if !is_from_isr {
+            self.intact_elr_elections += 1;
+            let is_intact = change.reported_state(leader) == Some(LogState::Intact);
+            let is_eligible = old.is_in(leader, old.state.elr);
+            assert!(is_intact && is_eligible, "{key:?}: the unclean epoch was not recorded: {new:?}");
         }
     }
+}
 
-    /// Updates which replicas have all committed records on disk, after an accepted AlterPartition request.
-    fn track_flush(&mut self, key: PartitionKey, old: &Partition, new: &Partition, command: &Command) {
-        let Command::AlterPartitions(request) = command else { return };
-        let is_target = |change: &&AlterPartition| (change.topic, change.partition) == key;
-        let Some(change) = request.partitions.iter().find(is_target) else { return };
-        if old.state.partition_epoch != new.state.partition_epoch {
-            let on_disk = self.on_disk.entry(key).or_default();
-            let members =
-                change.isr.iter().map(|member| new.only(member.node)).fold(ReplicaSet::EMPTY, ReplicaSet::with);
-            let joined = members.without(old.state.isr);
-            *on_disk = if change.flushed { on_disk.with(members) } else { on_disk.without(joined) };
-        }
+impl Change<'_> {
+    /// Returns the report of a running replica for the leader epoch that the change ends.
+    fn report(&self, id: NodeId) -> Option<LogReport> {
+        let node = self.image.nodes().get(id)?;
+        let report = *node.log_reports.get(&self.key)?;
+        let is_running = node.is_active() && !self.new.is_in(id, self.new.state.offline);
+        (is_running && report.leader_epoch == self.old.state.leader_epoch).then_some(report)
     }
 
-    /// Forgets which replicas have flushed: all after an unclean election, and ISR members if the topic has no `fsync`.
-    fn clear_flushed(&mut self, image: &Image, key: PartitionKey, old: &Partition, new: &Partition) {
-        let on_disk = self.on_disk.entry(key).or_default();
-        if !image.configs().commits_are_flushed(key.0) {
-            *on_disk = on_disk.without(new.state.isr);
-        }
-        if old.state.unclean_epoch != new.state.unclean_epoch {
-            *on_disk = ReplicaSet::EMPTY;
-        }
+    fn reported_state(&self, id: NodeId) -> Option<LogState> {
+        self.report(id).map(|report| report.state)
+    }
+}
+
+/// Checks that an election of a leader that may lack records was allowed, and that it passed over no complete log.
+fn check_unclean_election(change: &Change<'_>, model: &PartitionModel, leader: NodeId) {
+    let Change { image, command, key, old, new, min_isr } = *change;
+    assert!(change.report(leader).is_some(), "{key:?}: the leader has not reported its log: {new:?}");
+
+    let plausible = old.elr().filter(|node| change.reported_state(*node) == Some(LogState::MaybeTruncated));
+    if plausible.count() < min_isr {
+        let is_requested = matches!(command, Command::ElectLeaders(request) if request.kind == ElectionKind::Unclean);
+        let is_allowed = is_requested || image.configs().unclean_leader_election(key.0);
+        let is_readable = |node: NodeId| change.reported_state(node) > Some(LogState::Unreadable);
+        let has_every_log = new.replicas.iter().all(|node| is_readable(*node) || image.nodes().get(*node).is_none());
+        let has_elr_log = old.elr().any(|node| change.reported_state(node) > Some(LogState::Missing));
+        assert!(is_allowed || has_every_log && has_elr_log, "{key:?}: the election should have waited: {new:?}");
+        assert_eq!(new.state.recovery, LeaderRecovery::Recovering, "{key:?}: the leader is not recovering: {new:?}");
     }
 
-    /// Simulates a commit if the ISR is large enough. After a commit, only ISR members have every committed record.
-    fn commit(&mut self, key: PartitionKey, partition: &Partition, min_isr: usize) {
-        let state = &partition.state;
-        if state.leader.is_some() && state.isr.len() >= min_isr {
-            self.complete.insert(key, state.isr);
-        }
+    // Scripts choose their own log ends, which say nothing about the model.
+    let has_true_end = |node: NodeId| change.report(node).is_some_and(|report| report.end == model.log(node).end);
+    let has_complete_log = |node: NodeId| model.log(node).end.is_some() && model.is_complete(node);
+    if has_true_end(leader) && new.replicas.iter().any(|node| has_true_end(*node) && has_complete_log(*node)) {
+        assert!(model.is_complete(leader), "{key:?}: a complete log was passed over: {new:?}");
+    }
+}
+
+/// Checks that a partition has a leader whenever the rule allows one. A failure means that a command changed an input
+/// of the rule without running the election again.
+fn check_leaderless(image: &Image, key: PartitionKey, partition: &Partition, command: &Command) {
+    if partition.state.leader.is_some() {
+        return;
+    }
+    let has_active_member = partition.isr().any(|node| image.nodes().is_active(node));
+    assert!(!has_active_member, "no leader despite an active ISR member: {partition:?}");
+    if partition.state.isr.is_empty() {
+        let verdict = evaluate_leaderless(image, key.0, key.1, partition);
+        let is_waiting = matches!(verdict, Verdict::Wait { .. });
+        assert!(is_waiting, "no leader after {command:?}, although the verdict is {verdict:?}: {partition:?}");
     }
 }
 
@@ -241,15 +246,12 @@ fn check_state(image: &Image, partition: &Partition, min_isr: usize) {
         let fenced = image.nodes().get(node).is_none_or(|node| node.is_fenced());
         assert!(!fenced, "fenced node {node} in the ISR: {partition:?}");
     }
-    match state.leader {
-        Some(leader) => assert!(partition.isr().any(|node| node == leader), "leader not in ISR: {partition:?}"),
-        None => {
-            assert!(state.offline.and(state.isr.with(state.elr)).is_empty(), "offline in ISR or ELR: {partition:?}");
-            let mut candidates =
-                partition.members(state.isr.with(state.elr)).filter(|node| image.nodes().is_active(*node));
-            let is_waiting = partition.awaits_restore() || candidates.next().is_none();
-            assert!(is_waiting, "no leader despite an active candidate: {partition:?}");
-        }
+    assert!(state.offline.and(state.isr).is_empty(), "offline replica in the ISR: {partition:?}");
+    if let Some(leader) = state.leader {
+        assert!(partition.is_in(leader, state.isr), "leader not in ISR: {partition:?}");
+        let mut healthy = partition.members(state.isr.without(state.impaired));
+        let has_successor = healthy.any(|node| image.nodes().is_active(node));
+        assert!(!partition.is_in(leader, state.impaired) || !has_successor, "impaired leader was kept: {partition:?}");
     }
     let alone = partition.isr().count() == 1;
     for node in partition.isr().filter_map(|node| image.nodes().get(node)) {

@@ -1,10 +1,12 @@
 //! Tests the controller with scripts (`tests/scripts/controller/*.txt`), with random command sequences that check its
-//! invariants, and with checks of placement and rebalancing.
+//! invariants, with a table of the election rule, and with checks of placement and rebalancing.
 
 mod invariants;
+mod model;
 mod placement;
 mod plans;
 mod random;
+mod rule;
 mod script;
 pub(super) mod security;
 mod world;

@@ -4,12 +4,11 @@ use super::script::Args;
 use super::security;
 use super::world::{CLUSTER, World, registration, text_id};
 use crate::base::ids::{
-    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, NodeId, Offset, PartitionEpoch, PartitionIndex,
-    TopicId,
+    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogState, NodeId, PartitionEpoch, PartitionIndex, TopicId,
 };
 use crate::base::rng::Rng;
 use crate::controller::*;
-use crate::metadata::nodes::BootKind;
+use crate::metadata::nodes::{BootKind, LogReport};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use std::sync::Arc;
@@ -20,7 +19,7 @@ const STEPS: usize = 1_500;
 #[test]
 fn invariants_hold_for_random_commands() {
     let (mut elections, mut unclean, mut reassigned, mut isr_changes, mut rejected) = (0, 0, 0, 0, 0);
-    let (mut restored, mut purged) = (0, 0);
+    let (mut restored, mut purged, mut from_elr) = (0, 0, 0);
     for seed in 0..36 {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
@@ -32,12 +31,16 @@ fn invariants_hold_for_random_commands() {
         world.defaults.delete_grace_ms = if has_grace_period { 30 * world.step_ms } else { 0 };
         let mut restarts = 0;
         for _ in 0..STEPS {
+            // A node that is fenced while others have lost their sessions may take them into the ELR with it.
+            world.disconnected = (1..=NODES).map(NodeId).filter(|_| rng.one_in(12)).collect();
             let command = command(&mut rng, &world, &mut restarts);
             let (_, reply) = world.run(&command);
+            send_due_reports(&mut rng, &mut world);
             rejected += usize::from(reply.is_err());
             isr_changes += usize::from(matches!(command, Command::AlterPartitions(_)) && reply.is_ok());
         }
         elections += world.invariants.elections;
+        from_elr += world.invariants.intact_elr_elections;
         unclean += world.invariants.unclean_elections;
         reassigned += world.invariants.reassignments;
         restored += world.invariants.elections_after_restore;
@@ -47,6 +50,7 @@ fn invariants_hold_for_random_commands() {
     println!("{reassigned} reassignments completed, {restored} elections after a restore, {purged} topics purged");
     let has_coverage = elections > 2_000 && unclean > 20 && isr_changes > 1_000 && reassigned > 50;
     assert!(has_coverage, "too few elections, ISR changes or reassignments were tested");
+    assert!(from_elr > 50, "only {from_elr} intact ELR members were elected");
     assert!(restored > 30 && purged > 50, "too few restores or purges were tested");
 }
 
@@ -92,9 +96,9 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         64..65 => Command::AllocateProducerIds { node, epoch },
         65..66 => Command::AllocateNodeId { directory: DirectoryId(text_id(&format!("disk-{}", rng.below(20)))) },
         66..67 => Command::Activate { node },
-        67..71 => take_offline(rng, world, node),
+        67..71 => report_health(rng, world, node),
         74..80 => reassign(rng, world),
-        80..85 => report_log_ends(rng, world, node),
+        80..85 => report_logs(rng, world, node),
         // Without a grace period there is nothing to restore or purge, so these steps advance reassignments instead.
         85..88 if world.defaults.delete_grace_ms == 0 => reassign(rng, world),
         88..92 if world.defaults.delete_grace_ms == 0 => alter(rng, world),
@@ -115,14 +119,40 @@ fn deleted_topic(rng: &mut Rng, world: &World) -> TopicId {
     world.image.topics().named(&name(rng)).map_or(TopicId(text_id("no-such-topic")), |topic| topic.id)
 }
 
-fn report_log_ends(rng: &mut Rng, world: &World, node: NodeId) -> Command {
+/// Lets some of the nodes report whose reports an election is waiting for. The others stay silent a little longer, so
+/// that other commands arrive in between.
+fn send_due_reports(rng: &mut Rng, world: &mut World) {
+    for node in (1..=NODES).map(NodeId) {
+        if owes_report(world, node) && rng.one_in(2) {
+            let command = report_logs(rng, world, node);
+            world.run_ok(command);
+        }
+    }
+}
+
+fn owes_report(world: &World, id: NodeId) -> bool {
+    let Some(node) = world.image.nodes().get(id) else { return false };
+    world.image.topics().hosted_by(id).any(|(topic, index, partition)| {
+        let reported_epoch = node.log_reports.get(&(topic.id, index)).map(|report| report.leader_epoch);
+        partition.state.leader.is_none() && reported_epoch != Some(partition.state.leader_epoch)
+    })
+}
+
+/// Generates a truthful report from the model of the node's logs.
+fn report_logs(rng: &mut Rng, world: &World, node: NodeId) -> Command {
     let leaderless = world.image.topics().hosted_by(node).filter(|(_, _, partition)| partition.state.leader.is_none());
-    let log_ends = leaderless.map(|(topic, index, partition)| {
-        let end = LogEnd { epoch: LeaderEpoch(rng.below(3) as i32), offset: Offset(rng.below(3) as i64) };
-        let end = if partition.awaits_restore() && rng.one_in(5) { LogEnd::MISSING } else { end };
-        ((topic.id, index), (partition.state.leader_epoch, end))
+    let log_reports = leaderless.map(|(topic, index, partition)| {
+        let key = (topic.id, index);
+        let leader_epoch = partition.state.leader_epoch;
+        let log = world.invariants.log(key, node);
+        let is_healthy = ReplicaHealth::recorded(partition, node) == ReplicaHealth::Online;
+        if is_healthy || rng.one_in(2) {
+            (key, LogReport { leader_epoch, state: log.state, end: log.end })
+        } else {
+            (key, LogReport { leader_epoch, state: LogState::Unreadable, end: None })
+        }
     });
-    Command::ReportLogEnds { node, epoch: world.epoch(node), log_ends: Arc::new(log_ends.collect()) }
+    Command::ReportLogs { node, epoch: world.epoch(node), log_reports: Arc::new(log_reports.collect()) }
 }
 
 /// Generates a registration for a restarted node, occasionally with a new disk.
@@ -139,13 +169,13 @@ fn register(rng: &mut Rng, world: &World, node: NodeId, restarts: &mut usize) ->
     Command::Register(Register { cluster: CLUSTER, node, previous_epoch, registration })
 }
 
-/// Generates a command that takes some of a node's replicas offline. It also names a replica that does not exist.
-fn take_offline(rng: &mut Rng, world: &World, node: NodeId) -> Command {
+/// Generates a command that changes the health of some of a node's replicas. It also names an unknown replica.
+fn report_health(rng: &mut Rng, world: &World, node: NodeId) -> Command {
     let hosted = world.image.topics().hosted_by(node).map(|(topic, index, _)| (topic.id, index));
     let mut replicas: Vec<_> = hosted.filter(|_| rng.one_in(2)).collect();
     replicas.push((TopicId(text_id("no-such-topic")), PartitionIndex(0)));
-    let request = TakeOffline { node, epoch: world.epoch(node), replicas };
-    if rng.one_in(3) { Command::BringOnline(request) } else { Command::TakeOffline(request) }
+    let health = rng.choose(&[ReplicaHealth::Online, ReplicaHealth::Impaired, ReplicaHealth::Offline]);
+    Command::ReportHealth(ReportHealth { node, epoch: world.epoch(node), health, replicas })
 }
 
 fn name(rng: &mut Rng) -> String {

@@ -2,18 +2,21 @@
 //!
 //! An unindented line is a command. The indented lines below it are its metadata records and, after `=`, its reply.
 //! Comments (`#`) and blank lines are ignored. Set `UPDATE=1` to rewrite the expected output, then review the diff.
+//!
+//! `log-ends NODE orders-0=REPORT` reports a node's logs. `REPORT` is `EPOCH/OFFSET` for an intact log, a state and an
+//! end such as `truncated:3/900`, or only a state such as `missing` if no log is open.
 
 use super::security;
 use super::world::{CLUSTER, World, registration, text_id};
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId,
-    Offset, PartitionEpoch, PartitionIndex, TopicId,
+    BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
+    NodeId, Offset, PartitionEpoch, PartitionIndex, TopicId,
 };
 use crate::base::time::Millis;
 use crate::controller::liveness::{FailureDetectorConfig, Liveness};
 use crate::controller::*;
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::nodes::{BootKind, Strays};
+use crate::metadata::nodes::{BootKind, LogReport, Strays};
 use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::{Image, MetadataRecord};
@@ -96,6 +99,21 @@ fn nodes(text: &str) -> Vec<NodeId> {
     text.split(',').filter(|it| !it.is_empty()).map(|it| NodeId(it.parse().expect("invalid node id"))).collect()
 }
 
+fn parse_log_end(text: &str) -> LogEnd {
+    let (epoch, offset) = text.split_once('/').expect("expected EPOCH/OFFSET");
+    let epoch = LeaderEpoch(epoch.parse().expect("invalid leader epoch"));
+    LogEnd { epoch, offset: Offset(offset.parse().expect("invalid offset")) }
+}
+
+fn parse_log_report(text: &str, leader_epoch: LeaderEpoch) -> LogReport {
+    let (state, end) = match text.split_once(':') {
+        Some((state, end)) => (state, Some(end)),
+        None if text.contains('/') => (LogState::Intact.name(), Some(text)),
+        None => (text, None),
+    };
+    LogReport { leader_epoch, state: LogState::named(state).expect("invalid log state"), end: end.map(parse_log_end) }
+}
+
 impl ScriptRunner {
     fn execute(&mut self, verb: &str, args: &Args<'_>) -> Option<Vec<String>> {
         if let Some(command) = self.command(verb, args) {
@@ -118,6 +136,10 @@ impl ScriptRunner {
             }
             "connected" => {
                 self.world.connected = nodes(args.plain.first().unwrap_or(&""));
+                Some(Vec::new())
+            }
+            "disconnected" => {
+                self.world.disconnected = nodes(args.plain.first().unwrap_or(&""));
                 Some(Vec::new())
             }
             "controllers" => {
@@ -160,26 +182,23 @@ impl ScriptRunner {
         let existing =
             |name: &str| self.world.image.topics().named(name).filter(|_| self.world.recovery.has_happened());
         let stray_id = |name: &str| existing(name).map_or_else(|| TopicId(text_id(name)), |topic| topic.id);
-        let logs = args.named.iter().map(|(partition, end)| {
-            let (epoch, offset) = end.split_once('/').unwrap();
-            let end = LogEnd { epoch: LeaderEpoch(epoch.parse().unwrap()), offset: Offset(offset.parse().unwrap()) };
-            (self.partition(partition), end)
-        });
+        let logs = args.named.iter().map(|(partition, text)| (self.partition(partition), *text));
         match verb {
             "log-ends" => {
-                let report = |((name, index), end): ((String, _), _)| {
+                let report = |((name, index), text): ((String, PartitionIndex), &str)| {
                     let topic = self.world.image.topics().named(&name).unwrap();
-                    ((topic.id, index), (topic.partition(index).unwrap().state.leader_epoch, end))
+                    let leader_epoch = topic.partition(index).unwrap().state.leader_epoch;
+                    ((topic.id, index), parse_log_report(text, leader_epoch))
                 };
-                let log_ends = Arc::new(logs.map(report).collect());
-                Command::ReportLogEnds { node: args.node(), epoch: self.world.epoch(args.node()), log_ends }
+                let log_reports = Arc::new(logs.map(report).collect());
+                Command::ReportLogs { node: args.node(), epoch: self.world.epoch(args.node()), log_reports }
             }
             "strays" => {
                 let mut strays = Strays::new();
                 for ((name, index), end) in logs {
                     let topic = strays.entry(stray_id(&name)).or_default();
                     topic.name = name;
-                    topic.partitions.insert(index, end);
+                    topic.partitions.insert(index, parse_log_end(end));
                 }
                 let (node, strays) = (args.node(), Arc::new(strays));
                 Command::ReportStrays { node, epoch: self.world.epoch(node), strays }
@@ -213,8 +232,7 @@ impl ScriptRunner {
             }
             "fence" => Command::Fence(Fence { node: args.node(), epoch: epoch_of(args.node()) }),
             "shutdown" => Command::ShutDown { node: args.node(), epoch: epoch_of(args.node()) },
-            "drain" => Command::Drain { node: args.node(), draining: true },
-            "undrain" => Command::Drain { node: args.node(), draining: false },
+            "drain" | "undrain" => Command::Drain { node: args.node(), draining: verb == "drain" },
             "full" => Command::ReportFull(ReportFull {
                 node: args.node(),
                 epoch: epoch_of(args.node()),
@@ -230,8 +248,9 @@ impl ScriptRunner {
             }
             "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, args),
             "remove" => Command::Remove { node: args.node() },
-            "offline" => Command::TakeOffline(self.replicas_of_node(args)),
-            "online" => Command::BringOnline(self.replicas_of_node(args)),
+            "online" => self.report_health(args, ReplicaHealth::Online),
+            "impaired" => self.report_health(args, ReplicaHealth::Impaired),
+            "offline" => self.report_health(args, ReplicaHealth::Offline),
             "create" => self.create(args),
             "delete" => Command::DeleteTopics(DeleteTopics {
                 topics: self.names(args),
@@ -287,12 +306,12 @@ impl ScriptRunner {
         Register { cluster, node, previous_epoch, registration: it }
     }
 
-    fn replicas_of_node(&self, args: &Args<'_>) -> TakeOffline {
+    fn report_health(&self, args: &Args<'_>, health: ReplicaHealth) -> Command {
         let node = args.node();
         let replicas = args.plain[1..].iter().map(|text| self.partition(text));
         let replicas = replicas.map(|(topic, index)| (self.topic(&topic), index)).collect();
         let epoch = args.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
-        TakeOffline { node, epoch, replicas }
+        Command::ReportHealth(ReportHealth { node, epoch, health, replicas })
     }
 
     fn create(&self, args: &Args<'_>) -> Command {
@@ -496,15 +515,14 @@ impl Printer<'_> {
             }
             MetadataRecord::NodeFull { node, log_dirs, .. } => format!("NodeFull {node} {}", log_dirs.join(" ")),
             MetadataRecord::NodeStrays { node, strays } => format!("NodeStrays {node} topics={}", strays.len()),
-            MetadataRecord::NodeLogEnds { node, log_ends } => {
-                format!("NodeLogEnds {node} partitions={}", log_ends.len())
+            MetadataRecord::NodeLogReports { node, log_reports } => {
+                format!("NodeLogReports {node} partitions={}", log_reports.len())
             }
             MetadataRecord::TopicTombstones { topics } => format!("TopicTombstones count={}", topics.len()),
             MetadataRecord::NodeRemoved { node } => format!("NodeRemoved {node}"),
             MetadataRecord::TopicCreated { name, .. } => format!("TopicCreated {name}"),
             MetadataRecord::TopicDeleted { topic } => format!("TopicDeleted {}", self.name(*topic)),
             MetadataRecord::TopicSoftDeleted { topic, .. } => format!("TopicSoftDeleted {}", self.name(*topic)),
-            MetadataRecord::DeletedPartitionsChanged { .. } => "DeletedPartitionsChanged".to_owned(),
             MetadataRecord::TopicRestored { topic, .. } => format!("TopicRestored {}", self.name(*topic)),
             MetadataRecord::TopicPurged { .. } => "TopicPurged".to_owned(),
             MetadataRecord::PartitionsCreated { topic, first, partitions } => {
@@ -626,6 +644,9 @@ fn describe(partition: &Partition) -> String {
     if !state.offline.is_empty() {
         let _ = write!(line, " offline={}", list(&mut partition.members(state.offline)));
     }
+    if !state.impaired.is_empty() {
+        let _ = write!(line, " impaired={}", list(&mut partition.members(state.impaired)));
+    }
     if !state.adding.is_empty() {
         let _ = write!(line, " adding={}", list(&mut partition.members(state.adding)));
     }
@@ -638,6 +659,9 @@ fn describe(partition: &Partition) -> String {
     let _ = write!(line, " epochs={}/{}", state.leader_epoch, state.partition_epoch);
     if state.recovery == LeaderRecovery::Recovering {
         line.push_str(" RECOVERING");
+    }
+    if state.awaits_recovery {
+        line.push_str(" AWAITS-RECOVERY");
     }
     if let Some(epoch) = state.unclean_epoch {
         let _ = write!(line, " unclean={epoch}");

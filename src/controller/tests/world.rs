@@ -12,7 +12,7 @@ use crate::controller::{
     Command, ControllerLevel, CreateCluster, Defaults, Env, Fence, Register, Rejection, Reply, Unfence, decide,
 };
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::nodes::Registration;
+use crate::metadata::nodes::{Node, Registration};
 use crate::metadata::record::{FeatureLevel, MetadataHeader};
 use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, codec};
@@ -26,6 +26,8 @@ pub(crate) struct World {
     pub invariants: InvariantChecker,
     /// The nodes that count as connected to the controller, even if they are fenced.
     pub connected: Vec<NodeId>,
+    /// The nodes that have lost their session but are not fenced yet. All other unfenced nodes count as connected.
+    pub disconnected: Vec<NodeId>,
     pub controllers: Vec<ControllerLevel>,
     pub now: WallMillis,
     /// The simulated time between commands. The default is long enough that no node counts as recently registered.
@@ -42,6 +44,7 @@ impl World {
             index: MetadataIndex(1),
             invariants: InvariantChecker::default(),
             connected: Vec::new(),
+            disconnected: Vec::new(),
             controllers: Vec::new(),
             now: WallMillis(1_000_000),
             step_ms: 60_000,
@@ -106,7 +109,7 @@ impl World {
             defaults: self.defaults,
             recovery: self.recovery,
             controllers: &self.controllers,
-            is_connected: &|node| self.connected.contains(&node.id),
+            is_connected: &|node| self.is_connected(node),
             check_config: &check_config,
             check_combined: &|_, _| Ok(()),
             list_default: &list_default,
@@ -125,6 +128,10 @@ impl World {
             self.invariants.check(&before, &self.image, command);
         }
         (batch.records, reply)
+    }
+
+    fn is_connected(&self, node: &Node) -> bool {
+        if node.is_fenced() { self.connected.contains(&node.id) } else { !self.disconnected.contains(&node.id) }
     }
 
     fn header(&self) -> MetadataHeader {

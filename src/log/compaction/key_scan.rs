@@ -101,7 +101,7 @@ impl KeyScan {
                 return Ok(false);
             } else if self.should_scan(header) {
                 let batch = reader.read_batch(scan, at, header)?;
-                self.end = self.add_keys(&batch).map_err(|error| reader.corrupt_error(at, at.position, &error))?;
+                self.end = self.add_keys(&batch).map_err(|error| reader.undecodable_error(at, &error))?;
             }
             Ok(self.end.is_none())
         })?;

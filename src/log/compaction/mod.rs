@@ -151,14 +151,14 @@ impl Log {
         self.cleaned_to.max(self.cleaning_to)
     }
 
-    /// Restores the compacted offset from the log directory's cleaner checkpoint.
+    /// Restores the compacted offset from the log directory's checkpoint.
     pub(crate) fn set_cleaned_to(&mut self, offset: Offset) {
         self.cleaned_to = offset.min(self.log_end);
         self.cleaning_to = self.cleaned_to;
     }
 
     /// Treats all inactive segments as possibly compacted. Call this after opening a compacted topic's log, because the
-    /// cleaner checkpoint does not record how far an interrupted compaction pass got.
+    /// checkpoint does not record how far an interrupted compaction pass got.
     pub(crate) fn assume_compacted(&mut self) {
         self.cleaning_to = self.cleaning_to.max(self.active_base());
     }

@@ -11,6 +11,7 @@ use super::{CleanedSegment, CleanerInput, DirtyRange};
 use crate::base::disk::{File, OpenMode};
 use crate::base::ids::Offset;
 use crate::log::index::Index;
+use crate::log::reader::describe_gap;
 use crate::log::segment::dir::{FileKind, SegmentDir};
 use crate::log::segment::scan::BatchScanner;
 use crate::log::{Log, LogError, LogOptions};
@@ -45,8 +46,8 @@ pub enum CompactionStep {
 }
 
 impl Log {
-    /// Starts a compaction pass. The caller must first checkpoint the recovery point durably. Compaction leaves gaps
-    /// between offsets, and log recovery treats a gap above the checkpointed recovery point as corruption.
+    /// Starts a compaction pass. The caller must first checkpoint the recovery point durably. Recovery takes any
+    /// defect above it for a torn write, and must not truncate the log because of a segment that this pass replaces.
     pub(crate) fn begin_compaction(&mut self, dirty: &DirtyRange, input: CleanerInput) -> Result<Compaction, LogError> {
         self.check_usable()?;
         // the log may have been truncated
@@ -59,11 +60,24 @@ impl Log {
             size: segment.size(),
             has_aborted: segment.has_aborted(),
         });
-        let reader = SourceReader { dir: self.dir.clone(), sources: sources.collect(), open_file: None };
+        let sources = sources.collect();
+        let reader = SourceReader { dir: self.dir.clone(), sources, open_file: None };
         let keys = KeyScan::new(&reader, &dirty, &input);
         let stage = CompactionStage::KeyScan(Box::new(keys));
         self.cleaning_to = self.cleaning_to.max(dirty.until);
         Ok(Compaction { reader, input, options: self.options, generation: self.generation, stage })
+    }
+
+    /// Returns whether a failed step of `pass` shows that this log is damaged.
+    ///
+    /// A pass changes the log's version itself, so this check looks at the file instead. It must still be part of the
+    /// log, which rules out the pass's own output and the segments that were deleted or moved in the meantime.
+    pub(crate) fn is_source_damaged(&self, pass: &Compaction, error: &LogError) -> bool {
+        let (LogError::Io { path, .. } | LogError::Corrupt { path, .. }) = error else { return false };
+        let has_file = |base: Offset| FileKind::SEGMENT.into_iter().any(|kind| self.dir.file_path(base, kind) == *path);
+        let is_log_file = self.segments.iter().any(|segment| has_file(segment.base()));
+        let was_truncated = self.generation != pass.generation;
+        error.is_damage() && is_log_file && !was_truncated && self.check_usable().is_ok()
     }
 }
 
@@ -173,12 +187,34 @@ impl SourceReader {
         scan: &mut BatchScanner,
         cursor: ScanCursor,
     ) -> Result<Option<BatchHeader>, LogError> {
-        let path = self.dir.file_path(self.sources[cursor.source].base, FileKind::Log);
+        let source = &self.sources[cursor.source];
+        let path = self.dir.file_path(source.base, FileKind::Log);
         match scan.header().map_err(LogError::io(&path))? {
-            None => Ok(None),
-            Some(Ok(header)) => Ok(Some(header)),
+            None => {
+                if source.size == 0 {
+                    self.check_end(source, source.base)?;
+                }
+                Ok(None)
+            }
+            Some(Ok(header)) => {
+                let is_last = scan.position() + header.size() as u64 == source.size;
+                if is_last {
+                    self.check_end(source, header.next_offset())?;
+                }
+                Ok(Some(header))
+            }
             Some(Err(defect)) => Err(LogError::Corrupt { path, position: scan.position(), reason: defect.to_string() }),
         }
+    }
+
+    /// Fails if records are missing between `end`, where the batches of `source` end, and the next segment. Merging
+    /// the segments would move that gap inside a segment, where readers take it for the work of compaction.
+    fn check_end(&self, source: &SourceSegment, end: Offset) -> Result<(), LogError> {
+        if end < source.next {
+            let path = self.dir.file_path(source.base, FileKind::Log);
+            return Err(LogError::corrupt(&path, source.size, &describe_gap(end, source.next)));
+        }
+        Ok(())
     }
 
     /// Reads the next batch and verifies its checksum, so that compaction never gives corrupt data a valid checksum.
@@ -199,8 +235,9 @@ impl SourceReader {
         source.has_aborted.then(|| Index::load(&self.dir, source.base)).transpose()
     }
 
-    pub(super) fn corrupt_error(&self, cursor: ScanCursor, position: u64, error: &dyn std::error::Error) -> LogError {
+    /// Returns the error for the batch at `cursor`, whose checksum is valid but whose records cannot be decoded.
+    pub(super) fn undecodable_error(&self, cursor: ScanCursor, error: &dyn std::error::Error) -> LogError {
         let path = self.dir.file_path(self.sources[cursor.source].base, FileKind::Log);
-        LogError::Corrupt { path, position, reason: error.to_string() }
+        LogError::Undecodable { path, position: cursor.position, reason: error.to_string() }
     }
 }

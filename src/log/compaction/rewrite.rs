@@ -122,7 +122,7 @@ impl Rewrite {
             let batch = reader.read_batch(&mut scan, self.cursor, &header)?;
             let is_end = is_last && self.cursor.position + header.size() as u64 == source.size;
             let retained = self.filter(&batch, input, is_end);
-            let retained = retained.map_err(|error| reader.corrupt_error(self.cursor, self.cursor.position, &error))?;
+            let retained = retained.map_err(|error| reader.undecodable_error(self.cursor, &error))?;
             if let Some(retained) = retained {
                 if let Some(index) = aborted.as_mut().filter(|_| is_marker(retained.header()))
                     && let Some(transaction) = index.find(&reader.dir, retained.header().base_offset)?

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
-use crate::base::ids::{LeaderEpoch, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::compaction::offset_map::SLOT_BYTES;
 use crate::log::tests::txn_tracker::TxnTracker;
-use crate::log::{LastShutdown, LogOptions, LogRead, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams};
+use crate::log::{LastShutdown, LogOptions, LogRead, Manifest, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams};
 use crate::record::compression::Compression;
 use crate::record::{Batch, BatchBuilder, Codec, EndTxnMarker, TxnOutcome};
 
@@ -42,8 +42,9 @@ type Entry = (i64, String, Option<String>);
 impl TestLog {
     fn new() -> Self {
         let disk = MemoryDisk::default();
-        let (arc, topic) = (Arc::new(disk.clone()), TopicId(Uuid([1; 16])));
-        let log = Log::create(arc, Path::new(DIR), topic, OPTIONS, WallMillis(0)).expect("create failed");
+        let manifest = Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0));
+        let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, OPTIONS, WallMillis(0))
+            .expect("create failed");
         let (owner, now, producers) = (TxnTracker::default(), WallMillis(1_000_000), BTreeMap::new());
         Self { disk, log, owner, now, max_map_bytes: 1 << 20, producers, is_fully_replicated: true }
     }
@@ -94,9 +95,7 @@ impl TestLog {
     /// Rolls the active segment and flushes the log.
     fn close_segment(&mut self) {
         self.log.roll(self.now).expect("roll failed");
-        let flush = self.log.begin_flush().expect("flush failed");
-        flush.run().expect("flush failed");
-        self.log.finish_flush(&flush);
+        self.log.flush_all().expect("flush failed");
     }
 
     fn input(&self) -> CleanerInput {
@@ -218,7 +217,7 @@ fn latest_record_of_each_key_keeps_its_offset() {
     assert_eq!(test.records(), expected);
     assert!(test.log.size() < before / 3 + before / 6, "{} of {before} bytes remain", test.log.size());
     assert_eq!((test.log.log_start(), test.log.log_end()), (Offset(0), Offset(100)));
-    for shutdown in [LastShutdown::CleanStop, LastShutdown::ProcessCrash, LastShutdown::MachineCrash] {
+    for shutdown in [LastShutdown::CleanStop, LastShutdown::Crash] {
         test.reopen(shutdown);
         assert_eq!(test.records(), expected, "{shutdown:?}");
     }
@@ -285,7 +284,7 @@ fn partly_uncommitted_segment_is_not_compacted() {
     test.compact_below(bound).expect("compaction failed");
     assert_eq!((test.records(), test.log.cleaned_to()), (before, bound));
     test.log.truncate_to(bound).expect("truncation failed");
-    for shutdown in [LastShutdown::CleanStop, LastShutdown::ProcessCrash, LastShutdown::MachineCrash] {
+    for shutdown in [LastShutdown::CleanStop, LastShutdown::Crash] {
         test.reopen(shutdown);
     }
 }
@@ -380,7 +379,7 @@ fn aborted_records_are_removed_and_supersede_nothing() {
         let batches = test.batches();
         let horizons = batches.iter().filter(is_marker).map(|batch| batch.header().delete_horizon().map(|at| at.0));
         markers.push(horizons.collect::<Vec<_>>());
-        test.reopen(LastShutdown::ProcessCrash);
+        test.reopen(LastShutdown::Crash);
         reported.push(test.aborted());
         test.now = WallMillis(test.now.0 + 500);
     }
@@ -574,7 +573,7 @@ fn staged_swap_is_dropped_if_cancelled_or_the_log_changes() {
     let kept = test.records();
     assert!(test.log.finish_swap(*cleaned).expect("swap failed").is_none());
     assert_eq!(test.records(), kept);
-    test.reopen(LastShutdown::ProcessCrash);
+    test.reopen(LastShutdown::Crash);
     assert_eq!(test.records(), kept);
 
     // The staged swap fails to sync and is cancelled.
@@ -582,7 +581,7 @@ fn staged_swap_is_dropped_if_cancelled_or_the_log_changes() {
     let all = test.records();
     drop(staged(&mut test));
     test.log.cancel_swap().expect("cancel failed");
-    test.reopen(LastShutdown::ProcessCrash);
+    test.reopen(LastShutdown::Crash);
     assert_eq!(test.records(), all);
 
     // An unclean election truncates the log, and the process crashes before the staged swap is finished.
@@ -590,7 +589,7 @@ fn staged_swap_is_dropped_if_cancelled_or_the_log_changes() {
     let cleaned = staged(&mut test);
     test.log.truncate_to(Offset(2)).expect("truncation failed");
     drop(cleaned);
-    test.reopen(LastShutdown::ProcessCrash);
+    test.reopen(LastShutdown::Crash);
     assert_eq!(test.records(), [entry(0, "k", Some("0")), entry(1, "k", Some("1"))]);
 }
 
@@ -655,7 +654,7 @@ fn crash_at_any_point_loses_no_retained_record() {
                 if power_loss {
                     test.disk.lose_power(&mut Rng::new(seed * 1_000 + call as u64));
                     // The last record was never flushed, so losing it is allowed.
-                    let shutdown = LastShutdown::MachineCrash;
+                    let shutdown = LastShutdown::Crash;
                     let known = RecoveryParams { shutdown, recovery_point: Offset(41), log_start: Offset(0) };
                     let disk = Arc::new(test.disk.clone());
                     let opened = Log::open(disk, Path::new(DIR), OPTIONS, known, &mut TxnTracker::default(), test.now);
@@ -665,15 +664,13 @@ fn crash_at_any_point_loses_no_retained_record() {
                         test.put("k2", Some("young"));
                     }
                 } else {
-                    test.reopen(LastShutdown::ProcessCrash);
+                    test.reopen(LastShutdown::Crash);
                 }
                 let context = format!("call {call} of {calls}, torn {torn}, power loss {power_loss}, seed {seed}");
                 assert_eq!(test.latest_values(), values, "{context}");
                 assert!(test.records().iter().all(|record| all.contains(record)), "{context}");
                 if test.log.recovery_point() < Offset(41) {
-                    let flush = test.log.begin_flush().expect("flush failed");
-                    flush.run().expect("flush failed");
-                    test.log.finish_flush(&flush);
+                    test.log.flush_all().expect("flush failed");
                 }
                 test.log.set_cleaned_to(Offset(0));
                 test.compact().unwrap_or_else(|error| panic!("{context}: {error}"));

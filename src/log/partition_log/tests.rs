@@ -5,13 +5,13 @@ use std::slice;
 
 use super::*;
 use crate::base::disk::{File, OpenMode};
-use crate::base::ids::{ProducerEpoch, ProducerId, Uuid};
+use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::segment::Segment;
 use crate::log::{
-    LastShutdown, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadOutcome, ReadRequest, RecoveredLog,
-    RecoveryParams, TimestampSearch, TruncatedTail,
+    FoundManifest, LastShutdown, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadOutcome, ReadRequest,
+    RecoveredLog, RecoveryParams, TimestampSearch, TruncatedTail,
 };
 use crate::record::{AbortedTransaction, BatchBuilder, BatchHeader, EndTxnMarker, HEADER_LEN, TxnOutcome};
 
@@ -38,8 +38,16 @@ impl ProducerVisitor for RecordingVisitor {
     }
 }
 
+fn manifest(topic: u8) -> Manifest {
+    Manifest::unknown(TopicId(Uuid([topic; 16])), PartitionIndex(0))
+}
+
+fn read_manifest(disk: &MemoryDisk) -> FoundManifest {
+    Manifest::read(disk, Path::new(DIR)).expect("disk I/O succeeds")
+}
+
 fn create(disk: &MemoryDisk, options: LogOptions) -> Log {
-    let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), TopicId(Uuid([7; 16])), options, NOW);
+    let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest(7), options, NOW);
     disk.sync_dir(Path::new("/log")).expect("disk I/O succeeds");
     log.expect("the log is created")
 }
@@ -120,15 +128,15 @@ fn files_match_kafka_format() {
     assert_eq!(contents(&disk, "00000000000000000000.timeindex"), Some(times.concat()));
     assert_eq!(contents(&disk, "leader-epoch-checkpoint").as_deref(), Some(&b"0\n1\n0 0\n"[..]));
     let metadata = b"version: 0\ntopic_id: BwcHBwcHBwcHBwcHBwcHBw\n";
-    assert_eq!(contents(&disk, "partition.metadata").as_deref(), Some(&metadata[..]));
-    assert_eq!(Log::topic_id(&disk, Path::new(DIR)).expect("valid metadata"), Some(TopicId(Uuid([7; 16]))));
+    assert!(contents(&disk, "partition.metadata").is_some_and(|bytes| bytes.starts_with(metadata)));
+    assert_eq!(read_manifest(&disk), FoundManifest::Valid(manifest(7)));
 }
 
 /// Offsets that compaction removed must not be reused, or a consumer already past them would miss the new records.
 #[test]
 fn truncation_in_a_compaction_gap_does_not_reuse_offsets() {
     for (target, bytes_left) in [(13, 200), (12, 161), (6, 161), (5, 100), (4, 61), (1, 61)] {
-        for shutdown in [LastShutdown::CleanStop, LastShutdown::ProcessCrash, LastShutdown::MachineCrash] {
+        for shutdown in [LastShutdown::CleanStop, LastShutdown::Crash] {
             let (disk, mut log) = create_on_new_disk(LogOptions::default());
             for base in [4, 12] {
                 log.append_as_follower(&[assigned_batch(base, EPOCH.0)], NOW).expect("the log is intact");
@@ -183,17 +191,17 @@ fn cold_read_runs_without_the_log() {
 fn new_partition_becomes_durable_with_its_first_non_empty_flush() {
     let disk = MemoryDisk::default();
     let path = Path::new(DIR);
-    let topic_id = |disk: &MemoryDisk| Log::topic_id(disk, path).expect("valid metadata");
-    let mut log = Log::create(Arc::new(disk.clone()), path, TopicId(Uuid([7; 16])), LogOptions::default(), NOW)
+    let mut log = Log::create(Arc::new(disk.clone()), path, &manifest(7), LogOptions::default(), NOW)
         .expect("the log is created");
     log.begin_epoch(LeaderEpoch(0)).expect("the log has no newer epoch");
     assert!(log.begin_flush().expect("disk I/O succeeds").is_empty());
-    assert!(topic_id(&disk).is_some() && contents(&disk, "leader-epoch-checkpoint").is_none());
+    assert_eq!(read_manifest(&disk), FoundManifest::Valid(manifest(7)));
+    assert_eq!(contents(&disk, "leader-epoch-checkpoint"), None);
 
     append(&mut log, batch(500));
-    disk.lose_power(&mut Rng::new(1)); // with this seed both files survive, but the topic id is incomplete
-    assert_eq!(topic_id(&disk), None, "the topic id was not synced");
-    let log = Log::create(Arc::new(disk.clone()), path, TopicId(Uuid([8; 16])), LogOptions::default(), NOW);
+    disk.lose_power(&mut Rng::new(1)); // with this seed both files survive, but the manifest is incomplete
+    assert_eq!(read_manifest(&disk), FoundManifest::Unreadable, "the manifest was not synced");
+    let log = Log::create(Arc::new(disk.clone()), path, &manifest(8), LogOptions::default(), NOW);
     let mut log = log.expect("leftover files are deleted");
     assert_eq!(contents(&disk, "00000000000000000000.log"), None, "unsynced data must not reappear");
 
@@ -202,7 +210,7 @@ fn new_partition_becomes_durable_with_its_first_non_empty_flush() {
     flush.run().expect("disk I/O succeeds");
     log.finish_flush(&flush);
     disk.lose_power(&mut Rng::new(2));
-    assert_eq!(topic_id(&disk), Some(TopicId(Uuid([8; 16]))));
+    assert_eq!(read_manifest(&disk), FoundManifest::Valid(manifest(8)));
 }
 
 #[test]
@@ -217,7 +225,7 @@ fn follower_append_rejects_old_offsets_and_epochs() {
     assert_eq!(log.log_end(), Offset(3), "rejected batches must not be stored");
     log.append_as_follower(&[assigned_batch(7, 5), assigned_batch(9, 5)], NOW).expect("compaction gaps are allowed");
     assert_eq!(log.log_end(), Offset(10));
-    let (log, truncated, _) = open(&disk, LastShutdown::MachineCrash, 0).expect("a gap is not corruption");
+    let (log, truncated, _) = open(&disk, LastShutdown::Crash, 0).expect("a gap is not corruption");
     assert_eq!((log.log_end(), truncated), (Offset(10), None));
     assert_eq!(log.epochs().iter().map(|e| (e.epoch.0, e.start.0)).collect::<Vec<_>>(), [(3, 0), (5, 2)]);
 }
@@ -229,15 +237,16 @@ fn empty_log_can_start_inside_a_batch() {
     (0..10).for_each(|_| ten.push(NOW, None, Some(b"value"), &[]));
     let mut ten = ten.build();
     ten.assign(Offset(150), EPOCH);
-    let crashes = [LastShutdown::ProcessCrash, LastShutdown::MachineCrash];
-    for (call, shutdown) in (0..12).flat_map(|call| crashes.map(|it| (call, it))) {
+    let shutdown = LastShutdown::Crash;
+    for (call, loses_power) in (0..12).flat_map(|call| [(call, false), (call, true)]) {
         let (disk, mut log) = create_on_new_disk(LogOptions::default());
         log.truncate_fully_and_start_at(Offset(155), NOW).expect("disk I/O succeeds");
+        log.flush_all().expect("disk I/O succeeds");
         disk.crash_at(Some(call), false);
         let appended = log.append_as_follower(slice::from_ref(&ten), NOW);
         assert!(call < 11 || appended.is_ok(), "{appended:?}");
         disk.crash_at(None, false);
-        if shutdown == LastShutdown::MachineCrash {
+        if loses_power {
             disk.lose_power(&mut Rng::new(call as u64));
         }
         let params = RecoveryParams { shutdown, recovery_point: Offset(0), log_start: Offset(155) };
@@ -248,7 +257,7 @@ fn empty_log_can_start_inside_a_batch() {
             log.append_as_follower(slice::from_ref(&ten), NOW).expect("the log starts inside the batch");
         }
         assert_eq!((log.log_start(), log.log_end(), log.active_base()), (Offset(155), Offset(160), Offset(150)));
-        assert_eq!(read(&mut log, 155, 1, true).size, ten.size(), "call {call}, {shutdown:?}");
+        assert_eq!(read(&mut log, 155, 1, true).size, ten.size(), "call {call}, power loss {loses_power}");
     }
 }
 
@@ -273,7 +282,7 @@ fn snapshots_bound_producer_state_replay() {
     assert_eq!([(); 4].map(|()| due(&mut log)), [false, false, false, true]);
     log.write_snapshot(&[]).expect("the log is intact");
     assert_eq!([(); 3].map(|()| due(&mut log)), [false; 3]);
-    let (mut log, _, visitor) = open(&disk, LastShutdown::ProcessCrash, 0).expect("the log is intact");
+    let (mut log, _, visitor) = open(&disk, LastShutdown::Crash, 0).expect("the log is intact");
     assert_eq!(visitor.batches, [4, 5, 6].map(Offset), "batches before the snapshot must not be replayed");
     assert!(due(&mut log), "replayed bytes must count towards the next snapshot");
 }
@@ -300,7 +309,7 @@ fn a_log_on_a_full_disk_can_be_opened_and_read() {
     }
     drop(log);
     disk.set_free_bytes(Some(0));
-    let (mut log, truncated, _) = open(&disk, LastShutdown::ProcessCrash, 0).expect("opening needs no free space");
+    let (mut log, truncated, _) = open(&disk, LastShutdown::Crash, 0).expect("opening needs no free space");
     assert_eq!((log.log_end(), truncated.is_none()), (Offset(20), true));
     assert_eq!(read(&mut log, 15, 1, true).size, 1000);
 
@@ -322,7 +331,7 @@ fn log_rejects_calls_after_a_failed_write() {
     assert!(matches!(log.begin_flush(), Err(LogError::Failed { .. })));
     assert!(matches!(log.truncate_to(Offset(0)), Err(LogError::Failed { .. })));
 
-    let (log, truncated, _) = open(&disk, LastShutdown::ProcessCrash, 0).expect("a torn write is recoverable");
+    let (log, truncated, _) = open(&disk, LastShutdown::Crash, 0).expect("a torn write is recoverable");
     assert_eq!((log.log_end(), truncated.map(|truncated| truncated.bytes)), (Offset(1), Some(100)));
 }
 
@@ -339,21 +348,21 @@ fn corruption_not_caused_by_a_crash_is_reported_and_not_truncated() {
     let path = Path::new(DIR).join("00000000000000000000.log");
 
     disk.corrupt_byte(&path, 2 * first as usize + 300);
-    let reopened = open(&disk, LastShutdown::ProcessCrash, 2);
-    let error = reopened.err().expect("corruption after a process crash must be reported");
+    let reopened = open(&disk, LastShutdown::CleanStop, 2);
+    let error = reopened.err().expect("corruption after a clean stop must be reported");
     assert!(matches!(error, LogError::Corrupt { position, .. } if position == 2 * first), "{error}");
-    let reopened = open(&disk, LastShutdown::MachineCrash, 2);
-    let (_, truncated, _) = reopened.expect("a machine crash can corrupt unsynced data");
+    let reopened = open(&disk, LastShutdown::Crash, 2);
+    let (_, truncated, _) = reopened.expect("a crash can corrupt unsynced data");
     assert_eq!(truncated.map(|truncated| (truncated.end, truncated.position)), Some((Offset(2), 2 * first)));
 
     disk.corrupt_byte(&path, first as usize + 300);
-    let error = open(&disk, LastShutdown::MachineCrash, 2).err().expect("a durable batch is corrupt");
+    let error = open(&disk, LastShutdown::Crash, 2).err().expect("a durable batch is corrupt");
     assert!(matches!(error, LogError::Corrupt { position, .. } if position == first), "{error}");
     let remaining = contents(&disk, "00000000000000000000.log").expect("the file exists");
     assert_eq!(remaining.len() as u64, 2 * first, "data below the recovery point must not be truncated");
 
     file(&disk, "00000000000000000000.log").set_len(first).expect("disk I/O succeeds");
-    let error = open(&disk, LastShutdown::ProcessCrash, 2).err().expect("a durable batch is missing");
+    let error = open(&disk, LastShutdown::Crash, 2).err().expect("a durable batch is missing");
     assert!(error.to_string().contains("ends at offset 1, but was flushed up to 2"), "{error}");
 }
 
@@ -365,9 +374,9 @@ fn missing_segment_below_the_recovery_point_is_reported() {
     }
     log.close().expect("disk I/O succeeds").run().expect("disk I/O succeeds");
     disk.remove_file(&Path::new(DIR).join("00000000000000000002.log")).expect("the file exists");
-    let error = open(&disk, LastShutdown::MachineCrash, 3).err().expect("a durable batch is missing");
+    let error = open(&disk, LastShutdown::Crash, 3).err().expect("a durable batch is missing");
     assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
-    let (log, truncated, _) = open(&disk, LastShutdown::MachineCrash, 2).expect("the lost data was not durable");
+    let (log, truncated, _) = open(&disk, LastShutdown::Crash, 2).expect("the lost data was not durable");
     assert_eq!((log.log_end(), truncated.map(|truncated| truncated.bytes)), (Offset(2), Some(400)));
 }
 
@@ -378,7 +387,7 @@ fn recovery_truncates_a_batch_with_an_older_epoch() {
     let stale = assigned_batch(1, 2);
     let slices = stale.parts().map(|part| std::io::IoSlice::new(part));
     file(&disk, "00000000000000000000.log").write_at(&slices, first).expect("disk I/O succeeds");
-    let (log, truncated, _) = open(&disk, LastShutdown::MachineCrash, 0).expect("the batch was not durable");
+    let (log, truncated, _) = open(&disk, LastShutdown::Crash, 0).expect("the batch was not durable");
     assert_eq!((log.log_end(), truncated.map(|truncated| truncated.position)), (Offset(1), Some(first)));
 }
 
@@ -394,7 +403,7 @@ fn reads_skip_no_batch_after_a_gap_that_overflows_the_offset_index() {
     log.append_as_follower(&batches, NOW).expect("gaps are allowed");
     log.close().expect("disk I/O succeeds").run().expect("disk I/O succeeds");
 
-    let (mut log, ..) = open(&disk, LastShutdown::MachineCrash, 0).expect("the log is intact");
+    let (mut log, ..) = open(&disk, LastShutdown::Crash, 0).expect("the log is intact");
     for batch in &batches {
         let header = batch.header();
         assert_eq!(read(&mut log, header.base_offset.0, 1, true).next, header.next_offset());
@@ -410,7 +419,7 @@ fn recovery_truncates_a_batch_whose_base_offset_would_overflow() {
     let segment = file(&disk, "00000000000000000000.log");
     segment.write_at(&[std::io::IoSlice::new(&damage)], position).expect("disk I/O succeeds");
 
-    let (mut log, truncated, _) = open(&disk, LastShutdown::MachineCrash, 0).expect("the batch was not durable");
+    let (mut log, truncated, _) = open(&disk, LastShutdown::Crash, 0).expect("the batch was not durable");
     assert_eq!(truncated.map(|truncated| truncated.position), Some(position));
     assert_eq!(append(&mut log, batch(100)).base, Offset(1));
 }
@@ -424,7 +433,7 @@ fn first_append_creates_empty_indexes_that_recovery_rebuilds() {
         append(&mut log, batch(3000));
     }
     assert_eq!(sizes(), [Some(0), Some(0)]);
-    let (recovered, ..) = open(&disk, LastShutdown::ProcessCrash, 0).expect("the log is intact");
+    let (recovered, ..) = open(&disk, LastShutdown::Crash, 0).expect("the log is intact");
     assert_eq!(recovered.log_end(), Offset(4));
     assert!(recovered.segments().eq(log.segments()), "recovery should find the same size and timestamp");
     assert_eq!(sizes(), [Some(8), Some(12)]);
@@ -442,13 +451,13 @@ fn recovery_rebuilds_invalid_indexes() {
         // A killed Kafka broker leaves its index files padded with zeros.
         file(&disk, "00000000000000000000.index").set_len(0).expect("disk I/O succeeds");
         file(&disk, "00000000000000000000.index").set_len(zeros).expect("disk I/O succeeds");
-        let (mut log, ..) = open(&disk, LastShutdown::ProcessCrash, 4).expect("only an index is corrupt");
+        let (mut log, ..) = open(&disk, LastShutdown::CleanStop, 4).expect("only an index is corrupt");
         log.close().expect("disk I/O succeeds").run().expect("disk I/O succeeds");
         assert_eq!(contents(&disk, "00000000000000000000.index"), original);
     }
 
     disk.remove_file(&Path::new(DIR).join("00000000000000000000.log")).expect("the file exists");
-    open(&disk, LastShutdown::MachineCrash, 0).expect("the lost data was not durable");
+    open(&disk, LastShutdown::Crash, 0).expect("the lost data was not durable");
     assert_eq!(contents(&disk, "00000000000000000000.index"), None, "an orphaned index must be deleted");
 }
 
@@ -486,12 +495,12 @@ fn open_replays_producer_state() {
     append(&mut log, marker.batch(ProducerId(5), ProducerEpoch(1), NOW));
     drop(log);
 
-    let (_, _, visitor) = open(&disk, LastShutdown::ProcessCrash, 0).expect("the log is intact");
+    let (_, _, visitor) = open(&disk, LastShutdown::Crash, 0).expect("the log is intact");
     assert_eq!((&visitor.producers[..], &visitor.batches[..]), (&[producer][..], &[Offset(2), Offset(3)][..]));
     assert_eq!(visitor.markers, [marker]);
 
     disk.corrupt_byte(&Path::new(DIR).join("00000000000000000002.snapshot"), 20);
-    let (_, _, visitor) = open(&disk, LastShutdown::ProcessCrash, 0).expect("a corrupt snapshot is skipped");
+    let (_, _, visitor) = open(&disk, LastShutdown::Crash, 0).expect("a corrupt snapshot is skipped");
     assert_eq!((visitor.producers.len(), visitor.batches.len()), (0, 4));
 }
 
@@ -516,8 +525,11 @@ fn deleted_segments_leave_no_files_after_a_crash() {
     let deleted = log.delete_segments(Offset(3)).expect("disk I/O succeeds");
     assert_eq!((log.log_start(), log.segments().count()), (Offset(3), 3));
     drop(deleted); // simulate a crash before the files are deleted
-    let (log, ..) = open(&disk, LastShutdown::ProcessCrash, 0).expect("the log is intact");
-    assert_eq!(log.log_start(), Offset(3));
+    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(3) };
+    let mut visitor = RecordingVisitor::default();
+    let opened = Log::open(Arc::new(disk.clone()), Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW);
+    let log = opened.expect("the log is intact").log;
+    assert_eq!((log.log_start(), log.log_end()), (Offset(3), Offset(6)));
     for entry in disk.list(Path::new(DIR)).expect("disk I/O succeeds") {
         let name = entry.name.to_str().expect("the file name is UTF-8").to_string();
         let old = ["0000.", "0001.", "0002.", ".deleted"].iter().any(|part| name.contains(part));
@@ -600,7 +612,7 @@ fn reopened_log_may_be_compacted_past_its_checkpoint() {
         append(&mut log, batch(100));
     }
     drop(log);
-    let (mut log, ..) = open(&disk, LastShutdown::ProcessCrash, 0).expect("the log is intact");
+    let (mut log, ..) = open(&disk, LastShutdown::Crash, 0).expect("the log is intact");
     log.set_cleaned_to(Offset(1));
     assert_eq!(log.compacted_to(), Offset(1), "otherwise any truncation would force a full copy");
     log.assume_compacted();
@@ -611,7 +623,7 @@ fn reopened_log_may_be_compacted_past_its_checkpoint() {
 #[test]
 fn recovery_after_a_failed_sync_makes_the_cached_records_durable() {
     // The first case shows that an ordinary recovery and a flush are not enough.
-    for (shutdown, surviving) in [(LastShutdown::MachineCrash, 1), (LastShutdown::DiskFailure, 2)] {
+    for (shutdown, surviving) in [(LastShutdown::Crash, 1), (LastShutdown::DiskFailure, 2)] {
         let flush = |log: &mut Log| log.begin_flush().and_then(|flush| flush.run()).expect("disk I/O succeeds");
         let (disk, mut log) = create_on_new_disk(LogOptions::default());
         append(&mut log, batch(100));
@@ -620,7 +632,7 @@ fn recovery_after_a_failed_sync_makes_the_cached_records_durable() {
         disk.fail_sync(&Path::new(DIR).join("00000000000000000000.log"));
         flush(&mut open(&disk, shutdown, 1).expect("the cached log is intact").0);
         disk.lose_power(&mut Rng::new(0));
-        let (log, ..) = open(&disk, LastShutdown::MachineCrash, 1).expect("the first record is intact");
+        let (log, ..) = open(&disk, LastShutdown::Crash, 1).expect("the first record is intact");
         assert_eq!(log.log_end(), Offset(surviving), "{shutdown:?}");
     }
 }

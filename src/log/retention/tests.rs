@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
-use crate::base::ids::{LeaderEpoch, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId, Uuid};
 use crate::base::tests::memory_disk::MemoryDisk;
-use crate::log::LogOptions;
+use crate::log::{LogOptions, Manifest};
 use crate::record::{Batch, BatchBuilder};
 
 const DAY: i64 = 24 * 3_600_000;
@@ -19,8 +19,9 @@ fn batch_at(timestamp: i64) -> Batch {
 fn log_of_days(days: i64) -> (Log, WallMillis) {
     let disk = Arc::new(MemoryDisk::default());
     let options = LogOptions { segment_bytes: 100, ..LogOptions::default() };
-    let topic = TopicId(Uuid([1; 16]));
-    let mut log = Log::create(disk, Path::new("/log/topic-0"), topic, options, WallMillis(0)).expect("create failed");
+    let manifest = Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0));
+    let mut log =
+        Log::create(disk, Path::new("/log/topic-0"), &manifest, options, WallMillis(0)).expect("create failed");
     let now = WallMillis(1_000 * DAY);
     for age in (1..=days).rev() {
         log.append(&mut [batch_at(now.0 - age * DAY)], LeaderEpoch(0), now).expect("append failed");

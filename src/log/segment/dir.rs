@@ -1,4 +1,4 @@
-//! Manages the files in a partition directory, including `partition.metadata`, which holds the topic id.
+//! Manages the files in a partition directory, including its manifest.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -6,12 +6,10 @@ use std::sync::Arc;
 
 use super::revocable_disk::RevocableDisk;
 use crate::base::disk::{Disk, File, OpenMode};
-use crate::base::ids::{Offset, TopicId, UUID_TEXT_LEN};
+use crate::base::ids::Offset;
 use crate::log::LogError;
+use crate::log::manifest::{MANIFEST_FILE, Manifest};
 
-pub(crate) const METADATA_FILE: &str = "partition.metadata";
-/// The text that precedes the topic id in `partition.metadata`.
-pub(crate) const METADATA_PREFIX: &str = "version: 0\ntopic_id: ";
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 
 /// The type of a segment file, which determines its extension.
@@ -171,9 +169,9 @@ impl SegmentDir {
 
     /// Creates the directory of a new partition. Call `sync_creation` to make it durable.
     ///
-    /// Existing files are leftovers from a machine crash or from `remove_topic_id`. They are deleted so that stale data
-    /// cannot reappear after new writes.
-    pub(crate) fn create(&self, topic: TopicId) -> Result<(), LogError> {
+    /// Existing files are deleted, so that stale data cannot reappear after new writes. The caller must have checked
+    /// that they are not a log (`LogDir::is_vacant`).
+    pub(crate) fn create(&self, manifest: &Manifest) -> Result<(), LogError> {
         let create = || {
             match self.disk.list(&self.path) {
                 Ok(entries) if !entries.is_empty() => self.disk.remove_dir(&self.path)?,
@@ -181,47 +179,21 @@ impl SegmentDir {
                 _ => {}
             }
             self.disk.create_dir(&self.path)?;
-            let file = self.disk.open(&self.path.join(METADATA_FILE), OpenMode::CreateNew)?;
-            file.write_at(&[IoSlice::new(format!("{METADATA_PREFIX}{topic}\n").as_bytes())], 0)
+            let file = self.disk.open(&self.path.join(MANIFEST_FILE), OpenMode::CreateNew)?;
+            file.write_at(&[IoSlice::new(manifest.encode().as_bytes())], 0)
         };
         create().map_err(LogError::io(&self.path))
     }
 
-    /// Makes the directory and its topic id durable by syncing `partition.metadata`, the directory and its parent.
+    /// Makes the directory and its manifest durable by syncing that file, the directory and its parent.
     pub(crate) fn sync_creation(&self) -> Result<(), LogError> {
         let sync = || {
-            self.disk.open(&self.path.join(METADATA_FILE), OpenMode::Write)?.sync_data()?;
+            self.disk.open(&self.path.join(MANIFEST_FILE), OpenMode::Write)?.sync_data()?;
             self.disk.sync_dir(&self.path)?;
             self.disk.sync_dir(self.path.parent().expect("a partition directory should have a parent"))
         };
         sync().map_err(LogError::io(&self.path))
     }
-}
-
-/// Reads the topic id of a partition directory. Returns `None` if the file is missing or a crash left it incomplete.
-/// Accepts a file without a trailing newline, as Kafka writes it.
-pub(crate) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicId>, LogError> {
-    let path = dir.join(METADATA_FILE);
-    let Some(bytes) = disk.read(&path).map_err(LogError::io(&path))? else { return Ok(None) };
-    // A crash can persist the file's length without all of its contents, which leaves trailing zeros.
-    let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    let (head, written) = (METADATA_PREFIX.as_bytes(), &bytes[..written]);
-    let malformed = |line, reason| Err(LogError::Malformed { path: path.clone(), line, reason });
-    let Some(id) = written.strip_prefix(head).map(<[u8]>::trim_ascii_end) else {
-        let is_unfinished = head.starts_with(written);
-        return if is_unfinished { Ok(None) } else { malformed(1, "expected `version: 0`, then a topic_id line") };
-    };
-    match std::str::from_utf8(id).ok().and_then(|id| id.parse().ok()) {
-        Some(id) => Ok(Some(id)),
-        None if id.len() < UUID_TEXT_LEN => Ok(None),
-        None => malformed(2, "invalid topic id"),
-    }
-}
-
-/// Durably deletes `partition.metadata`. The remaining files are deleted when the directory is reused.
-pub(crate) fn remove_topic_id(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
-    let removed = remove_if_exists(disk, &dir.join(METADATA_FILE)).and_then(|()| disk.sync_dir(dir));
-    removed.map_err(LogError::io(dir))
 }
 
 fn parse_name(name: &str) -> Option<(Offset, &str)> {

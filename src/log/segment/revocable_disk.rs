@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 
-use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
+use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, KeptFile, OpenMode};
 
 /// A disk on which every call fails with `NotFound` after revocation. Files that are already open stay usable.
 pub(crate) struct RevocableDisk {
@@ -47,6 +47,10 @@ impl RevocableDisk {
 impl Disk for RevocableDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         self.call(|disk| disk.open(path, mode))
+    }
+
+    fn keep_open(&self, file: &Arc<dyn File>) -> KeptFile {
+        self.disk.keep_open(file)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use super::txn_tracker::TxnTracker;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
-use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
-    CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, LastShutdown, Log, LogError, LogOptions, ReadRequest,
-    RecoveredLog, RecoveryParams,
+    CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, FoundManifest, LastShutdown, Log, LogError, LogOptions,
+    Manifest, ReadRequest, RecoveredLog, RecoveryParams,
 };
 use crate::log::{LogRead, ReadOutcome};
 use crate::record::{Batch, BatchBuilder, EndTxnMarker, TxnOutcome};
@@ -74,10 +74,11 @@ pub(crate) struct Workload {
 impl Workload {
     pub fn new(seed: u64) -> Self {
         let disk = MemoryDisk::default();
-        let log =
-            Log::create(Arc::new(disk.clone()), Path::new(DIR), TOPIC, OPTIONS, WallMillis(0)).expect("create failed");
+        let manifest = Manifest::unknown(TOPIC, PartitionIndex(0));
+        let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, OPTIONS, WallMillis(0))
+            .expect("create failed");
         let checkpoint =
-            RecoveryParams { shutdown: LastShutdown::ProcessCrash, recovery_point: Offset(0), log_start: Offset(0) };
+            RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(0) };
         let (rng, owner, history) = (Rng::new(seed), TxnTracker::default(), BTreeMap::new());
         let (ends, transactions) = (BTreeMap::new(), BTreeMap::new());
         let (end, max_end, cleaned_to) = (Offset(0), Offset(0), Offset(0));
@@ -201,6 +202,7 @@ impl Workload {
         self.checkpoint.recovery_point = self.checkpoint.recovery_point.min(safe);
         self.end = safe; // a crash during the truncation may leave the log ending here
         self.log.truncate_to(offset)?;
+        self.log.flush_all()?;
         self.forget_from(end);
         self.log.visit_producers(&mut self.owner)
     }
@@ -213,7 +215,8 @@ impl Workload {
         self.cleaned_to = at;
         self.transactions.clear();
         self.owner = TxnTracker::default();
-        self.log.truncate_fully_and_start_at(at, WallMillis(0))
+        self.log.truncate_fully_and_start_at(at, WallMillis(0))?;
+        self.log.flush_all()
     }
 
     fn forget_from(&mut self, end: Offset) {
@@ -242,9 +245,10 @@ impl Workload {
     /// Reopens the log and returns whether recovery truncated it.
     pub fn open(&mut self, shutdown: LastShutdown) -> Result<bool, LogError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        if Log::topic_id(&*disk, Path::new(DIR))?.is_none() {
-            // The crash happened before the topic id was durable, so a broker would recreate the partition.
-            self.log = Log::create(disk, Path::new(DIR), TOPIC, OPTIONS, WallMillis(0))?;
+        if Manifest::read(&*disk, Path::new(DIR))? == FoundManifest::Unreadable {
+            // The crash happened before the manifest was durable, so a broker would recreate the partition.
+            let manifest = Manifest::unknown(TOPIC, PartitionIndex(0));
+            self.log = Log::create(disk, Path::new(DIR), &manifest, OPTIONS, WallMillis(0))?;
             (self.checkpoint.log_start, self.cleaned_to, self.owner) = (Offset(0), Offset(0), TxnTracker::default());
             return Ok(false);
         }
@@ -367,16 +371,16 @@ fn run_with_crash(seed: u64, call: usize, crash: CrashKind) -> Result<bool, Stri
     run.disk.crash_at(Some(call), crash == CrashKind::Torn);
     let has_crashed = (0..STEPS).any(|_| run.step().is_err());
     run.disk.crash_at(None, false);
-    let (shutdown, min_end) = match crash {
-        CrashKind::Clean | CrashKind::Torn => (LastShutdown::ProcessCrash, run.end),
+    let min_end = match crash {
+        CrashKind::Clean | CrashKind::Torn => run.end,
         CrashKind::Power => {
             run.disk.lose_power(&mut Rng::new(seed ^ (call as u64) << 20));
             // A log that was just reset has no durable records, so any end offset is valid.
             let durable = Some(run.checkpoint.recovery_point).filter(|point| *point > run.checkpoint.log_start);
-            (LastShutdown::MachineCrash, durable.unwrap_or_default().min(run.end))
+            durable.unwrap_or_default().min(run.end)
         }
     };
-    let truncated = run.open(shutdown).map_err(|error| format!("failed to reopen the log: {error}"))?;
+    let truncated = run.open(LastShutdown::Crash).map_err(|error| format!("failed to reopen the log: {error}"))?;
     run.check(min_end)?;
     // The recovered log must support further operations.
     run.forget_from(run.log.log_end());

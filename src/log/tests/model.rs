@@ -8,11 +8,11 @@ use std::sync::Arc;
 use super::txn_tracker::TxnTracker;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
-use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
-    LastShutdown, Log, LogEpochEnd, LogError, LogOptions, LogRead, LogSlice, ProducerEntry, ProducerVisitor,
+    LastShutdown, Log, LogEpochEnd, LogError, LogOptions, LogRead, LogSlice, Manifest, ProducerEntry, ProducerVisitor,
     ReadLocation, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams, TimestampSearch, TruncatedTail,
 };
 use crate::record::{AbortedTransaction, Batch, BatchBuilder, BatchHeader, EndTxnMarker, TxnOutcome};
@@ -75,7 +75,7 @@ fn batch_bytes(batch: &Batch) -> Vec<u8> {
 impl Model {
     fn new(seed: u64) -> Self {
         let disk = MemoryDisk::default();
-        let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), topic(), OPTIONS, WallMillis(0));
+        let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest(), OPTIONS, WallMillis(0));
         let log = log.expect("the log is created");
         log.dir.sync_creation().expect("disk I/O succeeds"); // so that the directory survives a crash
         Self {
@@ -177,6 +177,7 @@ impl Model {
         let safe = self.log.prepare_truncation(offset).expect("offset is in range");
         self.recovery_point = self.recovery_point.min(safe);
         self.log.truncate_to(offset).expect("offset is in range");
+        self.log.flush_all().expect("disk I/O succeeds");
         let is_split = |batch: &Batch| batch.header().base_offset < offset && offset < batch.header().next_offset();
         let end =
             self.batches.values().find(|batch| is_split(batch)).map_or(offset, |batch| batch.header().base_offset);
@@ -211,6 +212,7 @@ impl Model {
         let at = Offset(self.end.0 + self.rng.below(100) as i64);
         (self.recovery_point, self.log_start) = (Offset(0), at);
         self.log.truncate_fully_and_start_at(at, WallMillis(self.now)).expect("disk I/O succeeds");
+        self.log.flush_all().expect("disk I/O succeeds");
         self.batches.clear();
         self.truncate_history(Offset(0));
         self.txns = TxnTracker::default();
@@ -399,19 +401,19 @@ impl Model {
             }
             self.disk.crash_after_bytes(None);
         }
-        self.reopen(LastShutdown::ProcessCrash);
+        self.reopen(LastShutdown::Crash);
     }
 
     /// Reopens the log after a crash during an append. Unacknowledged batches that survived are added to the model.
     fn recover_torn_append(&mut self, batches: &[Batch]) {
-        self.reopen(LastShutdown::ProcessCrash);
+        self.reopen(LastShutdown::Crash);
         let end = self.log.log_end();
         self.add_batches(batches.iter().filter(|batch| batch.header().next_offset() <= end).cloned().collect());
     }
 
     fn lose_power(&mut self) {
         self.disk.lose_power(&mut self.rng);
-        let truncated = self.reopen(LastShutdown::MachineCrash);
+        let truncated = self.reopen(LastShutdown::Crash);
         *self.coverage.entry("cut").or_default() += usize::from(truncated.is_some());
         let end = self.log.log_end();
         assert!(end >= self.recovery_point, "recovery lost durable records");
@@ -490,8 +492,8 @@ impl Model {
     }
 }
 
-fn topic() -> TopicId {
-    TopicId(Uuid([7; 16]))
+fn manifest() -> Manifest {
+    Manifest::unknown(TopicId(Uuid([7; 16])), PartitionIndex(0))
 }
 
 #[test]

@@ -6,11 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
-    CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, Log, LogOptions, LogRead, ReadOutcome, ReadRequest,
+    CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, Log, LogOptions, LogRead, Manifest, ReadOutcome,
+    ReadRequest,
 };
 use crate::record::{Batch, BatchBuilder};
 
@@ -27,14 +28,13 @@ const CONFIG: CleanerConfig =
 const NOW: WallMillis = WallMillis(1_000);
 
 fn empty_log() -> Log {
-    let (disk, topic) = (Arc::new(MemoryDisk::default()), TopicId(Uuid([1; 16])));
-    Log::create(disk, Path::new("/log/topic-0"), topic, OPTIONS, NOW).expect("create failed")
+    let disk = Arc::new(MemoryDisk::default());
+    let manifest = Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0));
+    Log::create(disk, Path::new("/log/topic-0"), &manifest, OPTIONS, NOW).expect("create failed")
 }
 
 fn compact(log: &mut Log) {
-    let flush = log.begin_flush().expect("flush failed");
-    flush.run().expect("flush failed");
-    log.finish_flush(&flush);
+    log.flush_all().expect("flush failed");
     let dirty = log.dirty_range(&CONFIG, log.log_end(), NOW).expect("dirty_range failed");
     let producers = BTreeMap::new();
     let input = CleanerInput { now: NOW, max_map_bytes: 1 << 12, config: CONFIG, producers, is_fully_replicated: true };

@@ -13,13 +13,14 @@ use crate::base::clock::WallMillis;
 use crate::base::disk::{File, truncated_error};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::mutants::Mutant;
+use crate::base::read_origin::FileOwner;
 use crate::log::{
     AbortedSearch, Log, LogEpochEnd, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest,
-    TimestampSearch,
+    TimestampMatch, TimestampSearch,
 };
 use crate::partition::effects::PostUnlock;
 use crate::partition::state::{Partition, PartitionInner, Role};
-use crate::partition::{PartitionError, Traffic, TrafficKind, Watch};
+use crate::partition::{PartitionError, TrafficKind, Watch};
 use crate::record::AbortedTransaction;
 
 /// The log end offset of each follower of a partition.
@@ -61,8 +62,9 @@ pub struct FetchResult {
     /// The follower from which the consumer should read instead. If set, no records are returned.
     pub preferred_replica: Option<NodeId>,
     pub is_from_follower: bool,
-    /// The partition's counters, to which the caller adds the bytes that it sends.
-    pub traffic: Arc<Traffic>,
+    pub(crate) partition: Arc<Partition>,
+    /// The version of the log when the fetch started.
+    pub(crate) version: u64,
 }
 
 impl FetchResult {
@@ -82,21 +84,28 @@ impl FetchResult {
     /// Locates uncached records and looks up aborted transactions. Blocks on disk I/O.
     pub fn complete(mut self) -> Result<Self, PartitionError> {
         if let ReadLocation::Cold(read) = self.records {
-            self.records = read.locate()?;
+            self.records = read.locate().map_err(|error| self.partition.on_read_failed(self.version, error))?;
         }
         let until = match &self.records {
             ReadLocation::Memory(slice) => slice.next,
             ReadLocation::File(_, next) => *next,
             ReadLocation::Cold(_) => unreachable!("`locate` should have resolved the read to a position in a file"),
         };
-        self.aborted = std::mem::take(&mut self.search).run(until)?;
+        let aborted = std::mem::take(&mut self.search).run(until);
+        self.aborted = aborted.map_err(|error| self.partition.on_read_failed(self.version, error))?;
         Ok(self)
     }
 
     /// Replaces the records with the advice to fetch `offset` from `follower`.
     pub(crate) fn redirect(&mut self, offset: Offset, follower: NodeId) {
-        (self.records, self.search) = (ReadLocation::Memory(LogSlice::empty(offset)), AbortedSearch::default());
+        self.clear_records(offset);
         self.preferred_replica = Some(follower);
+    }
+
+    /// Drops the records that were found at `offset`, and releases their files.
+    pub(crate) fn clear_records(&mut self, offset: Offset) {
+        self.records = ReadLocation::Memory(LogSlice::empty(offset));
+        self.search = AbortedSearch::default();
     }
 
     /// Reads the records into memory if that needs no disk I/O, and returns whether it did.
@@ -107,7 +116,10 @@ impl FetchResult {
     /// Reads the records into memory. Blocks on disk I/O.
     pub(crate) fn load(self) -> Result<Self, PartitionError> {
         let mut fetched = self.complete()?;
-        fetched.read_range(<dyn File>::read_at).map_err(|error| PartitionError::Storage(error.to_string()))?;
+        if let Err(error) = fetched.read_range(<dyn File>::read_at) {
+            fetched.partition.on_read_error(fetched.version, &error);
+            return Err(PartitionError::Storage(error.to_string()));
+        }
         Ok(fetched)
     }
 
@@ -144,7 +156,7 @@ impl Partition {
         self.traffic.add(TrafficKind::FetchRequests, 1);
         let located = self
             .begin_fetch(spec, watch, allows_follower)
-            .and_then(|(reading, fetched, request)| self.finish_locate(reading, fetched, request, spec.isolation));
+            .and_then(|(reading, fetched)| self.finish_locate(reading, fetched));
         located.inspect_err(|_| self.traffic.add(TrafficKind::FailedFetchRequests, 1))
     }
 
@@ -154,7 +166,7 @@ impl Partition {
         spec: &FetchSpec,
         watch: Option<&Arc<Watch>>,
         allows_follower: bool,
-    ) -> Result<(LogRead, FetchResult, ReadRequest), PartitionError> {
+    ) -> Result<(LogRead, FetchResult), PartitionError> {
         let mut state = self.lock();
         let state = &mut *state;
         if let Some(watch) = watch {
@@ -182,59 +194,35 @@ impl Partition {
             diverging,
             preferred_replica: None,
             is_from_follower,
-            traffic: Arc::clone(&self.traffic),
+            partition: self.to_arc(),
+            version: state.log.version(),
         };
-        let request =
-            ReadRequest { from: spec.offset, until: limit, max_bytes: spec.max_bytes, at_least_one: spec.at_least_one };
         // R7: an offset between the high watermark and the log end is valid, but has nothing to read yet.
         let is_early = spec.offset > limit && spec.offset <= state.log.log_end();
         if diverging.is_some() || is_early {
-            return Ok((LogRead::Memory(LogSlice::empty(spec.offset)), fetched, request));
+            return Ok((LogRead::Memory(LogSlice::empty(spec.offset)), fetched));
         }
         state.maintenance.used = true;
-        let (reading, search) = state.locate(&request, spec.isolation)?;
-        Ok((reading, FetchResult { search, ..fetched }, request))
+        let request =
+            ReadRequest { from: spec.offset, until: limit, max_bytes: spec.max_bytes, at_least_one: spec.at_least_one };
+        let located = state.locate(&request, spec.isolation);
+        let (reading, search) = located.map_err(|error| self.on_locked_read_failed(error))?;
+        Ok((reading, FetchResult { search, ..fetched }))
     }
 
     /// Finds where the requested records are stored in the log, without reading them.
-    fn finish_locate(
-        &self,
-        mut reading: LogRead,
-        mut fetched: FetchResult,
-        mut request: ReadRequest,
-        isolation: Isolation,
-    ) -> Result<FetchResult, PartitionError> {
-        loop {
-            match reading.try_locate()? {
-                ReadLocation::Memory(slice) if slice.is_compaction_gap(&request) => {
-                    request.from = slice.next;
-                    (reading, fetched.search) = self.lock().locate(&request, isolation)?;
-                }
-                records => {
-                    if matches!(&records, ReadLocation::Memory(slice) if slice.size == 0) {
-                        fetched.search = AbortedSearch::default(); // no records, so nothing to filter
-                    }
-                    return Ok(FetchResult { records, ..fetched });
-                }
-            }
+    fn finish_locate(&self, reading: LogRead, mut fetched: FetchResult) -> Result<FetchResult, PartitionError> {
+        let records = reading.try_locate().map_err(|error| self.on_read_failed(fetched.version, error))?;
+        if matches!(&records, ReadLocation::Memory(slice) if slice.size == 0) {
+            fetched.search = AbortedSearch::default(); // no records, so nothing to filter
         }
+        Ok(FetchResult { records, ..fetched })
     }
 
-    /// Reads records from the log without holding the partition lock. Skips segments that compaction has emptied.
-    pub(crate) fn finish_read(
-        &self,
-        mut reading: LogRead,
-        mut request: ReadRequest,
-    ) -> Result<ReadOutcome, PartitionError> {
-        loop {
-            match reading.try_read()? {
-                ReadOutcome::Ready(slice) if slice.is_compaction_gap(&request) => {
-                    request.from = slice.next;
-                    reading = self.lock().log.read(&request)?;
-                }
-                read => return Ok(read),
-            }
-        }
+    /// Reads records from the log without holding the partition lock. `version` is the version of the log when
+    /// `reading` was prepared.
+    pub(crate) fn finish_read(&self, reading: LogRead, version: u64) -> Result<ReadOutcome, PartitionError> {
+        reading.try_read().map_err(|error| self.on_read_failed(version, error))
     }
 
     /// Returns a follower that matches `filter` and can serve `offset`, if this replica is the leader.
@@ -274,7 +262,16 @@ impl Partition {
     ) -> Result<(TimestampSearch, Offset), PartitionError> {
         let mut state = self.lock();
         state.active_leader(self, self.context.now())?;
-        Ok((state.log.search_timestamp(target)?, state.read_limit(isolation)))
+        let search = state.log.search_timestamp(target).map_err(|error| self.on_locked_read_failed(error))?;
+        Ok((search, state.read_limit(isolation)))
+    }
+
+    /// Runs a search that `search_timestamp` has prepared, on a worker of this partition's disk.
+    pub(crate) async fn run_search(&self, search: TimestampSearch) -> Result<Option<TimestampMatch>, PartitionError> {
+        let partition = self.to_arc();
+        let version = search.version;
+        let run = move || search.run().map_err(|error| partition.on_read_failed(version, error));
+        self.reader().call(run).await
     }
 
     /// Returns the largest record timestamp in the log, for ListOffsets(MAX_TIMESTAMP).
@@ -362,9 +359,10 @@ impl PartitionInner {
     /// Starts reading the requested records. For `read_committed`, also starts looking up aborted transactions.
     fn locate(&mut self, request: &ReadRequest, isolation: Isolation) -> Result<(LogRead, AbortedSearch), LogError> {
         let reading = self.log.locate(request)?;
+        let is_empty = matches!(&reading, LogRead::Memory(slice) if slice.size == 0);
         let search = match isolation {
-            Isolation::ReadUncommitted => AbortedSearch::default(),
-            Isolation::ReadCommitted => self.log.search_aborted(request.from, reading.end())?,
+            Isolation::ReadCommitted if !is_empty => self.log.search_aborted(request.from, reading.end())?,
+            _ => AbortedSearch::default(),
         };
         Ok((reading, search))
     }

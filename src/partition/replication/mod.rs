@@ -5,3 +5,4 @@ pub(crate) mod send_queue;
 pub(crate) mod streams;
 pub(crate) mod suspects;
 pub(crate) mod throttle;
+pub(crate) mod truncation;

@@ -1,5 +1,5 @@
 //! Both ends of a replication stream. The leader accepts streams and supplies the records to send. The follower opens
-//! a stream, appends its records and truncates its log.
+//! a stream and appends its records.
 //!
 //! Nothing is sent under the partition lock. A partition with new data adds itself once to the send queue of each
 //! follower's connection. When the connection is ready, it calls `pull` to get everything that has accumulated.
@@ -8,15 +8,14 @@ use std::sync::Arc;
 
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::limits::MAX_COMMITTED_TAIL_BYTES;
-use crate::log::{EpochStart, LogRead, LogSlice, ReadOutcome, ReadRequest};
+use crate::log::{ColdRead, EpochStart, LogRead, LogSlice, ReadOutcome, ReadRequest};
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{FollowerState, LeaderStream, LogEpochs, Partition, PartitionInner, Role};
-use crate::partition::{AckSink, NotLeaderReason, PartitionError, ProducerLoader, SendQueue};
+use crate::partition::{AckSink, PartitionError, SendQueue};
 use crate::record::Batch;
 use crate::replica::StreamId;
 use crate::replica::effect::{Ack, FollowerEffect, FollowerId, LeaderEffect, OpenRequest, OpenResponse};
 use crate::replica::follower::{DataAction, DataHeader, Watermarks};
-use crate::replica::verifications::Verifications;
 
 /// The next records and watermarks to send on a replication stream.
 pub(crate) struct OutgoingData {
@@ -26,10 +25,21 @@ pub(crate) struct OutgoingData {
     /// Whole batches from `base_offset`. If they still have to be read from disk, the caller must call `mark_sent`
     /// after reading them.
     pub records: ReadOutcome,
+    pub check: ReadCheck,
 }
 
-/// A pending read of records for a follower: the log read, its parameters, and the message to fill with the records.
-type PendingPull = (LogRead, ReadRequest, OutgoingData);
+/// What the leader needs to know to notice damage in the records that it reads for a follower.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadCheck {
+    /// The version of the log when the read started.
+    version: u64,
+    /// Whether to verify the checksums, which the leader does only for the first records of a stream. A follower that
+    /// receives a corrupt batch reopens its stream, so the leader then finds that batch too.
+    verifies_checksums: bool,
+}
+
+/// A pending read of records for a follower, and the message to fill with the records.
+type PendingPull = (LogRead, OutgoingData);
 
 impl Partition {
     /// Handles a follower's request for a stream. On success, also returns the leader epochs of the records to send.
@@ -47,6 +57,7 @@ impl Partition {
             leader.streams.push(LeaderStream {
                 id: open.stream,
                 queue: Arc::clone(queue),
+                opened_at: open.log_end,
                 sent_end: open.log_end,
                 sent: Watermarks { high_watermark, log_start },
                 is_queued: false,
@@ -87,13 +98,27 @@ impl Partition {
         stream: StreamId,
         max_bytes: usize,
     ) -> Result<Option<OutgoingData>, PartitionError> {
-        let Some((reading, request, data)) = self.begin_pull(stream, max_bytes)? else { return Ok(None) };
-        let records = self.finish_read(reading, request)?;
+        let Some((reading, data)) = self.begin_pull(stream, max_bytes)? else { return Ok(None) };
+        let records = self.finish_read(reading, data.check.version)?;
         if let ReadOutcome::Ready(slice) = &records {
-            // If no records are sent, the follower's position must not advance, even past compacted offsets.
-            self.mark_sent(stream, if slice.size > 0 { slice.next } else { data.base_offset });
+            self.check_outgoing(slice, data.check)?;
+            self.mark_sent(stream, slice.next);
         }
         Ok(Some(OutgoingData { records, ..data }))
+    }
+
+    /// Finishes a read that `pull` could not serve from the page cache. Blocks on disk I/O.
+    pub(crate) fn finish_pull(&self, read: ColdRead, check: ReadCheck) -> Result<LogSlice, PartitionError> {
+        let slice = read.run().map_err(|error| self.on_read_failed(check.version, error))?;
+        self.check_outgoing(&slice, check)?;
+        Ok(slice)
+    }
+
+    fn check_outgoing(&self, slice: &LogSlice, check: ReadCheck) -> Result<(), PartitionError> {
+        if check.verifies_checksums {
+            self.verify_batches(check.version, slice)?;
+        }
+        Ok(())
     }
 
     /// Locates a stream's unsent records under the lock. The records are read after the lock is released.
@@ -109,10 +134,12 @@ impl Partition {
             return Ok(None);
         }
         let request = ReadRequest { from: base_offset, until, max_bytes, at_least_one: true };
-        let reading = state.log.read(&request)?;
+        let reading = state.log.read(&request).map_err(|error| self.on_locked_read_failed(error))?;
+        let verifies_checksums = base_offset == open.opened_at && matches!(reading, LogRead::File(_));
+        let check = ReadCheck { version: state.log.version(), verifies_checksums };
         open.sent = marks;
         let records = ReadOutcome::Ready(LogSlice::empty(base_offset));
-        Ok(Some((reading, request, OutgoingData { leader_epoch, base_offset, marks, records })))
+        Ok(Some((reading, OutgoingData { leader_epoch, base_offset, marks, records, check })))
     }
 
     /// Returns the watermarks to send on `stream`, unless they have been sent or will be sent with records.
@@ -144,6 +171,14 @@ impl Partition {
         state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)))
     }
 
+    /// Returns the leader epoch of the latest unclean election, if there was one and this replica follows a leader.
+    pub(crate) fn unclean_epoch(&self) -> Option<LeaderEpoch> {
+        match &self.lock().role {
+            Role::Following(follower) => follower.core.unclean_epoch(),
+            _ => None,
+        }
+    }
+
     /// Marks this replica's log to be discarded and copied again. The log is kept until a leader has a complete copy.
     pub(crate) fn require_fresh_copy(&self) {
         self.lock().follower().core.require_fresh_copy();
@@ -152,13 +187,15 @@ impl Partition {
     /// Returns the `Open` request to send to the leader for `stream`, or `None` if no stream should be opened now.
     /// The stream's acknowledgements go to `acks`.
     pub fn open(self: &Arc<Self>, stream: StreamId, acks: Arc<dyn AckSink>) -> Option<OpenRequest> {
-        self.with_state(|state, _| match &mut state.role {
-            Role::Following(follower) if !state.is_disk_full => {
-                let open = follower.core.open(stream, &LogEpochs(&state.log))?;
-                follower.acks = Some(acks);
-                Some(open)
+        self.with_state(|state, after| {
+            let can_follow = matches!(state.role, Role::Following(_)) && !state.is_disk_full;
+            if !can_follow || state.defer_open(self, after) {
+                return None;
             }
-            _ => None,
+            let Role::Following(follower) = &mut state.role else { return None };
+            let open = follower.core.open(stream, &LogEpochs(&state.log))?;
+            follower.acks = Some(acks);
+            Some(open)
         })
     }
 
@@ -207,74 +244,6 @@ impl Partition {
         self.with_state(|state, _| {
             if let Role::Following(follower) = &mut state.role {
                 follower.core.on_stream_closed(stream, &mut follower.effects);
-            }
-        });
-    }
-
-    /// Lowers the recovery point before the log is truncated to `to`, and returns the new value. Otherwise, a crash
-    /// could leave the recovery point beyond the end of the log. Blocks on disk I/O.
-    pub fn prepare_truncation(&self, to: Offset) -> Result<Offset, PartitionError> {
-        Ok(self.lock().log.prepare_truncation(to)?)
-    }
-
-    /// Executes a [`PartitionEffect::Truncate`] unless it is already done or the epoch has changed. Blocks on disk I/O.
-    ///
-    /// The durable recovery point checkpoint must already be at or below the result of `prepare_truncation`.
-    pub fn truncate(self: &Arc<Self>, to: Offset, epoch: LeaderEpoch) -> Result<(), PartitionError> {
-        let moment = self.context.moment();
-        self.with_state(|state, after| {
-            if !state.is_follower_in(epoch) || !state.follower().core.should_truncate_to(to) {
-                return Ok(());
-            }
-            state.truncations += 1;
-            state.log.truncate_to(to)?;
-            let end = state.log.log_end();
-            state.roll_back_producers(end, moment);
-            let truncated = PartitionError::NotLeader { leader: state.leader_hint, reason: NotLeaderReason::Truncated };
-            state.commit_waiters.on_truncated(end, |writer| after.reply(writer, Err(truncated.clone())));
-            let follower = state.follower();
-            follower.core.on_truncated(end, &mut follower.effects);
-            Ok(())
-        })
-    }
-
-    /// Executes a [`PartitionEffect::ResetLog`] unless it is already done or the epoch has changed. Blocks on disk I/O.
-    ///
-    /// `checkpoint` must durably checkpoint that the log starts at `at` and has no recovery point. It is called only if
-    /// the reset is about to happen, because a crash after that checkpoint loses all records.
-    pub fn reset_log(
-        self: &Arc<Self>,
-        at: Offset,
-        epoch: LeaderEpoch,
-        checkpoint: impl FnOnce() -> Result<(), PartitionError>,
-    ) -> Result<(), PartitionError> {
-        let _role_guard = self.lock_role();
-        if !self.lock().needs_reset(at, epoch) {
-            return Ok(());
-        }
-        self.lock().log.lower_recovery_point(Offset(0));
-        checkpoint()?;
-        let moment = self.context.moment();
-        self.with_state(|state, after| {
-            if !state.needs_reset(at, epoch) {
-                return Ok(()); // the log has been closed, after which checkpoints are rewritten
-            }
-            state.fail_commit_waiters(after);
-            state.truncations += 1;
-            state.log.truncate_fully_and_start_at(at, moment.wall)?;
-            state.producers = ProducerLoader::new(moment).producers;
-            state.verifications = Verifications::default(); // the reset skips these transactions' end markers
-            let follower = state.follower();
-            follower.core.on_restarted(at, &mut follower.effects);
-            Ok(())
-        })
-    }
-
-    /// Notifies the follower state machine that truncating or resetting the log failed.
-    pub(crate) fn on_truncation_failed(self: &Arc<Self>) {
-        self.with_state(|state, _| {
-            if let Role::Following(follower) = &mut state.role {
-                follower.core.on_truncation_failed(&mut follower.effects);
             }
         });
     }
@@ -338,16 +307,6 @@ impl PartitionInner {
             Role::Following(follower) => follower,
             _ => unreachable!("a replica that is not the leader must be a follower"),
         }
-    }
-
-    fn needs_reset(&self, at: Offset, epoch: LeaderEpoch) -> bool {
-        self.is_follower_in(epoch)
-            && matches!(&self.role, Role::Following(follower) if follower.core.should_restart_at(at))
-    }
-
-    fn is_follower_in(&self, epoch: LeaderEpoch) -> bool {
-        let is_current = self.leader_hint.is_some_and(|(_, current)| current == epoch);
-        is_current && matches!(self.role, Role::Following(_))
     }
 
     pub(crate) fn run_follower_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {

@@ -19,10 +19,10 @@ use tokio::sync::oneshot;
 
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::time::Millis;
-use crate::log::{LogSlice, ReadOutcome, ReadRequest};
+use crate::log::{ReadOutcome, ReadRequest};
 use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{NotLeaderReason, PartitionError, Watch};
-use crate::record::{Batch, NO_SEQUENCE, RecordError, check};
+use crate::record::{Batch, NO_SEQUENCE, RecordError};
 
 /// The offsets that bound a coordinator's replay of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -140,18 +140,19 @@ impl Partition {
         max_bytes: usize,
     ) -> Result<ReplayChunk, PartitionError> {
         let request = ReadRequest { from, until, max_bytes, at_least_one: true };
-        let reading = {
+        let (reading, version) = {
             let mut state = self.lock();
             state.maintenance.used = true;
-            state.log.read(&request)?
+            let reading = state.log.read(&request).map_err(|error| self.on_locked_read_failed(error))?;
+            (reading, state.log.version())
         };
-        let slice = match self.finish_read(reading, request)? {
+        let slice = match self.finish_read(reading, version)? {
             ReadOutcome::Ready(slice) => slice,
-            ReadOutcome::Cold(cold) => cold.run()?,
+            ReadOutcome::Cold(cold) => cold.run().map_err(|error| self.on_read_failed(version, error))?,
         };
         // An empty read means that no whole batch is left before `until`, so the replay is complete.
         let next = if slice.next > from { slice.next } else { until };
-        Ok(ReplayChunk { batches: parse_batches(slice)?, next })
+        Ok(ReplayChunk { batches: self.verify_batches(version, &slice)?, next })
     }
 }
 
@@ -174,11 +175,4 @@ impl PartitionInner {
         let (bytes, max) = (batch.size(), self.settings.max_message_bytes);
         if bytes > max { Err(RecordError::TooLarge { bytes, limit: max }.into()) } else { Ok(()) }
     }
-}
-
-/// Parses the batches in a log slice. A corrupt batch is reported as a storage error, not a client error.
-fn parse_batches(slice: LogSlice) -> Result<Vec<Batch>, PartitionError> {
-    let parts = slice.parts.into_iter().map(check::from_leader);
-    let batches: Result<Vec<_>, _> = parts.collect();
-    Ok(batches.map_err(|error| PartitionError::Storage(error.to_string()))?.concat())
 }

@@ -13,6 +13,7 @@ use crate::config::internal_topics::InternalTopic;
 use crate::controller::{AlterConfigs, AlterReassignments, Command, ConfigOperation, ConfigTarget, plan_replication};
 use crate::metadata::Image;
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;
+use crate::metadata::partitions::effective_min_isr;
 use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
 
@@ -75,7 +76,8 @@ fn raise_min_isr(image: &Image, internal: &InternalTopic, topic: &Topic, setting
     if topic.partitions().any(|(_, partition)| partition.is_under_replicated()) {
         return None;
     }
-    if image.configs().min_insync_replicas(topic.id) >= wanted {
+    // The comparison includes the default, because setting a smaller value would lower the one in effect.
+    if effective_min_isr(image.configs().min_insync_replicas(topic.id), replicas) >= wanted {
         return None;
     }
     let operations = vec![(MIN_INSYNC_REPLICAS.to_owned(), ConfigOperation::Set(wanted.to_string()))];

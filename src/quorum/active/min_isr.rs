@@ -36,8 +36,9 @@ pub(super) fn affected_topics(image: &Image, records: &[MetadataRecord]) -> BTre
 pub(super) fn warn_if_capped(image: &Image, topics: &BTreeSet<TopicId>) {
     let mut capped = topics.iter().filter_map(|id| {
         let topic = image.topics().get(*id)?;
-        let (replicas, min_isr) =
-            (topic.partition(PartitionIndex(0))?.replicas.len(), image.configs().min_insync_replicas(*id));
+        let replicas = topic.partition(PartitionIndex(0))?.replicas.len();
+        // The default follows the replication factor, so only a configured value can exceed it.
+        let min_isr = image.configs().min_insync_replicas(*id)?;
         (min_isr > replicas).then_some((&*topic.name, replicas, min_isr))
     });
     let Some((topic, replication_factor, min_insync_replicas)) = capped.next() else { return };

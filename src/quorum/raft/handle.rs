@@ -1,15 +1,17 @@
 //! The handle to this node's Raft instance: proposes records, reports the leader, and handles Raft RPCs.
 
+use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::impls::leader_id_adv::LeaderId;
-use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest, VoteResponse};
+use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Config, Instant as _, ReadPolicy, ServerState, SnapshotPolicy, Vote};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,7 +19,7 @@ use super::log::RaftLog;
 use super::network::{RaftConnections, check_recipient, invalid_request, receive_snapshot};
 use super::state_machine::StateMachine;
 use super::timeouts::{SharedTimeouts, Timeouts};
-use super::types::{EncodedRecords, Member, Raft, RaftId, Runtime, members_by_id};
+use super::types::{EncodedRecords, Member, Raft, RaftId, Runtime, Types, members_by_id};
 use super::{codec, timers};
 use crate::base::World;
 use crate::base::executor::Task;
@@ -27,7 +29,7 @@ use crate::base::limits::{
 };
 use crate::base::mutants::Mutant;
 use crate::metadata::record::FeatureLevel;
-use crate::quorum::membership::raft_members::transfer_target;
+use crate::quorum::membership::raft_members::{PeerVoter, transfer_target};
 use crate::rpc::raft as proto;
 
 /// A cloneable handle to this node's Raft instance.
@@ -446,12 +448,36 @@ impl Quorum {
         }
         let rank = self.raft.voter_ids().filter(|voter| *voter != dead && *voter < self.me).count();
         sleep(ELECTION_STAGGER * u32::try_from(rank).unwrap_or(u32::MAX)).await;
+        // On a slow disk, an earlier candidate is still syncing its vote. This node's higher id would defeat it.
+        if self.leader_term().leader == Some(dead) && self.is_behind_an_earlier_candidate(dead).await {
+            return;
+        }
         let vote = Vote { leader_id: LeaderId { term, node_id: dead }, committed: true };
         if self.leader_term().leader == Some(dead) {
             self.connections.timeouts.lock().on_election(Instant::now());
         }
         // This fails if Raft has stopped or this node has no entries from that leader. The timers then take over.
         let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, self.me, None)).await;
+    }
+
+    /// Returns whether an earlier candidate has entries that this node lacks, and would thus reject it.
+    ///
+    /// Waits for the replies about as long as a write takes, because a lost election costs several writes.
+    async fn is_behind_an_earlier_candidate(&self, dead: RaftId) -> bool {
+        let (voters, own) = (self.other_voters(), self.log.vote_and_last_id().1);
+        let earlier = voters.iter().filter(|voter| voter.id != dead && voter.id < self.me);
+        let replies: FuturesUnordered<_> = earlier.map(|voter| self.request_pre_vote(voter)).collect();
+        let is_shorter = replies.any(|reply| ready(reply.is_some_and(|reply| reply.last_log_id > own)));
+        timeout(ELECTION_STAGGER + self.log.sync_latency(), is_shorter).await.unwrap_or(false)
+    }
+
+    /// Asks `voter` whether it would vote for this node. Neither node writes to its disk.
+    pub(super) async fn request_pre_vote(&self, voter: &PeerVoter) -> Option<VoteResponse<Types>> {
+        let (vote, last_log_id) = self.log.vote_and_last_id();
+        let leader_id = LeaderId { term: vote.map_or(0, |vote| vote.leader_id.term) + 1, node_id: self.me };
+        let vote = Vote { leader_id, committed: false };
+        let request = VoteRequest::<Types> { vote, last_log_id, leadership_transfer: false };
+        self.connections.pre_vote(voter.id, &voter.peer, &request).await.ok()
     }
 
     /// Transfers leadership to another voter, if this node is the leader. Waits at most as long as an election takes.
@@ -507,7 +533,7 @@ fn raft_config(tuning: RaftTuning) -> Result<Config, openraft::ConfigError> {
     .validate()
 }
 
-fn unavailable(error: RaftError<crate::quorum::Types>) -> tonic::Status {
+fn unavailable(error: RaftError<Types>) -> tonic::Status {
     tonic::Status::unavailable(error.to_string())
 }
 

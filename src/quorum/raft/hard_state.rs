@@ -10,8 +10,9 @@
 //!   slot       magic u32, crc32c u32 of all that follows, sequence u64, length u32, HardState (raft.proto)
 //! ```
 //!
-//! A vote is written here before it is acknowledged, and the last log id misses at most one second's worth of entries.
-//! A lost vote is thus always detected, and lost entries nearly always. The file is never ahead of the store.
+//! A vote is written here before it is acknowledged. The last log id misses at most one second's worth of entries, or
+//! up to 30 seconds' worth on a slow disk. A lost vote is thus always detected, and lost entries nearly always. The
+//! file is never ahead of the store.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -24,6 +25,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::codec;
+use super::timeouts::MAX_LATENCY;
 use super::types::Types;
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::rpc::raft as proto;
@@ -40,6 +42,9 @@ const HEADER_BYTES: usize = CHECKSUMMED_OFFSET + 12;
 /// The minimum interval between writes of the file, if only the last log id has advanced and the vote is unchanged.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
+/// The same interval as a multiple of the duration of a write. Without it, each append to a slow disk would sync twice.
+const LAG_PER_WRITE: u32 = 10;
+
 /// The vote and log position that a node has acknowledged to the quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct AckedState {
@@ -54,7 +59,8 @@ pub struct HardState {
     acked: AckedState,
     /// The sequence number of the next write. The file has two slots: even writes use the first, and odd the second.
     sequence: u64,
-    written_at: Option<Instant>,
+    /// The time from which a new last log id is written again.
+    due_at: Option<Instant>,
 }
 
 impl HardState {
@@ -74,7 +80,7 @@ impl HardState {
                 (0, AckedState::default())
             }
         };
-        Ok(Self { file, acked, sequence, written_at: None })
+        Ok(Self { file, acked, sequence, due_at: None })
     }
 
     /// Fails if the metadata store has lost data, meaning that its vote or log is older than this file records.
@@ -108,22 +114,26 @@ impl HardState {
         self.write(AckedState { last, ..self.acked })
     }
 
-    /// Records the synced vote and last log id. If the vote is unchanged, writes the file at most once per `MAX_LAG`.
+    /// Records the synced vote and last log id. Only a vote for a new candidate or term is written at once.
     pub(crate) fn advance(&mut self, acked: AckedState) -> io::Result<()> {
-        let is_due = || self.written_at.is_none_or(|written_at| written_at.elapsed() >= MAX_LAG);
-        if acked.vote != self.acked.vote || acked.last != self.acked.last && is_due() {
+        // A vote also changes when its candidate wins. A node that forgets this still cannot vote for another one.
+        let candidate = |state: AckedState| state.vote.map(|vote| vote.leader_id);
+        let is_due = self.due_at.is_none_or(|due_at| Instant::now() >= due_at);
+        if candidate(acked) != candidate(self.acked) || acked != self.acked && is_due {
             self.write(acked)?;
         }
         Ok(())
     }
 
     fn write(&mut self, acked: AckedState) -> io::Result<()> {
+        let started = Instant::now();
         let slot = encode_slot(self.sequence, acked);
         self.file.write_at(&[IoSlice::new(&slot)], (self.sequence % 2) * SLOT_BYTES as u64)?;
         self.file.sync_data()?;
         self.sequence += 1;
         self.acked = acked;
-        self.written_at = Some(Instant::now());
+        let lag = MAX_LAG.max(LAG_PER_WRITE * started.elapsed().min(MAX_LATENCY));
+        self.due_at = Some(Instant::now() + lag);
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
 use super::handle::{Quorum, RaftTuning};
-use super::types::{RaftId, Types};
+use super::types::RaftId;
 use crate::base::World;
 use crate::base::entropy::Entropy;
 use crate::base::executor::Task;
@@ -121,12 +121,8 @@ impl Timers {
     }
 
     async fn request_pre_vote(&self, voter: PeerVoter) -> (RaftId, bool) {
-        let (vote, last_log_id) = self.quorum.log.vote_and_last_id();
-        let leader_id = LeaderId { term: vote.map_or(0, |vote| vote.leader_id.term) + 1, node_id: self.quorum.me };
-        let vote = Vote { leader_id, committed: false };
-        let request = VoteRequest::<Types> { vote, last_log_id, leadership_transfer: false };
-        let reply = self.quorum.connections.pre_vote(voter.id, &voter.peer, &request).await;
-        (voter.id, reply.is_ok_and(|reply| reply.vote_granted))
+        let reply = self.quorum.request_pre_vote(&voter).await;
+        (voter.id, reply.is_some_and(|reply| reply.vote_granted))
     }
 
     fn is_majority(&self, granted: &BTreeSet<RaftId>) -> bool {

@@ -523,7 +523,7 @@ fn list(ids: &[NodeId]) -> String {
 
 fn policy(args: &Args<'_>) -> IsrPolicy {
     IsrPolicy {
-        min_insync_replicas: args.value_or("min", 2) as usize,
+        min_insync_replicas: Some(args.value_or("min", 2) as usize),
         durability: if args.has("fsync") { Durability::Fsync } else { Durability::Replicated },
         replica_lag_time_max_ms: args.value_or("lag", 10_000) as u64,
     }

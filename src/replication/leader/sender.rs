@@ -2,10 +2,12 @@
 //! allows), then watermark updates.
 //!
 //! One task produces all frames of a connection, so a stream's data always comes after its Open response and never
-//! after its rejection. Each stream has at most one disk read in flight.
+//! after its rejection. Each stream has at most one disk read in flight. Those reads are limited for each disk
+//! separately, so a disk that hangs does not stop the partitions on other disks.
 
-use std::collections::BTreeMap;
-use std::future::pending;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::{pending, ready};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -20,11 +22,11 @@ use super::{FollowerConnection, ReplicationLeader, StreamRequest, lock};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{
-    MAX_PARTITIONS_PER_FRAME, MAX_REPLICATION_COLD_READS, MAX_THROTTLE_DELAY, REPLICATION_FRAME_BYTES,
-    REPLICATION_THROTTLED_FRAME_BYTES, WATERMARK_UPDATE_DELAY,
+    MAX_PARTITIONS_PER_FRAME, MAX_THROTTLE_DELAY, REPLICATION_FRAME_BYTES, REPLICATION_THROTTLED_FRAME_BYTES,
+    WATERMARK_UPDATE_DELAY,
 };
-use crate::log::{ColdRead, LogError, LogSlice, ReadOutcome};
-use crate::partition::{OutgoingData, Partition, SendQueue};
+use crate::log::{ColdRead, LogSlice, ReadOutcome};
+use crate::partition::{OutgoingData, Partition, PartitionError, ReadCheck, SendQueue};
 use crate::replica::StreamId;
 use crate::replica::effect::OpenResponse;
 use crate::replica::follower::Watermarks;
@@ -32,6 +34,9 @@ use crate::replication::codec::OutgoingFrame;
 use crate::replication::frames::{self, StreamHandle};
 use crate::rpc::replication as proto;
 use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
+
+/// The maximum number of reads that one connection has in flight on one disk. Each of them fills a frame in memory.
+const MAX_READS_PER_DISK: usize = 4;
 
 /// The sending half of a follower's connection. Dropping it closes all of the connection's streams.
 pub(super) struct FrameSender {
@@ -44,6 +49,8 @@ pub(super) struct FrameSender {
     cold_reads: FuturesUnordered<BoxFuture<'static, ColdReadResult>>,
     /// The streams with a disk read in flight. The value is `true` if another send was requested during the read.
     reading: BTreeMap<StreamId, bool>,
+    /// The disk reads of each log directory.
+    disks: BTreeMap<Arc<Path>, DiskReads>,
     marks: BTreeMap<StreamHandle, Watermarks>,
     marks_due: Option<Instant>,
     /// The streams paused by the reassignment throttle. They return to the send queue at `throttled_until`.
@@ -52,12 +59,31 @@ pub(super) struct FrameSender {
     _receive_task: Task,
 }
 
+/// One connection's reads from one disk.
+#[derive(Default)]
+struct DiskReads {
+    in_flight: usize,
+    /// The streams that needed this disk while it had too many reads in flight.
+    waiting: VecDeque<(StreamId, Arc<Partition>)>,
+}
+
+impl DiskReads {
+    fn is_full(&self) -> bool {
+        self.in_flight >= MAX_READS_PER_DISK
+    }
+
+    fn can_resume(&self) -> bool {
+        !self.is_full() && !self.waiting.is_empty()
+    }
+}
+
 /// The result of a disk read for one stream.
 struct ColdReadResult {
+    log_dir: Arc<Path>,
     stream: StreamId,
     partition: Arc<Partition>,
     header: OutgoingHeader,
-    result: Result<LogSlice, LogError>,
+    result: Result<LogSlice, PartitionError>,
 }
 
 /// The metadata that accompanies the records in a Data frame.
@@ -74,6 +100,7 @@ enum SenderEvent {
     Request(Option<StreamRequest>),
     Changed,
     Read(Option<ColdReadResult>),
+    DiskFree,
     Ready(StreamId, Arc<Partition>),
     MarksChanged,
     MarksDue,
@@ -96,6 +123,7 @@ impl FrameSender {
             queue: Arc::default(),
             cold_reads: FuturesUnordered::new(),
             reading: BTreeMap::new(),
+            disks: BTreeMap::new(),
             marks: BTreeMap::new(),
             marks_due: None,
             throttled: Vec::new(),
@@ -115,6 +143,7 @@ impl FrameSender {
                 SenderEvent::Request(Some(StreamRequest::Open(open))) => Some(self.open(&open)?),
                 SenderEvent::Request(Some(StreamRequest::Close(handle))) => self.close(handle),
                 SenderEvent::Read(Some(records)) => self.on_cold_read(records),
+                SenderEvent::DiskFree => self.resume_waiting_stream(),
                 SenderEvent::Ready(stream, partition) => self.pull(stream, &partition),
                 SenderEvent::MarksChanged => {
                     self.marks_due = Some(Instant::now() + WATERMARK_UPDATE_DELAY);
@@ -134,8 +163,8 @@ impl FrameSender {
     }
 
     async fn next_event(&mut self) -> SenderEvent {
-        let may_send =
-            self.connection.credit.load(Ordering::Relaxed) > 0 && self.cold_reads.len() < MAX_REPLICATION_COLD_READS;
+        let may_send = self.connection.credit.load(Ordering::Relaxed) > 0;
+        let may_resume = may_send && self.disks.values().any(DiskReads::can_resume);
         tokio::select! {
             biased;
             // Handle stream opens and closes before sending any data.
@@ -146,6 +175,7 @@ impl FrameSender {
             () = sleep_until_some(self.throttled_until) => SenderEvent::ThrottleExpired,
             // Finish completed disk reads before starting new ones.
             read = self.cold_reads.next(), if !self.cold_reads.is_empty() => SenderEvent::Read(read),
+            () = ready(()), if may_resume => SenderEvent::DiskFree,
             (stream, partition) = self.queue.records.next(), if may_send => SenderEvent::Ready(stream, partition),
             () = sleep_until_some(self.marks_due) => SenderEvent::MarksDue,
         }
@@ -186,6 +216,9 @@ impl FrameSender {
         self.marks.remove(&handle);
         let closed = lock(&self.connection.streams).remove(handle);
         if let Some((stream, partition)) = closed {
+            for disk in self.disks.values_mut() {
+                disk.waiting.retain(|(waiting, _)| *waiting != stream);
+            }
             partition.on_follower_stream_closed(stream);
         }
         None
@@ -194,6 +227,13 @@ impl FrameSender {
     fn reject(&mut self, handle: StreamHandle) -> OutgoingFrame {
         self.marks.remove(&handle);
         OutgoingFrame::Control(frames::leader_frame(LeaderMessage::Rejected(proto::StreamRejected { handle })))
+    }
+
+    /// Pulls the stream that has waited longest for a disk that can now take another read.
+    fn resume_waiting_stream(&mut self) -> Option<OutgoingFrame> {
+        let disk = self.disks.values_mut().find(|disk| disk.can_resume())?;
+        let (stream, partition) = disk.waiting.pop_front()?;
+        self.pull(stream, &partition)
     }
 
     fn pull(&mut self, stream: StreamId, partition: &Arc<Partition>) -> Option<OutgoingFrame> {
@@ -232,7 +272,7 @@ impl FrameSender {
         partition: &Arc<Partition>,
         pulled: OutgoingData,
     ) -> Option<OutgoingFrame> {
-        let OutgoingData { leader_epoch, base_offset, marks, records } = pulled;
+        let OutgoingData { leader_epoch, base_offset, marks, records, check } = pulled;
         let header = OutgoingHeader { is_throttled, leader_epoch, base_offset, marks };
         match records {
             ReadOutcome::Ready(slice) if slice.size == 0 => {
@@ -242,7 +282,7 @@ impl FrameSender {
             }
             ReadOutcome::Ready(slice) => Some(self.data_frame(handle, header, slice)),
             ReadOutcome::Cold(read) => {
-                self.start_cold_read(stream, Arc::clone(partition), header, read);
+                self.start_cold_read(stream, Arc::clone(partition), header, read, check);
                 None
             }
         }
@@ -265,18 +305,38 @@ impl FrameSender {
         OutgoingFrame::Data(data, slice)
     }
 
-    /// Starts a disk read on a worker, so that it does not block other partitions.
-    fn start_cold_read(&mut self, stream: StreamId, partition: Arc<Partition>, header: OutgoingHeader, read: ColdRead) {
+    /// Starts a disk read on a worker, so that it does not block other partitions. If the disk is busy, the stream
+    /// waits instead. It is pulled again later, so it holds no open file in the meantime.
+    fn start_cold_read(
+        &mut self,
+        stream: StreamId,
+        partition: Arc<Partition>,
+        header: OutgoingHeader,
+        read: ColdRead,
+        check: ReadCheck,
+    ) {
+        let log_dir = partition.log_dir();
+        let disk = self.disks.entry(Arc::clone(&log_dir)).or_default();
+        if disk.is_full() {
+            disk.waiting.push_back((stream, partition));
+            return;
+        }
+        disk.in_flight += 1;
         self.reading.insert(stream, false);
-        let worker = Arc::clone(&self.leader.read_worker);
+
+        let worker = partition.replication_reader();
+        let source = Arc::clone(&partition);
         self.cold_reads.push(Box::pin(async move {
-            let result = worker.call(move || read.run()).await;
-            ColdReadResult { stream, partition, header, result }
+            let result = worker.call(move || source.finish_pull(read, check)).await;
+            ColdReadResult { log_dir, stream, partition, header, result }
         }));
     }
 
     fn on_cold_read(&mut self, records: ColdReadResult) -> Option<OutgoingFrame> {
-        let ColdReadResult { stream, partition, header, result } = records;
+        let ColdReadResult { log_dir, stream, partition, header, result } = records;
+        if let Some(disk) = self.disks.get_mut(&log_dir) {
+            disk.in_flight -= 1;
+        }
         let requeue = self.reading.remove(&stream).unwrap_or(false);
         let handle = lock(&self.connection.streams).handles.get(&stream).copied()?;
         match result {

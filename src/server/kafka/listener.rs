@@ -306,7 +306,7 @@ async fn serve_client(
         Ok((local_addr, stream)) => (stream, local_addr),
         Err(error) => return debug!(event = "kafka.connection_ended", %from, %error, "failed to set up a connection"),
     };
-    let (memory, cold_reads) = (context.memory.reservation(), Arc::clone(&context.cold_reads));
+    let memory = context.memory.reservation();
     let is_plaintext = matches!(identity, Identity::Plaintext);
     let (principal, session) = match identity {
         Identity::Plaintext => (Principal::anonymous(), None),
@@ -324,7 +324,7 @@ async fn serve_client(
     let connection = async {
         match wait_for_metadata(&context).await {
             Ok(()) if lacks_tls() => DisconnectReason::TlsRequired,
-            Ok(()) => serve(stream, dispatcher, memory, config, slot.last_use(), cold_reads).await,
+            Ok(()) => serve(stream, dispatcher, memory, config, slot.last_use()).await,
             Err(reason) => reason,
         }
     };

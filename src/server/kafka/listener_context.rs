@@ -30,6 +30,7 @@ pub struct ListenerContext {
     pub is_address_guessed: bool,
     /// Whether admin ports relay the connections. These get the brokers' peer addresses, and never auto-create topics.
     pub is_relayed: bool,
+    /// The worker for requests about whole log directories. Reads of a log use `Partition::reader` instead.
     pub cold_reads: Arc<dyn Worker>,
     pub decompression: Arc<DecompressionPool>,
     /// The worker that compiles clients' regular expressions, which can take tens of milliseconds.

@@ -98,7 +98,10 @@ fn replicas_of_a_failed_disk_are_rebuilt_without_a_restart() {
     std::fs::rename(&moved, &disk).unwrap();
     cluster.restart(1);
     wait_for_offline(&mut cluster, &[]);
-    assert_eq!((partitions_in(&disk), partitions_in(&disk.join("truncated/stray-1"))), (Vec::new(), lost));
+    let archives = std::fs::read_dir(disk.join("truncated")).unwrap();
+    let mut archived: Vec<_> = archives.flat_map(|archive| partitions_in(&archive.unwrap().path())).collect();
+    archived.sort_unstable();
+    assert_eq!((partitions_in(&disk), archived), (Vec::new(), lost));
     verify_load(load, reader, &cluster.client());
 }
 

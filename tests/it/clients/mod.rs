@@ -4,6 +4,7 @@
 //! - `failover.rs`, `groups.rs`, `transactions.rs`, `exactly_once.rs`: clients while three nodes are killed in turn.
 //! - `hanging_transactions.rs`, `topic_restore.rs`: transactions and topics after accidents.
 //! - `disks.rs`, `file_systems.rs`, `recovery.rs`: failed and full disks, other file systems, and crash recovery.
+//! - `storage_faults.rs`: elections and repairs after lost writes, damaged segments and hung disks.
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
@@ -36,6 +37,7 @@ mod records;
 mod recovery;
 mod security;
 mod share_groups;
+mod storage_faults;
 pub mod tools;
 mod topic_restore;
 mod tour;

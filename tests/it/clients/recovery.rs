@@ -100,8 +100,9 @@ fn log_files(dir: &Path) -> (usize, usize) {
 
 /// Returns the highest recovery point among the topic's partitions.
 fn recovery_point(dir: &Path) -> i64 {
-    let text = std::fs::read_to_string(dir.join("recovery-point-offset-checkpoint")).unwrap_or_default();
-    let points = text.lines().filter(|line| line.starts_with(TOPIC)).map(|line| line.rsplit(' ').next().unwrap());
+    let text = std::fs::read_to_string(dir.join("checkpoint")).unwrap();
+    // The recovery point is the eighth field of a log's line.
+    let points = text.lines().filter(|line| line.starts_with(TOPIC)).map(|line| line.split(' ').nth(7).unwrap());
     points.map(|point| point.parse().unwrap()).max().unwrap_or(0)
 }
 

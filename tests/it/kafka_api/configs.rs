@@ -131,6 +131,29 @@ fn per_broker_config_applies_to_its_partitions() {
 }
 
 #[test]
+fn min_isr_defaults_to_two_for_topics_with_three_replicas() {
+    // Node 1 is the only controller, so the quorum survives the loss of both other nodes.
+    let mut cluster = Cluster::start(1, &[]);
+    for id in 2..=3 {
+        cluster.launch_another(&["process.roles=broker"]);
+        cluster.wait_ready(id);
+    }
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic_on("triple", &[1, 2, 3]), topic_on("pair", &[1, 2])], false);
+    for (name, expected) in [("triple", "2"), ("pair", "1")] {
+        let described = describe(&mut wire, TOPIC, name);
+        assert_eq!(value(&described, "min.insync.replicas"), (Some(expected), DEFAULT_SOURCE), "{name}");
+    }
+
+    cluster.stop(3);
+    assert_eq!(wire.try_produce("triple", batch(b"two copies")), ErrorCode::None);
+    cluster.stop(2);
+    cluster.wait_until("only node 1 is in sync", || wire.partition("triple").isr_nodes == [1]);
+    assert_eq!(wire.try_produce("triple", batch(b"one copy")), ErrorCode::NotEnoughReplicas);
+    assert_eq!(wire.try_produce("pair", batch(b"one copy")), ErrorCode::None);
+}
+
+#[test]
 fn min_isr_added_to_config_files_applies_after_a_rolling_restart() {
     let mut cluster = Cluster::start(3, &[]);
     create(&mut WireClient::connect(cluster.kafka(1)), vec![topic_on("t", &[1, 2])], false);

@@ -4,8 +4,6 @@
 use std::process::Command;
 
 use dohle::base::ids::Uuid;
-use dohle::metadata::nodes::BootKind;
-use dohle::node::session::PreviousRun;
 use dohle::wire::ErrorCode;
 use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
@@ -17,7 +15,7 @@ use dohle::wire::messages::produce::PartitionProduceResponse;
 use super::admin::{self, topic_on};
 use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
-use crate::process::DOHLE;
+use crate::process::{DOHLE, poll_until};
 
 const TOPIC: &str = "spoilt";
 
@@ -39,11 +37,9 @@ fn corrupt_replica_is_left_untouched_and_reported_offline() {
     assert_eq!(produce_error(&mut wire, id, 0), ErrorCode::KafkaStorageError);
     assert_eq!(produce_error(&mut wire, id, 1), ErrorCode::None, "the other partition should still accept writes");
     assert_eq!(std::fs::read(&log).unwrap(), bytes, "the corrupt log should not be truncated");
-    let (expected, status) = (
-        format!("spoilt-0 on this node: the log of this partition failed: {}", log.display()),
-        cluster_status(&cluster),
-    );
-    assert!(status.contains(&expected), "{status}");
+    let status = cluster_status(&cluster);
+    let names_the_file = |line: &str| line.contains("spoilt-0 on this node: ") && line.contains(log.to_str().unwrap());
+    assert!(status.lines().any(names_the_file), "{status}");
     assert_eq!(
         offline_replicas(&mut wire, id),
         [(0, vec![1]), (1, vec![])],
@@ -71,14 +67,12 @@ fn wiped_last_leader_is_not_reelected_and_does_not_truncate_followers() {
     cluster.restart(1);
 
     let mut wire = WireClient::connect(cluster.kafka(1));
+    let reason = "an unclean election is needed (waiting for node 1, whose log is missing)";
+    poll_until("the status explains the wait", || cluster_status(&cluster), |status| status.contains(reason));
     assert_eq!(wire.partition(TOPIC).leader_id, -1);
-    assert!(cluster_status(&cluster).contains("its directory is gone"), "{}", cluster_status(&cluster));
     let unclean =
         ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 30_000, ..Default::default() };
     wire.call_latest(&unclean);
-    cluster.stop(1);
-    cluster.restart(1);
-    let mut wire = WireClient::connect(cluster.kafka(1));
     cluster.wait_until("the lost replica rejoins the ISR", || wire.partition(TOPIC).isr_nodes.len() == 2);
     let log = std::fs::read(cluster.partition_dir(1, "spoilt-0").join("00000000000000000000.log")).unwrap();
     assert!(log.ends_with(b"durable\0"), "{log:?}");
@@ -125,7 +119,7 @@ fn missing_log_dir_is_reported_and_no_longer_used() {
 
 /// The kernel may have dropped the records that it failed to write, so the next start must not trust the page cache.
 #[test]
-fn failure_to_close_a_log_is_recorded_like_a_machine_crash() {
+fn failure_to_close_a_log_marks_only_that_log_as_truncated() {
     let mut cluster = Cluster::start(1, &[]);
     let mut wire = WireClient::connect(&cluster.bootstrap());
     let id = create(&mut wire, TOPIC, 2);
@@ -134,10 +128,14 @@ fn failure_to_close_a_log_is_recorded_like_a_machine_crash() {
     std::fs::rename(&dir, cluster.data_directory(1).join("away")).unwrap();
     cluster.stop(1);
 
-    let checkpoint = std::fs::read_to_string(dir.with_file_name("recovery-point-offset-checkpoint")).unwrap();
-    assert!(checkpoint.contains("spoilt 1 1"), "the other log should have been flushed: {checkpoint}");
-    let previous_run = PreviousRun::read(&*dohle::host::world().disk, &cluster.data_directory(1)).unwrap();
-    assert_eq!(previous_run.boot, BootKind::MachineCrash);
+    // A log's line has its name, partition, topic id, generation, state, shutdown, start offset and recovery point.
+    let checkpoint = std::fs::read_to_string(dir.with_file_name("checkpoint")).unwrap();
+    let [failed, closed] = ["spoilt 0 ", "spoilt 1 "].map(|prefix| {
+        let line = checkpoint.lines().find(|line| line.starts_with(prefix)).unwrap();
+        line.split(' ').collect::<Vec<_>>()
+    });
+    assert_eq!(failed[4..8], ["truncated", "failed", "0", "0"], "{checkpoint}");
+    assert_eq!(closed[4..8], ["intact", "closed", "0", "1"], "the other log should have been flushed: {checkpoint}");
 }
 
 pub fn create(wire: &mut WireClient, name: &str, partitions: i32) -> Uuid {

@@ -106,6 +106,25 @@ fn session_returns_only_changed_partitions() {
 }
 
 #[test]
+fn partitions_take_turns_when_only_one_fits_in_a_response() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let topic = create(&mut wire, "backlog", 2);
+    wire.produce(topic, 0, b"record");
+    wire.produce(topic, 1, b"record");
+
+    let mut id = 0;
+    let mut served = Vec::new();
+    for epoch in 0..6 {
+        let request = FetchRequest { max_bytes: 1, ..fetch((id, epoch), topic, &[(0, 0), (1, 0)]) };
+        let response = wire.call(LATEST, &request);
+        id = response.session_id;
+        served.extend(record_sizes(&response).into_iter().filter(|(_, size)| *size > 0).map(|(index, _)| index));
+    }
+    assert_eq!(served, [0, 1, 0, 1, 0, 1]);
+}
+
+#[test]
 fn fetch_waits_until_a_partition_has_records() {
     let cluster = Cluster::start(1, &[]);
     let mut wire = WireClient::connect(&cluster.bootstrap());

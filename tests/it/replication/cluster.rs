@@ -17,7 +17,7 @@ use dohle::base::ids::{
     PartitionIndex, TopicId, Uuid,
 };
 use dohle::config::Roles;
-use dohle::log::{CompactionStep, LastShutdown, Log, LogOptions, RecoveryParams};
+use dohle::log::{CompactionStep, LastShutdown, Log, LogOptions, Manifest, RecoveryParams};
 use dohle::metadata::nodes::{BootKind, Registration};
 use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Image, MetadataRecord};
@@ -184,14 +184,12 @@ impl Cluster {
         let mut producers = ProducerLoader::new(broker.parts.context.moment());
         let (disk, options) = (Arc::clone(&broker.parts.context.world.disk), self.settings.log);
         let log = if path.exists() {
-            let recovery = RecoveryParams {
-                shutdown: LastShutdown::ProcessCrash,
-                recovery_point: Offset(0),
-                log_start: Offset(0),
-            };
+            let recovery =
+                RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(0) };
             Log::open(disk, &path, options, recovery, &mut producers, WallMillis(0)).unwrap().log
         } else {
-            Log::create(disk, &path, TOPIC, options, WallMillis(0)).unwrap()
+            let manifest = Manifest::unknown(TOPIC, PartitionIndex(index));
+            Log::create(disk, &path, &manifest, options, WallMillis(0)).unwrap()
         };
         let key = (TOPIC, Arc::from(self.topic_name), PartitionIndex(index));
         let context = Arc::clone(&broker.parts.context);
@@ -401,7 +399,7 @@ impl BrokerParts {
             PartitionEffect::RejectStream(stream) => self.leading.reject_stream(stream),
             PartitionEffect::Truncate(partition, to, epoch) => {
                 self.truncated.fetch_add(1, Ordering::Relaxed);
-                partition.truncate(to, epoch).unwrap();
+                partition.truncate(to, epoch, |_| Ok(())).unwrap();
             }
             PartitionEffect::ResetLog(partition, at, epoch) => partition.reset_log(at, epoch, || Ok(())).unwrap(),
             PartitionEffect::Propose(partition, proposal) => {
@@ -424,6 +422,7 @@ impl BrokerParts {
             PartitionEffect::DiskFull(_) => panic!("the test machine's disk is full"),
             PartitionEffect::DiskFailed(_, cause) => panic!("the test machine's disk failed: {cause}"),
             PartitionEffect::LogFailed(_, cause) => panic!("unexpected log failure: {cause}"),
+            PartitionEffect::Damaged(partition) => panic!("unexpected damage of partition {}", partition.index),
             PartitionEffect::Fault(_, fault) => panic!("unexpected replica fault: {fault}"),
         }
     }
@@ -489,7 +488,7 @@ pub fn settings() -> TopicSettings {
         cleanup: CleanupPolicy::default(),
         flush: FlushPolicy::ON_ROLL,
         policy: IsrPolicy {
-            min_insync_replicas: 1,
+            min_insync_replicas: Some(1),
             durability: Durability::Replicated,
             replica_lag_time_max_ms: 60_000,
         },

@@ -53,7 +53,7 @@ fn a_coordinator_appends_only_in_its_epoch_and_is_notified_of_the_commit() {
 #[test]
 fn a_coordinator_append_waits_for_the_isr_unless_the_leader_is_isolated() {
     let mut cluster = Cluster::new(2);
-    cluster.settings.policy.min_insync_replicas = 2;
+    cluster.settings.policy.min_insync_replicas = Some(2);
     cluster.create(0);
     cluster.elect(0, 1, 0);
     let leader = cluster.broker(1).partition(0);

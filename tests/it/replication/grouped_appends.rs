@@ -6,18 +6,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
-use dohle::base::ids::{DirectoryId, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
+use dohle::base::ids::{Offset, ProducerEpoch, ProducerId};
 use dohle::base::rng::Rng;
-use dohle::broker::LogDirs;
-use dohle::log::{DirMeta, LastShutdown, LogOptions};
-use dohle::partition::{AppendResult, BrokerContext, Partition, PartitionError, TargetRole, TopicSettings};
+use dohle::log::LogOptions;
+use dohle::partition::{AppendResult, Partition, PartitionError, TopicSettings};
 use dohle::record::{Batch, BatchBuilder, BatchHeader};
 use dohle::replica::Durability;
 use dohle::replica::isr::IsrPolicy;
 use dohle::replica::leader::Acks;
 
 use super::cluster::settings;
-use super::log_dirs;
+use super::node::{NAME, Setup, TOPIC, image_of, leaderless, sole_leader};
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
@@ -33,18 +32,9 @@ impl TestLeader {
     fn new(settings: TopicSettings) -> Self {
         let trace = Trace::default();
         let machine = Machine::new("machine", &SharedRng::new(1), &trace);
-        let world = machine.boot_process();
-        let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-        let meta = DirMeta {
-            cluster: "lab".into(),
-            node: NodeId(1),
-            directory: DirectoryId(Uuid([1; 16])),
-            bootstrap: Default::default(),
-        };
-        let log_dirs = LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap();
-        let key = (TopicId(Uuid([7; 16])), "orders".into(), PartitionIndex(0));
-        let partition = log_dirs.open_partition(&context, key, settings).unwrap();
-        partition.apply_role(&TargetRole::Lead(log_dirs::sole_replica())).unwrap();
+        let node = Setup::new("/", &["log"]).start(machine.boot_process(), &image_of(TOPIC, NAME, leaderless()));
+        let partition = node.replica(TOPIC);
+        partition.configure(settings, &sole_leader(0)).unwrap();
         Self { machine, trace, partition }
     }
 

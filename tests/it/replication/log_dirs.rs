@@ -6,75 +6,74 @@ use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{
-    BootstrapId, BrokerEpoch, ClusterIdentity, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionEpoch,
-    PartitionIndex, ProducerEpoch, ProducerId, RecoveryId, TopicId, Uuid,
+    BootstrapId, ClusterIdentity, LeaderEpoch, LogState, Offset, PartitionIndex, ProducerEpoch, ProducerId, RecoveryId,
+    TopicId, Uuid,
 };
-use dohle::broker::{LogDirs, Partitions, check_for_missing_log_dirs};
-use dohle::config::ResolvedConfig;
-use dohle::log::{CleanerConfig, DirMeta, LastShutdown, Log, LogError, Retention};
-use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
+use dohle::broker::check_for_missing_log_dirs;
+use dohle::log::{CleanerConfig, FoundManifest, LogError, Manifest, Retention};
+use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::{Image, MetadataRecord};
-use dohle::partition::{BrokerContext, Partition, PartitionEffect, PartitionError, TargetRole};
+use dohle::partition::{Partition, PartitionEffect, PartitionError, TargetRole, TopicSettings};
 use dohle::record::BatchBuilder;
 use dohle::replica::effect::OpenResponse;
 use dohle::replica::follower::{DataHeader, Leadership, Watermarks};
-use dohle::replica::isr::{BrokerStatus, ReplicaInfo};
-use dohle::replica::leader::{Acks, LeaderAssignment};
+use dohle::replica::leader::Acks;
 use dohle::replica::{EpochEnd, StreamId};
 use futures_util::FutureExt;
 use tempfile::TempDir;
 
 use super::AckCounter;
-use super::cluster::{batch, settings};
+use super::cluster::{batch, flush, settings};
+use super::node::{
+    ME, NAME, Node, OTHER, PARTITION, Setup, TOPIC, copies, image_of, lead_and_append, leaderless, led_by_first,
+    new_machine, sole_leader, topic_records, with_records,
+};
 use crate::mounts;
 use crate::world::Machine;
 use crate::world::disk::DiskOp;
-use crate::world::rng::SharedRng;
-use crate::world::trace::Trace;
 
-const NAME: &str = "orders";
-pub(super) const TOPIC: TopicId = TopicId(Uuid([7; 16]));
-
+/// Two real log directories, `a` and `b`.
 struct TestDirs {
     root: TempDir,
-    context: Arc<BrokerContext>,
+    setup: Setup,
+}
+
+/// The offsets in a log's line of the checkpoint.
+struct SavedOffsets {
+    log_start: i64,
+    recovery_point: i64,
+    high_watermark: i64,
 }
 
 impl TestDirs {
     fn new() -> Self {
-        let context = Arc::new(BrokerContext::new(NodeId(1), dohle::host::world()));
-        Self { root: TempDir::new().unwrap(), context }
+        let root = TempDir::new().unwrap();
+        Self { setup: Setup::new(root.path(), &["a", "b"]), root }
     }
 
     fn path(&self, dir: &str) -> PathBuf {
         self.root.path().join(dir)
     }
 
-    /// Opens the test's two log directories, as a node does at startup.
-    fn start(&self) -> Result<LogDirs, LogError> {
-        let directory = DirectoryId(Uuid([1; 16]));
-        let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory, bootstrap: Default::default() };
-        let paths = [self.path("a"), self.path("b")];
-        let opened = LogDirs::open(&dohle::host::world(), &paths, &meta, LastShutdown::ProcessCrash)?;
-        Ok(opened.with_saved_ids(self.root.path()))
+    /// Starts a node whose metadata has one topic, with `count` partitions that have no leader.
+    fn start(&self, count: usize) -> Node {
+        let image = with_records(&Image::default(), &topic_records(TOPIC, NAME, vec![leaderless(); count]));
+        self.setup.start(dohle::host::world(), &image)
     }
 
-    fn open(&self, log_dirs: &LogDirs, index: i32) -> Result<Arc<Partition>, PartitionError> {
-        log_dirs.open_partition(&self.context, (TOPIC, NAME.into(), PartitionIndex(index)), settings())
+    /// Starts a node with one partition, and returns its replica with these settings.
+    fn open_with(&self, settings: TopicSettings) -> Arc<Partition> {
+        let partition = self.start(1).replica(TOPIC);
+        partition.configure(settings, &TargetRole::Wait).unwrap();
+        partition
     }
 
-    /// Returns the flushes, truncations, log resets and maintenance runs that `partition` has requested. Discards all
-    /// other queued requests, including those of other partitions.
-    fn take_effects(&self, partition: &Arc<Partition>) -> Vec<PartitionEffect> {
-        let effects = self.context.effects.next().now_or_never().expect("no effects are queued");
-        let is_ours = |effect: &PartitionEffect| match effect {
-            PartitionEffect::ResetLog(of, ..)
-            | PartitionEffect::Truncate(of, ..)
-            | PartitionEffect::Maintenance(of)
-            | PartitionEffect::Flush(of) => Arc::ptr_eq(of, partition),
-            _ => false,
-        };
-        effects.into_iter().filter(is_ours).collect()
+    /// Reads the offsets of the first partition from the checkpoint of `a`.
+    fn saved(&self) -> SavedOffsets {
+        let checkpoint = std::fs::read_to_string(self.path("a").join("checkpoint")).unwrap();
+        let line = checkpoint.lines().find(|line| line.starts_with("orders 0 ")).expect("the log has no line");
+        let field = |position: usize| line.split(' ').nth(position).unwrap().parse::<i64>().unwrap();
+        SavedOffsets { log_start: field(6), recovery_point: field(7), high_watermark: field(8) }
     }
 
     /// Returns the log directories that contain a directory for the partition.
@@ -95,36 +94,44 @@ impl TestDirs {
     }
 }
 
+/// Returns the flushes, truncations, log resets and maintenance runs that a node's partitions have requested. Discards
+/// all other queued requests.
+fn take_effects(node: &Node) -> Vec<PartitionEffect> {
+    use PartitionEffect::{Flush, Maintenance, ResetLog, Truncate};
+    let effects = node.context.effects.next().now_or_never().expect("no effects are queued");
+    effects.into_iter().filter(|it| matches!(it, ResetLog(..) | Truncate(..) | Maintenance(_) | Flush(_))).collect()
+}
+
 #[test]
 fn new_partitions_are_spread_over_the_dirs_and_found_after_a_restart() {
     let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
-    (0..6).for_each(|index| drop(dirs.open(&log_dirs, index).unwrap()));
+    let mut node = dirs.start(3);
+    (3..6).for_each(|index| node.add_partition(index));
     let locations: Vec<_> = (0..6).map(|index| dirs.locations(index)).collect();
     assert_eq!(locations.iter().filter(|location| location[..] == ["a"]).count(), 3, "{locations:?}");
-    let ids: Vec<_> = log_dirs.ids().collect();
+    let ids: Vec<_> = node.log_dirs.ids().collect();
     assert!(ids.len() == 2 && ids[0] != ids[1], "each directory should have a unique id: {ids:?}");
 
-    let again = dirs.start().unwrap();
-    (0..6).for_each(|index| drop(dirs.open(&again, index).unwrap()));
+    let again = dirs.start(6);
+    assert_eq!(again.partitions.all().len(), 6);
     assert_eq!((0..6).map(|index| dirs.locations(index)).collect::<Vec<_>>(), locations);
-    assert_eq!(again.ids().collect::<Vec<_>>(), ids);
+    assert_eq!(again.log_dirs.ids().collect::<Vec<_>>(), ids);
 }
 
 #[test]
 fn an_unreadable_dir_keeps_its_id_but_an_empty_one_gets_a_new_id() {
     let dirs = TestDirs::new();
-    let ids: Vec<_> = dirs.start().unwrap().ids().collect();
+    let ids: Vec<_> = dirs.start(1).log_dirs.ids().collect();
     dirs.break_disk("b");
     for _ in 0..2 {
-        assert_eq!(dirs.start().unwrap().ids().collect::<Vec<_>>(), ids);
+        assert_eq!(dirs.start(1).log_dirs.ids().collect::<Vec<_>>(), ids);
     }
     dirs.repair_disk("b");
     std::fs::remove_dir_all(dirs.path("b")).unwrap();
-    let new_ids: Vec<_> = dirs.start().unwrap().ids().collect();
+    let new_ids: Vec<_> = dirs.start(1).log_dirs.ids().collect();
     assert!(new_ids[0] == ids[0] && new_ids[1] != ids[1], "{new_ids:?}");
     dirs.break_disk("b");
-    assert_eq!(dirs.start().unwrap().ids().collect::<Vec<_>>(), new_ids);
+    assert_eq!(dirs.start(1).log_dirs.ids().collect::<Vec<_>>(), new_ids);
 }
 
 #[test]
@@ -132,10 +139,10 @@ fn an_unformatted_dir_is_rejected_only_while_a_known_one_is_missing() {
     let dirs = TestDirs::new();
     let check = |names: &[&str], lost_ids: &[String]| {
         let paths: Vec<_> = names.iter().map(|dir| dirs.path(dir)).collect();
-        check_for_missing_log_dirs(&dohle::host::world().disk, dirs.root.path(), &paths, lost_ids)
+        check_for_missing_log_dirs(&dohle::host::world().disk, &dirs.setup.data_dir, &paths, lost_ids)
     };
     check(&["a", "b"], &[]).expect("the first start formats everything");
-    let ids: Vec<_> = dirs.start().unwrap().ids().map(|id| id.to_string()).collect();
+    let ids: Vec<_> = dirs.start(1).log_dirs.ids().map(|id| id.to_string()).collect();
     check(&["a", "b", "c"], &[]).expect("a disk was added");
     check(&["a"], &[]).expect("a disk was removed from the configuration");
     assert!(check(&["a", "misspelt"], &[]).unwrap_err().to_string().contains(&ids[1]));
@@ -147,172 +154,160 @@ fn an_unformatted_dir_is_rejected_only_while_a_known_one_is_missing() {
     assert!(error.to_string().ends_with(&format!("dohle.lost.log.dir.ids={}", ids.join(","))), "{error}");
     check(&["a", "b"], &ids[1..]).expect("the loss was confirmed");
 
-    std::fs::remove_file(dirs.path("log_dirs.toml")).unwrap();
+    std::fs::remove_file(dirs.path("data/log_dirs.toml")).unwrap();
     assert!(check(&["a", "b"], &[]).is_err(), "the data directory was on the missing volume");
 }
 
 #[test]
 fn a_log_dir_is_outdated_if_it_lacks_the_last_run_or_its_clean_stop() {
-    let dirs = TestDirs::new();
-    let cluster = ClusterIdentity::default();
-    let mut log_dirs = dirs.start().unwrap();
-    log_dirs.load_last_run(cluster, None);
-    log_dirs.record_run(BrokerEpoch(5), None, false);
-    assert!(log_dirs.checkpoint([].into_iter()).is_empty());
+    let same = ClusterIdentity::default();
+    let recovered = ClusterIdentity { recovery: RecoveryId(1), ..same };
+    let other = ClusterIdentity { bootstrap: BootstrapId(Uuid([9; 16])), ..same };
+    for cluster in [same, recovered, other] {
+        for age in 0..3 {
+            let mut dirs = TestDirs::new();
+            let path = dirs.path("a").join("checkpoint");
+            dirs.start(1).log_dirs.close_all();
+            let of_earlier_run = std::fs::read(&path).unwrap();
+            let node = dirs.start(1);
+            let before_stop = std::fs::read(&path).unwrap();
+            node.log_dirs.close_all();
+            let current = std::fs::read(&path).unwrap();
 
-    for cluster in [cluster, ClusterIdentity { recovery: RecoveryId(1), ..cluster }] {
-        let is_outdated = |expected| dirs.start().unwrap().load_last_run(cluster, expected);
-        assert!(!is_outdated(None) && !is_outdated(Some((BrokerEpoch(5), false))));
-        assert!(is_outdated(Some((BrokerEpoch(5), true))) && is_outdated(Some((BrokerEpoch(6), false))));
+            std::fs::write(&path, &[current, before_stop, of_earlier_run][age]).unwrap();
+            dirs.setup.cluster = cluster;
+            let node = dirs.start(1);
+            let expected = if age == 0 && cluster != other { LogState::Intact } else { LogState::Truncated };
+            assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), expected, "checkpoint {age} in {cluster:?}");
+        }
     }
-    let other = ClusterIdentity { bootstrap: BootstrapId(Uuid([9; 16])), ..cluster };
-    assert!(dirs.start().unwrap().load_last_run(other, Some((BrokerEpoch(1), false))), "another cluster has used it");
 }
 
 #[test]
 fn a_partially_created_partition_is_deleted_before_it_is_created_elsewhere() {
     let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
+    drop(dirs.setup.open(&dohle::host::world()).unwrap());
     let leftover = dirs.path("b").join(format!("{NAME}-0"));
     std::fs::create_dir(&leftover).unwrap();
     std::fs::write(leftover.join("partition.metadata"), [0; 40]).unwrap(); // a crash kept the size but not the data
-    drop(dirs.open(&log_dirs, 0).unwrap());
+    drop(dirs.start(1).replica(TOPIC));
     assert_eq!(dirs.locations(0), ["a"]);
 }
 
-/// Kafka writes `partition.metadata` without a final newline, so this test also covers that format.
+/// Kafka writes only the first two lines of `partition.metadata`, without a final newline, so
+/// this test also covers that format.
 #[test]
-fn a_corrupt_partition_metadata_file_never_deletes_the_log() {
+fn a_damaged_manifest_is_repaired_from_the_checkpoint() {
     let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
-    let partition = dirs.open(&log_dirs, 0).unwrap();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
-    (0..3).for_each(|_| drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap()));
-    partition.close().unwrap();
-    assert!(log_dirs.checkpoint([&partition].into_iter()).is_empty());
-    let metadata = dirs.path("a").join("orders-0/partition.metadata");
-    let intact = std::fs::read(&metadata).unwrap();
-    let by_kafka = intact.strip_suffix(b"\n").unwrap().to_vec();
+    let node = dirs.start(1);
+    lead_and_append(&node.replica(TOPIC), 0, 3);
+    node.log_dirs.close_all();
+    let log = dirs.path("a").join("orders-0");
+    let read_identity = || match Manifest::read(&*node.context.world.disk, &log).unwrap() {
+        FoundManifest::Valid(manifest) => Some((manifest.topic, manifest.partition, manifest.generation)),
+        FoundManifest::TopicOnly(_) | FoundManifest::Unreadable => None,
+    };
+    let identity = read_identity().expect("the new manifest should be valid");
+    let intact = std::fs::read(log.join("partition.metadata")).unwrap();
+    let by_kafka = format!("version: 0\ntopic_id: {TOPIC}").into_bytes();
 
-    let damaged = (0..intact.len()).flat_map(|at| [0, b'A', 0xff].map(|byte| (at, byte))).map(|(at, byte)| {
+    // Each start syncs several files, so this takes a sample. The manifest's unit test changes every byte.
+    let damaged = (0..intact.len()).step_by(5).zip([0, b'A', 0xff].into_iter().cycle()).map(|(at, byte)| {
         let mut damaged = intact.clone();
         damaged[at] = byte;
         damaged
     });
-    let mut offline = 0;
-    for bytes in damaged.chain([by_kafka.clone()]) {
-        std::fs::write(&metadata, &bytes).unwrap();
+    for bytes in damaged.chain([by_kafka, Vec::new()]) {
+        std::fs::write(log.join("partition.metadata"), &bytes).unwrap();
         let text = String::from_utf8_lossy(&bytes);
-        match dirs.open(&dirs.start().unwrap(), 0) {
-            Ok(partition) => assert_eq!(partition.log_ends().end, Offset(3), "{text:?}"),
-            Err(PartitionError::Storage(reason)) => {
-                assert!(bytes != by_kafka && reason.contains(metadata.to_str().unwrap()), "{text:?}: {reason}");
-                offline += 1;
-            }
-            Err(other) => panic!("{text:?}: {other}"),
-        }
-        assert!(dirs.path("a").join("orders-0/00000000000000000000.log").exists(), "{text:?}: the log was deleted");
+        assert_eq!(dirs.start(1).replica(TOPIC).log_ends().end, Offset(3), "{text:?}");
+        assert_eq!(read_identity(), Some(identity), "{text:?}");
     }
-    assert!(offline > 100, "only {offline} corruptions were detected");
 }
 
 #[test]
 fn a_partition_that_may_be_in_an_unreadable_dir_is_not_recreated() {
     let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
-    (0..2).for_each(|index| drop(dirs.open(&log_dirs, index).unwrap()));
+    drop(dirs.start(2));
     assert_eq!((dirs.locations(0), dirs.locations(1)), (vec!["a"], vec!["b"]));
     dirs.break_disk("b");
 
-    let log_dirs = dirs.start().unwrap();
-    assert!(log_dirs.any_failed());
-    assert!(dirs.open(&log_dirs, 0).is_ok());
-    assert!(fails_because_of(&dirs.path("b"), dirs.open(&log_dirs, 1)));
-    log_dirs.mark_loaded();
-    assert!(fails_because_of(&dirs.path("b"), dirs.open(&log_dirs, 1)), "the partition should stay offline");
-    assert!(dirs.open(&log_dirs, 2).is_ok(), "a new partition should be created");
+    let mut node = dirs.start(2);
+    let is_open = |node: &Node, index: i32| node.partitions.get(TOPIC, PartitionIndex(index)).is_some();
+    assert_eq!(node.log_dirs.failed_count(), 1);
+    let reason = node.partitions.offline_reason(TOPIC, PartitionIndex(1)).expect("the replica should be offline");
+    assert!(reason.contains(&format!("it is in {}", dirs.path("b").display())), "{reason}");
+    node.partitions.revisit((TOPIC, PartitionIndex(1)));
+    node.add_partition(2);
+    assert_eq!([0, 1, 2].map(|index| is_open(&node, index)), [true, false, true]);
 
     dirs.repair_disk("b");
-    let log_dirs = dirs.start().unwrap();
-    assert!(!log_dirs.any_failed());
-    (0..3).for_each(|index| drop(dirs.open(&log_dirs, index).unwrap()));
+    let node = dirs.start(3);
+    assert_eq!((node.log_dirs.failed_count(), node.partitions.all().len()), (0, 3));
     assert_eq!([0, 1, 2].map(|index| dirs.locations(index)), [vec!["a"], vec!["b"], vec!["a"]]);
-}
-
-#[test]
-fn a_stale_log_in_a_failed_dir_does_not_replace_a_newer_one() {
-    let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
-    log_dirs.mark_loaded();
-    dirs.open(&log_dirs, 0).unwrap();
-    log_dirs.fail(&dirs.path("a"), "injected failure");
-    log_dirs.remove_partition(TOPIC, NAME, PartitionIndex(0)).unwrap();
-    dirs.open(&log_dirs, 0).unwrap();
-    assert_eq!(dirs.locations(0), ["a", "b"]);
-    assert!(fails_because_of(&dirs.path("a"), dirs.open(&dirs.start().unwrap(), 0)));
-    std::fs::remove_dir_all(dirs.path("a").join(format!("{NAME}-0"))).unwrap();
-    assert_eq!(*dirs.open(&dirs.start().unwrap(), 0).unwrap().log_dir(), *dirs.path("b"));
 }
 
 #[test]
 fn a_failed_dir_is_no_longer_used() {
     let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
-    log_dirs.mark_loaded();
-    let partition = dirs.open(&log_dirs, 0).unwrap();
-    assert!(log_dirs.fail(&dirs.path("a"), "injected failure") && !log_dirs.all_failed());
-    assert!(!log_dirs.fail(&dirs.path("a"), "repeated failure"), "the directory has already failed");
-    assert!(log_dirs.failure_reason(&partition).is_some());
-    assert!(fails_because_of(&dirs.path("a"), dirs.open(&log_dirs, 0)));
-    drop(dirs.open(&log_dirs, 1).unwrap());
-    assert_eq!(dirs.locations(1), ["b"]);
-    assert!(log_dirs.fail(&dirs.path("b"), "injected failure") && log_dirs.all_failed());
-    assert!(dirs.open(&log_dirs, 2).is_err());
+    let mut node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    node.fail_disk(0, "injected failure");
+    assert!(!node.log_dirs.fail(0, "repeated failure"), "the directory has already failed");
+    assert!(node.log_dirs.failure_reason(&partition).is_some() && !node.log_dirs.all_failed());
+
+    node.add_partition(1);
+    assert_eq!(node.partitions.offline_reason(TOPIC, PARTITION).as_deref(), Some("injected failure"));
+    assert_eq!((dirs.locations(0), dirs.locations(1)), (vec!["a"], vec!["b"]));
+
+    node.fail_disk(1, "injected failure");
+    node.add_partition(2);
+    assert!(node.log_dirs.all_failed() && node.partitions.all().is_empty() && dirs.locations(2).is_empty());
 }
 
 /// A checkpoint written while a truncation is pending must not count the records to be truncated as flushed.
 #[test]
 fn the_recovery_point_excludes_records_that_are_about_to_be_truncated() {
     let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
-    log_dirs.mark_loaded();
-    let partition = dirs.open(&log_dirs, 0).unwrap();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
-    (0..3).for_each(|_| drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap()));
-    super::cluster::flush(&partition);
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    lead_and_append(&partition, 0, 3);
+    flush(&partition);
     let late = partition.begin_flush().unwrap();
     let checkpoint = || {
-        assert!(log_dirs.checkpoint([&partition].into_iter()).is_empty());
-        let file = std::fs::read_to_string(dirs.path("a").join("recovery-point-offset-checkpoint")).unwrap();
-        file.lines().last().unwrap().to_owned()
+        node.checkpoint();
+        dirs.saved().recovery_point
     };
-    assert_eq!(checkpoint(), "orders 0 3");
+    assert_eq!(checkpoint(), 3);
 
-    let safe = partition.prepare_truncation(Offset(1)).unwrap();
-    log_dirs.lower_recovery_point(&partition, safe).unwrap();
-    assert_eq!(checkpoint(), "orders 0 1");
-    partition.finish_flush(&late);
-    assert_eq!(checkpoint(), "orders 0 1", "a flush that began earlier must not raise the recovery point");
-    fall_behind(&partition, Offset(7), LeaderEpoch(1));
-    let persist = || {
-        log_dirs.reset_log_start(&partition, Offset(7))?;
-        assert_eq!(checkpoint(), "orders 0 0");
+    diverge_at(&partition, Offset(1));
+    let lower = |safe: Offset| -> Result<(), PartitionError> {
+        node.log_dirs.lower_recovery_point(&partition, safe)?;
+        assert_eq!(checkpoint(), 1);
+        partition.finish_flush(&late);
+        assert_eq!(checkpoint(), 1, "a flush that began earlier must not raise the recovery point");
         Ok(())
     };
-    partition.reset_log(Offset(7), LeaderEpoch(1), persist).unwrap();
+    partition.truncate(Offset(1), LeaderEpoch(1), lower).unwrap();
+    assert_eq!(partition.log_ends().end, Offset(1), "the log should be truncated");
+
+    fall_behind(&partition, Offset(7), LeaderEpoch(2));
+    let persist = || -> Result<(), PartitionError> {
+        node.log_dirs.reset_log_start(&partition, Offset(7))?;
+        assert_eq!((checkpoint(), dirs.saved().log_start), (0, 7));
+        Ok(())
+    };
+    partition.reset_log(Offset(7), LeaderEpoch(2), persist).unwrap();
     assert_eq!(partition.log_ends().end, Offset(7), "the log should be reset");
 }
 
 #[test]
 fn a_cancelled_log_reset_leaves_the_checkpoints_unchanged() {
     let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
-    let partition = dirs.open(&log_dirs, 0).unwrap();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
-    partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap();
+    let partition = dirs.open_with(settings());
+    lead_and_append(&partition, 0, 1);
     fall_behind(&partition, Offset(7), LeaderEpoch(1));
-    let elected = LeaderAssignment { leader_epoch: LeaderEpoch(2), ..sole_replica() };
-    partition.apply_role(&TargetRole::Lead(elected)).unwrap();
+    partition.apply_role(&sole_leader(2)).unwrap();
     let persist =
         || -> Result<(), PartitionError> { panic!("a crash after this checkpoint would lose the leader's log") };
     partition.reset_log(Offset(7), LeaderEpoch(1), persist).unwrap();
@@ -320,13 +315,92 @@ fn a_cancelled_log_reset_leaves_the_checkpoints_unchanged() {
 }
 
 #[test]
+fn a_follower_opens_no_stream_until_its_truncation_is_durable() {
+    let machine = new_machine(1);
+    let node = start_simulated(&machine, &image_of(TOPIC, NAME, leaderless()));
+    let partition = node.replica(TOPIC);
+    lead_and_append(&partition, 0, 3);
+    diverge_at(&partition, Offset(0));
+    let open = |stream| partition.open(StreamId(stream), Arc::new(AckCounter::default()));
+
+    machine.disk.set_capacity(0);
+    assert_eq!(partition.truncate(Offset(0), LeaderEpoch(1), |_| Ok(())), Err(PartitionError::NoSpace));
+    assert_eq!(partition.log_ends().end, Offset(0), "only the flush should have failed");
+    machine.disk.set_capacity(u64::MAX);
+    partition.on_space_freed();
+    assert!(open(2).is_none());
+    assert!(take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Flush(_))));
+
+    flush(&partition);
+    let effects = node.context.effects.next().now_or_never().expect("no effects are queued");
+    assert!(effects.into_iter().any(|effect| matches!(effect, PartitionEffect::Open(..))));
+    assert!(open(3).is_some());
+}
+
+#[test]
+fn an_election_during_the_checkpoint_of_a_truncation_cancels_it() {
+    let dirs = TestDirs::new();
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    lead_and_append(&partition, 0, 3);
+    diverge_at(&partition, Offset(1));
+    let lower = |safe: Offset| -> Result<(), PartitionError> {
+        node.log_dirs.lower_recovery_point(&partition, safe)?;
+        lead_and_append(&partition, 2, 1);
+        Ok(())
+    };
+    partition.truncate(Offset(1), LeaderEpoch(1), lower).unwrap();
+    assert_eq!((partition.epoch_if_leader(), partition.log_ends().end), (Some(LeaderEpoch(2)), Offset(4)));
+    assert_eq!(dirs.start(1).replica(TOPIC).log_ends().end, Offset(4), "the lowered checkpoint should lose nothing");
+}
+
+#[test]
+fn a_replica_that_is_elected_during_a_reset_leads_once_its_log_is_empty() {
+    let dirs = TestDirs::new();
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    lead_and_append(&partition, 0, 3);
+    fall_behind(&partition, Offset(7), LeaderEpoch(1));
+    let persist = || -> Result<(), PartitionError> {
+        node.log_dirs.reset_log_start(&partition, Offset(7))?;
+        partition.apply_role(&sole_leader(2))?;
+        assert!(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).is_err(), "the reset would discard the record");
+        Ok(())
+    };
+    partition.reset_log(Offset(7), LeaderEpoch(1), persist).unwrap();
+    assert_eq!(partition.epoch_if_leader(), Some(LeaderEpoch(2)));
+    assert_eq!(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap().base, Offset(7));
+
+    let ends = dirs.start(1).replica(TOPIC).log_ends();
+    assert_eq!((ends.log_start, ends.end), (Offset(7), Offset(8)));
+}
+
+#[test]
+fn a_leadership_that_ends_during_a_reset_is_never_taken_up() {
+    let dirs = TestDirs::new();
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    lead_and_append(&partition, 0, 3);
+    fall_behind(&partition, Offset(7), LeaderEpoch(1));
+    let persist = || -> Result<(), PartitionError> {
+        node.log_dirs.reset_log_start(&partition, Offset(7))?;
+        partition.apply_role(&sole_leader(2))?;
+        partition.apply_role(&TargetRole::Follow(leadership(LeaderEpoch(3))))?;
+        assert!(partition.open(StreamId(2), Arc::new(AckCounter::default())).is_none(), "the log is not reset yet");
+        Ok(())
+    };
+    partition.reset_log(Offset(7), LeaderEpoch(1), persist).unwrap();
+    assert_eq!((partition.epoch_if_leader(), partition.log_ends().end), (None, Offset(7)));
+    assert!(partition.open(StreamId(3), Arc::new(AckCounter::default())).is_some(), "the replica should follow");
+}
+
+#[test]
 fn maintenance_is_scheduled_before_producers_expire() {
     let dirs = TestDirs::new();
     let mut settings = settings();
     settings.producer_idle_ms = 5_000;
-    let key = (TOPIC, NAME.into(), PartitionIndex(0));
-    let partition = dirs.start().unwrap().open_partition(&dirs.context, key, settings).unwrap();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
+    let partition = dirs.open_with(settings);
+    partition.apply_role(&sole_leader(0)).unwrap();
     let interval = Duration::from_secs(300);
     assert!(partition.finish_maintenance(interval, interval).is_some_and(|after| after < Duration::from_secs(5)));
 }
@@ -339,8 +413,7 @@ async fn retention_is_enforced_only_at_the_check_interval() {
         let mut settings = settings();
         settings.log.segment_bytes = 100; // every append rolls a new segment
         settings.cleanup.delete = Some(retention);
-        let key = (TOPIC, NAME.into(), PartitionIndex(0));
-        let partition = dirs.start().unwrap().open_partition(&dirs.context, key, settings).unwrap();
+        let partition = dirs.open_with(settings);
         let run_retention = || {
             partition.enforce_retention().unwrap();
             assert!(partition.finish_maintenance(INTERVAL, INTERVAL).is_some());
@@ -348,9 +421,7 @@ async fn retention_is_enforced_only_at_the_check_interval() {
         };
         for round in 0..2 {
             for step in 0..3 {
-                let leader_epoch = LeaderEpoch(3 * round + step);
-                partition.apply_role(&TargetRole::Lead(LeaderAssignment { leader_epoch, ..sole_replica() })).unwrap();
-                partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap(); // the record's timestamp is in 1970
+                lead_and_append(&partition, 3 * round + step, 1); // the record's timestamp is in 1970
                 assert_eq!(run_retention(), Offset((3 * round).into()), "{retention:?}");
                 tokio::time::advance(INTERVAL / 3).await;
             }
@@ -363,22 +434,14 @@ async fn retention_is_enforced_only_at_the_check_interval() {
 #[test]
 fn an_idle_follower_with_producer_state_schedules_maintenance() {
     let dirs = TestDirs::new();
-    let leadership = Leadership {
-        leader: NodeId(2),
-        leader_epoch: LeaderEpoch(1),
-        unclean_epoch: None,
-        is_being_added: false,
-        is_in_isr: false,
-        is_fully_replicated: false,
-    };
-    let partition = dirs.open(&dirs.start().unwrap(), 0).unwrap();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
+    let partition = dirs.open_with(settings());
+    partition.apply_role(&sole_leader(0)).unwrap();
     let batch = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), 0).record(WallMillis(1), None, None, &[]);
     partition.produce(vec![batch.build()], Acks::Leader).unwrap();
 
-    let partition = dirs.open(&dirs.start().unwrap(), 0).unwrap();
-    partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
-    assert!(matches!(dirs.take_effects(&partition)[..], [PartitionEffect::Maintenance(_)]));
+    let node = dirs.start(1);
+    node.replica(TOPIC).apply_role(&TargetRole::Follow(leadership(LeaderEpoch(1)))).unwrap();
+    assert!(matches!(take_effects(&node)[..], [PartitionEffect::Maintenance(_)]));
 }
 
 /// Truncation after an unclean leader election may remove committed records. The offset saved in the checkpoint file
@@ -386,29 +449,26 @@ fn an_idle_follower_with_producer_state_schedules_maintenance() {
 #[test]
 fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
     let dirs = TestDirs::new();
-    let log_dirs = dirs.start().unwrap();
-    let partition = dirs.open(&log_dirs, 0).unwrap();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
-    (0..3).for_each(|_| drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap()));
-    let written = || {
-        let file = std::fs::read_to_string(dirs.path("a").join("replication-offset-checkpoint")).unwrap();
-        file.lines().last().unwrap().to_owned()
-    };
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    lead_and_append(&partition, 0, 3);
     let checkpoint = || {
-        assert!(log_dirs.checkpoint([&partition].into_iter()).is_empty());
-        written()
+        node.checkpoint();
+        dirs.saved().high_watermark
     };
-    assert_eq!(checkpoint(), "orders 0 3");
+    assert_eq!(checkpoint(), 3);
 
     diverge_at(&partition, Offset(2));
-    let safe = partition.prepare_truncation(Offset(2)).unwrap();
-    log_dirs.lower_recovery_point(&partition, safe).unwrap();
-    assert_eq!(written(), "orders 0 2");
-    assert_eq!(checkpoint(), "orders 0 2", "a checkpoint before the truncation must stay lowered");
-    partition.truncate(Offset(2), LeaderEpoch(1)).unwrap();
-    assert_eq!(checkpoint(), "orders 0 2");
-    log_dirs.reset_log_start(&partition, Offset(1)).unwrap();
-    assert_eq!(written(), "orders 0 1");
+    let lower = |safe: Offset| -> Result<(), PartitionError> {
+        node.log_dirs.lower_recovery_point(&partition, safe)?;
+        assert_eq!(dirs.saved().high_watermark, 2);
+        assert_eq!(checkpoint(), 2, "a checkpoint before the truncation must stay lowered");
+        Ok(())
+    };
+    partition.truncate(Offset(2), LeaderEpoch(1), lower).unwrap();
+    assert_eq!((partition.log_ends().end, checkpoint()), (Offset(2), 2));
+    node.log_dirs.reset_log_start(&partition, Offset(1)).unwrap();
+    assert_eq!(dirs.saved().high_watermark, 1);
 }
 
 /// After an unclean election, a follower must copy a compacted log again instead of truncating it. Truncation could
@@ -420,18 +480,21 @@ fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
     settings.log.segment_bytes = 100; // one batch per segment
     settings.cleanup.compact =
         Some(CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 });
-    let open = || {
-        let key = (TOPIC, NAME.into(), PartitionIndex(0));
-        dirs.start().unwrap().open_partition(&dirs.context, key, settings).unwrap()
-    };
-    let partition = open();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
-    (0..4).for_each(|_| drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap()));
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    partition.configure(settings, &TargetRole::Wait).unwrap();
+    lead_and_append(&partition, 0, 4);
+    flush(&partition);
+    node.checkpoint();
 
+    // The checkpoint does not say how far an interrupted pass got, so every closed segment counts as compacted.
+    let scope = ConfigScope::Topic(TOPIC);
+    let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
+    let image = with_records(&image_of(TOPIC, NAME, leaderless()), &[compact]);
     for (offset, is_recopied) in [(2, true), (3, false)] {
-        let partition = open();
-        diverge_at(&partition, Offset(offset));
-        let effects = dirs.take_effects(&partition);
+        let node = dirs.setup.start(dohle::host::world(), &image);
+        diverge_at(&node.replica(TOPIC), Offset(offset));
+        let effects = take_effects(&node);
         let starts_over = effects.iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..)));
         let truncates = effects.iter().any(|effect| matches!(effect, PartitionEffect::Truncate(..)));
         assert_eq!(
@@ -447,9 +510,8 @@ fn each_new_segment_has_a_producer_snapshot_at_its_base_offset() {
     let dirs = TestDirs::new();
     let mut settings = settings();
     settings.log.segment_bytes = 100; // one batch per segment
-    let key = (TOPIC, NAME.into(), PartitionIndex(0));
-    let partition = dirs.start().unwrap().open_partition(&dirs.context, key, settings).unwrap();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
+    let partition = dirs.open_with(settings);
+    partition.apply_role(&sole_leader(0)).unwrap();
     (0..3).for_each(|_| drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap()));
     let has_snapshot = |offset: i64| partition.dir().join(format!("{offset:020}.snapshot")).exists();
     assert_eq!([1, 2, 3].map(has_snapshot), [true, true, false]);
@@ -459,16 +521,10 @@ fn each_new_segment_has_a_producer_snapshot_at_its_base_offset() {
 fn a_follower_flushes_while_a_reassignment_adds_it() {
     for is_being_added in [false, true] {
         let dirs = TestDirs::new();
-        let partition = dirs.open(&dirs.start().unwrap(), 0).unwrap();
+        let node = dirs.start(1);
+        let partition = node.replica(TOPIC);
         let (stream, leader_epoch, zero) = (StreamId(1), LeaderEpoch(1), Offset(0));
-        let leadership = Leadership {
-            leader: NodeId(2),
-            leader_epoch,
-            unclean_epoch: None,
-            is_being_added,
-            is_in_isr: false,
-            is_fully_replicated: false,
-        };
+        let leadership = Leadership { is_being_added, ..leadership(leader_epoch) };
         partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
         partition.open(stream, Arc::new(AckCounter::default())).expect("the replica is a follower");
         partition.on_opened(stream, OpenResponse::Ok { high_watermark: zero, log_start: zero }, Vec::new());
@@ -477,22 +533,26 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
         copied.assign(zero, leader_epoch);
         let marks = Watermarks { high_watermark: Offset(1), log_start: zero };
         partition.on_data(&DataHeader { stream, leader_epoch, base_offset: zero }, marks, &[copied]).unwrap();
-        let flushes = dirs.take_effects(&partition).iter().any(|effect| matches!(effect, PartitionEffect::Flush(_)));
+        let flushes = take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Flush(_)));
         assert_eq!(flushes, is_being_added);
+    }
+}
+
+/// Returns the leadership of another node, whose ISR does not include this replica.
+fn leadership(leader_epoch: LeaderEpoch) -> Leadership {
+    Leadership {
+        leader: OTHER,
+        leader_epoch,
+        unclean_epoch: None,
+        is_being_added: false,
+        is_in_isr: false,
+        is_fully_replicated: false,
     }
 }
 
 /// Makes a partition follow a leader that was elected uncleanly in epoch 1, and whose log diverges at `end`.
 fn diverge_at(partition: &Arc<Partition>, end: Offset) {
-    let (leader_epoch, unclean_epoch) = (LeaderEpoch(1), Some(LeaderEpoch(1)));
-    let leadership = Leadership {
-        leader: NodeId(2),
-        leader_epoch,
-        unclean_epoch,
-        is_being_added: false,
-        is_in_isr: false,
-        is_fully_replicated: false,
-    };
+    let leadership = Leadership { unclean_epoch: Some(LeaderEpoch(1)), ..leadership(LeaderEpoch(1)) };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     partition.open(StreamId(1), Arc::new(AckCounter::default())).expect("the replica is a follower");
     partition.on_opened(StreamId(1), OpenResponse::Diverged(EpochEnd { epoch: LeaderEpoch(0), end }), Vec::new());
@@ -500,15 +560,7 @@ fn diverge_at(partition: &Arc<Partition>, end: Offset) {
 
 /// Makes a partition follow a leader whose log start offset is beyond the partition's log end offset.
 fn fall_behind(partition: &Arc<Partition>, log_start: Offset, leader_epoch: LeaderEpoch) {
-    let leadership = Leadership {
-        leader: NodeId(2),
-        leader_epoch,
-        unclean_epoch: None,
-        is_being_added: false,
-        is_in_isr: false,
-        is_fully_replicated: false,
-    };
-    partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
+    partition.apply_role(&TargetRole::Follow(leadership(leader_epoch))).unwrap();
     partition.open(StreamId(1), Arc::new(AckCounter::default())).expect("the replica is a follower");
     partition.on_opened(StreamId(1), OpenResponse::OutOfRange { log_start }, Vec::new());
 }
@@ -517,57 +569,36 @@ fn fall_behind(partition: &Arc<Partition>, log_start: Offset, leader_epoch: Lead
 fn startup_fails_without_a_usable_dir() {
     let dirs = TestDirs::new();
     ["a", "b"].iter().for_each(|dir| std::fs::write(dirs.path(dir), "not a directory").unwrap());
-    assert!(matches!(dirs.start(), Err(LogError::Io { path, .. }) if path == dirs.path("a")));
+    let opened = dirs.setup.open(&dohle::host::world());
+    assert!(matches!(opened, Err(LogError::Io { path, .. }) if path == dirs.path("a")));
 }
 
 /// A replica that cannot be created on a full disk must be created once space is available. The test uses a simulated
 /// disk, so that it can set the free space.
 #[test]
 fn a_replica_is_created_once_the_full_disk_has_space() {
-    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
-    let world = machine.boot_process();
-    let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-    let meta = DirMeta {
-        cluster: "lab".into(),
-        node: NodeId(1),
-        directory: DirectoryId(Uuid([1; 16])),
-        bootstrap: Default::default(),
-    };
-    let log_dirs = LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap();
-    let partitions = Partitions::new(context, Arc::new(log_dirs), ResolvedConfig::default());
-    let (image, key) = (led_by_node_1(), (TOPIC, PartitionIndex(0)));
+    let machine = new_machine(1);
+    let mut node = start_simulated(&machine, &Image::default());
 
     machine.disk.set_capacity(0);
-    assert_eq!(partitions.apply_metadata(&image, &[key]), 0);
-    assert_eq!(partitions.offline_reason(TOPIC, key.1).as_deref(), Some(&*PartitionError::NoSpace.to_string()));
-    assert_eq!(
-        (partitions.failed_replicas(), partitions.no_space_replicas()),
-        (vec![], vec![key]),
-        "the replica is not lost"
-    );
+    node.apply(&topic_records(TOPIC, NAME, vec![led_by_first(&[ME], 0)]));
+    assert!(node.partitions.offline_reason(TOPIC, PARTITION).is_some(), "the log cannot be created");
+    assert!(node.partitions.health_changes(&node.image).is_empty(), "the replica is not lost");
 
     machine.disk.set_capacity(u64::MAX);
-    assert_eq!(partitions.apply_metadata(&image, &partitions.no_space_replicas()), 1, "the broker should lead");
-    assert_eq!((partitions.failed_replicas(), partitions.no_space_replicas()), (vec![], vec![]));
+    node.partitions.retry_delayed_opens();
+    node.run_queues();
+    assert!(node.replica(TOPIC).epoch_if_leader().is_some(), "the broker should lead");
+    assert_eq!(node.partitions.offline_reason(TOPIC, PARTITION), None);
 }
 
 /// After a disk fills up, a partition must reject appends until it is notified of free space. The broker needs any
 /// freed space for its checkpoint files first.
 #[test]
 fn a_full_partition_rejects_appends_until_it_is_notified_of_free_space() {
-    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
-    let world = machine.boot_process();
-    let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-    let meta = DirMeta {
-        cluster: "lab".into(),
-        node: NodeId(1),
-        directory: DirectoryId(Uuid([1; 16])),
-        bootstrap: Default::default(),
-    };
-    let log_dirs = LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap();
-    let partitions = Partitions::new(context, Arc::new(log_dirs), ResolvedConfig::default());
-    assert_eq!(partitions.apply_metadata(&led_by_node_1(), &[(TOPIC, PartitionIndex(0))]), 1);
-    let partition = partitions.get(TOPIC, PartitionIndex(0)).unwrap();
+    let machine = new_machine(1);
+    let node = start_simulated(&machine, &image_of(TOPIC, NAME, led_by_first(&[ME], 0)));
+    let partition = node.replica(TOPIC);
     let produce = || partition.produce(vec![batch(0, 1, 10)], Acks::Leader).map(drop);
 
     machine.disk.set_capacity(0);
@@ -581,26 +612,16 @@ fn a_full_partition_rejects_appends_until_it_is_notified_of_free_space() {
 /// Reaching the process's limit on open files does not indicate a disk failure.
 #[test]
 fn too_many_open_files_is_not_a_disk_failure() {
-    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
-    let world = machine.boot_process();
-    let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-    let meta = DirMeta {
-        cluster: "lab".into(),
-        node: NodeId(1),
-        directory: DirectoryId(Uuid([1; 16])),
-        bootstrap: Default::default(),
-    };
-    let log_dirs = Arc::new(LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap());
-    let partitions = Partitions::new(context, Arc::clone(&log_dirs), ResolvedConfig::default());
-    assert_eq!(partitions.apply_metadata(&led_by_node_1(), &[(TOPIC, PartitionIndex(0))]), 1);
-    let partition = partitions.get(TOPIC, PartitionIndex(0)).unwrap();
+    let machine = new_machine(1);
+    let node = start_simulated(&machine, &image_of(TOPIC, NAME, led_by_first(&[ME], 0)));
+    let partition = node.replica(TOPIC);
     let produce = || partition.produce(vec![batch(0, 1, 10)], Acks::Leader).map(drop);
     produce().unwrap();
 
     machine.disk.fail_next(DiskOp::Open);
-    let unwritten = log_dirs.checkpoint([&partition].into_iter());
-    assert!(unwritten.len() == 1 && unwritten[0].1.is_retriable(), "{unwritten:?}");
-    assert!(log_dirs.checkpoint([&partition].into_iter()).is_empty(), "the next checkpoint should succeed");
+    let unwritten = node.log_dirs.checkpoint_all(0);
+    assert!(unwritten.as_ref().is_err_and(|error| error.is_retriable()), "{unwritten:?}");
+    node.log_dirs.checkpoint_all(0).expect("the next checkpoint should succeed");
 
     let flush = partition.begin_flush().unwrap();
     machine.disk.fail_next(DiskOp::Open);
@@ -624,73 +645,37 @@ fn checkpoints_are_written_on_a_full_disk() {
     }
     let dirs = TestDirs::new();
     mounts::mount(&dirs.path("a"), 8);
-    let log_dirs = dirs.start().unwrap();
-    let partition = dirs.open(&log_dirs, 0).unwrap();
-    partition.apply_role(&TargetRole::Lead(sole_replica())).unwrap();
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    partition.apply_role(&sole_leader(0)).unwrap();
     mounts::fill(&dirs.path("a").join("ballast"));
     for deleted in 1..=20 {
         drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).ok());
-        log_dirs.reset_log_start(&partition, Offset(deleted)).unwrap();
-        let checkpoint = std::fs::read_to_string(dirs.path("a").join("log-start-offset-checkpoint")).unwrap();
-        assert_eq!(checkpoint.lines().last(), Some(&*format!("{NAME} 0 {deleted}")));
+        node.log_dirs.reset_log_start(&partition, Offset(deleted)).unwrap();
+        assert_eq!(dirs.saved().log_start, deleted);
     }
 }
 
 /// In a container, overlayfs cannot rename a directory that came from the container image.
 #[test]
 fn a_partition_is_deleted_even_if_its_directory_cannot_be_renamed() {
-    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
+    let machine = new_machine(1);
     machine.disk.set_overlay(true);
-    let world = machine.boot_process();
-    let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-    let meta = DirMeta {
-        cluster: "lab".into(),
-        node: NodeId(1),
-        directory: DirectoryId(Uuid([1; 16])),
-        bootstrap: Default::default(),
-    };
-    let log_dirs = LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap();
-    let open = |topic| log_dirs.open_partition(&context, (topic, NAME.into(), PartitionIndex(0)), settings());
-    let location = Path::new("/log").join(format!("{NAME}-0"));
+    let mut node = start_simulated(&machine, &image_of(TOPIC, NAME, leaderless()));
+    node.apply(&[MetadataRecord::TopicDeleted { topic: TOPIC }]);
+    let location = Path::new("/log/orders-0");
+    assert!(node.context.world.disk.list(location).is_err(), "the partition directory should be gone");
+    node.remove_discarded();
 
-    drop(open(TOPIC).unwrap());
-    log_dirs.remove_partition(TOPIC, NAME, PartitionIndex(0)).unwrap();
-    assert!(world.disk.list(&location).is_err(), "the partition directory should be gone");
-    drop(open(TOPIC).unwrap());
-    let later = TopicId(Uuid([8; 16]));
-    drop(open(later).unwrap());
-    assert_eq!(
-        Log::topic_id(&*world.disk, &location).unwrap(),
-        Some(later),
-        "the newer topic should replace the old one"
-    );
+    // A topic that the metadata does not know must make way for a newer one with the same name.
+    let (unknown, later) = (TopicId(Uuid([8; 16])), TopicId(Uuid([9; 16])));
+    node.apply(&topic_records(unknown, NAME, vec![leaderless()]));
+    let node = start_simulated(&machine, &image_of(later, NAME, leaderless()));
+    let manifest = Manifest::read(&*node.context.world.disk, location).unwrap();
+    assert!(matches!(manifest, FoundManifest::Valid(it) if it.topic == later), "{manifest:?}");
+    assert_eq!(copies(&machine), ["/log/orders-0".to_owned(), format!("/log/stray/{unknown}/orders-0")]);
 }
 
-/// Returns an assignment in which node 1 is the leader and the only replica.
-pub fn sole_replica() -> LeaderAssignment {
-    let status = BrokerStatus { broker_epoch: BrokerEpoch(1), active: true, disk_full: false };
-    LeaderAssignment {
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(0),
-        replicas: vec![ReplicaInfo { id: NodeId(1), in_isr: true, adding: false, status }],
-        awaits_flush: false,
-    }
-}
-
-/// Returns cluster metadata with one partition, whose only replica is on node 1.
-pub(super) fn led_by_node_1() -> Image {
-    let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NodeId(1)), ..Default::default() };
-    let partitions = vec![Assigned { replicas: [NodeId(1)].into(), state }];
-    let mut image = Image::default();
-    for record in [
-        MetadataRecord::TopicCreated { topic: TOPIC, name: NAME.into() },
-        MetadataRecord::PartitionsCreated { topic: TOPIC, first: PartitionIndex(0), partitions },
-    ] {
-        image.apply(MetadataIndex(1), &record);
-    }
-    image
-}
-
-fn fails_because_of(dir: &Path, opened: Result<Arc<Partition>, PartitionError>) -> bool {
-    matches!(opened, Err(PartitionError::Storage(reason)) if reason.contains(&format!("it is in {}", dir.display())))
+fn start_simulated(machine: &Machine, image: &Image) -> Node {
+    Setup::new("/", &["log"]).start(machine.boot_process(), image)
 }

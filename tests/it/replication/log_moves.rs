@@ -3,129 +3,222 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dohle::base::World;
 use dohle::base::clock::WallMillis;
 use dohle::base::disk::Disk;
-use dohle::base::ids::{DirectoryId, NodeId, Offset, PartitionIndex, Uuid};
-use dohle::broker::{LogDirs, MoveError, Partitions};
-use dohle::config::ResolvedConfig;
-use dohle::log::{DirMeta, LastShutdown, Log};
-use dohle::partition::{BrokerContext, Partition};
+use dohle::base::ids::{LeaderEpoch, LogState, Offset, PartitionIndex};
+use dohle::broker::MoveError;
+use dohle::metadata::deleted::Deletion;
+use dohle::metadata::partitions::{PartitionState, ReplicaSet};
+use dohle::metadata::{Image, MetadataRecord};
+use dohle::partition::Partition;
 use dohle::replica::leader::Acks;
 
-use super::cluster::{batch, settings};
-use super::log_dirs::{TOPIC, led_by_node_1};
+use super::cluster::{batch, flush};
+use super::node::{
+    ME, NAME, Node, OTHER, Setup, TOPIC, change_to, copies, image_of, lead_and_append, leaderless, led_by_first,
+    new_machine, with_records,
+};
 use crate::world::Machine;
-use crate::world::rng::SharedRng;
-use crate::world::trace::Trace;
 
-const BATCHES: i32 = 8;
+const BATCHES: i64 = 8;
 const LOG_START: Offset = Offset(2);
+const STEP_BYTES: u64 = 3_000;
 
-fn open_dirs(world: &World, last_run: LastShutdown) -> LogDirs {
-    let directory = DirectoryId(Uuid([1; 16]));
-    let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory, bootstrap: Default::default() };
-    let log_dirs = LogDirs::open(world, &["/a".into(), "/b".into()], &meta, last_run).unwrap();
-    log_dirs.with_relocations_resolved(Path::new("/data"))
+fn start(machine: &Machine, image: &Image) -> Node {
+    Setup::new("/", &["a", "b"]).start(machine.boot_process(), image)
 }
 
-/// Starts a process on the machine, and opens the partition as its leader.
-fn start(machine: &Machine, last_run: LastShutdown) -> (Arc<LogDirs>, Arc<Partition>) {
-    let world = machine.boot_process();
-    let log_dirs = Arc::new(open_dirs(&world, last_run));
-    let context = Arc::new(BrokerContext::new(NodeId(1), world));
-    let partitions = Partitions::new(context, Arc::clone(&log_dirs), ResolvedConfig::default());
-    partitions.apply_metadata(&led_by_node_1(), &[(TOPIC, PartitionIndex(0))]);
-    let problem = partitions.offline_reason(TOPIC, PartitionIndex(0));
-    (log_dirs, partitions.get(TOPIC, PartitionIndex(0)).unwrap_or_else(|| panic!("{problem:?}")))
-}
-
-fn move_log(log_dirs: &LogDirs, partition: &Arc<Partition>) -> Result<(), MoveError> {
-    let mut copy = log_dirs.start_copy(partition, Path::new("/b"))?;
-    while log_dirs.copy_step(partition, &mut copy, (Path::new("/b"), 3_000))?.is_some() {}
-    Ok(())
-}
-
-/// Starts the first process on a new machine. The partition is in `/a`, and all its records are flushed.
-fn start_with_records(seed: u64) -> (Machine, Arc<LogDirs>, Arc<Partition>) {
-    let machine = Machine::new("machine", &SharedRng::new(seed), &Trace::default());
-    let (log_dirs, partition) = start(&machine, LastShutdown::ProcessCrash);
-    (0..BATCHES).for_each(|number| drop(partition.produce(vec![batch(number, 1, 1_000)], Acks::Leader).unwrap()));
-    partition.flush(|error| panic!("{error}")).unwrap();
+/// Starts the first process on a new machine. It leads a partition in `/a`, all of whose records are flushed.
+fn start_with_records(seed: u64) -> (Machine, Node) {
+    let machine = new_machine(seed);
+    let node = start(&machine, &image_of(TOPIC, NAME, led_by_first(&[ME, OTHER], 0)));
+    let partition = node.replica(TOPIC);
+    (0..BATCHES).for_each(|_| assert!(append_durably(&partition).is_some()));
     partition.delete_before(Some(LOG_START)).unwrap();
-    assert!(log_dirs.checkpoint([&partition].into_iter()).is_empty());
-    (machine, log_dirs, partition)
+    node.checkpoint();
+    (machine, node)
+}
+
+/// Appends and flushes one record. Returns the new end of the log, or `None` if the disk has failed.
+fn append_durably(partition: &Arc<Partition>) -> Option<Offset> {
+    partition.produce(vec![batch(0, 1, 1_000)], Acks::Leader).ok()?;
+    partition.flush(|_| {}).ok()?;
+    Some(partition.log_ends().end)
+}
+
+/// Moves a replica to `/b`, and deletes the source. `after_step` runs after each step, including the switch.
+fn move_log(node: &Node, partition: &Arc<Partition>, mut after_step: impl FnMut()) -> Result<(), MoveError> {
+    let mut relocation = node.log_dirs.start_move(partition, Path::new("/b"))?;
+    let result = loop {
+        let step = node.log_dirs.move_step(&mut relocation, STEP_BYTES);
+        after_step();
+        if !matches!(step, Ok(Some(_))) {
+            break step.map(drop);
+        }
+    };
+    let disk = node.log_dirs.disk_of(partition);
+    node.log_dirs.finish_move(relocation, |error| node.fail_disk(disk, &error.to_string()));
+    node.partitions.revisit((partition.topic, partition.index));
+    node.run_queues();
+    node.remove_discarded();
+    result
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Crash {
+    Process,
+    Power,
+    /// The process dies, and the target's disk is replaced unless the replica had switched to it.
+    ProcessAndTarget,
 }
 
 #[test]
 fn a_crash_at_any_point_of_a_move_leaves_exactly_one_complete_log() {
-    let (process, power) = (LastShutdown::ProcessCrash, LastShutdown::MachineCrash);
-    for (last_run, is_target_lost) in [(process, false), (power, false), (process, true)] {
-        let mut crashes_without_a_log = 0;
+    for crash in [Crash::Process, Crash::Power, Crash::ProcessAndTarget] {
+        let mut crashes_with_two_logs = 0;
         for calls in 0.. {
-            let (machine, log_dirs, partition) = start_with_records(calls);
+            let (machine, node) = start_with_records(calls);
+            let partition = node.replica(TOPIC);
+            let batch_bytes = partition.size() / BATCHES as u64;
+            let mut flushed = Offset(BATCHES);
             machine.disk.die_after(calls);
-            let is_moved = move_log(&log_dirs, &partition).is_ok();
-            if last_run == power {
-                machine.disk.crash_machine();
+            let moved = move_log(&node, &partition, || flushed = append_durably(&partition).unwrap_or(flushed));
+            let has_survived = node.context.world.disk.list(Path::new("/")).is_ok();
+
+            match crash {
+                Crash::Power => machine.disk.crash_machine(),
+                Crash::ProcessAndTarget if *partition.log_dir() == *Path::new("/a") => {
+                    machine.disk.new_process_handle().remove_dir(Path::new("/b")).unwrap();
+                }
+                Crash::Process | Crash::ProcessAndTarget => {}
             }
-            let disk = machine.disk.new_process_handle();
-            let [in_source, in_target] = ["/a/orders-0", "/b/orders-0"].map(|it| disk.list(Path::new(it)).is_ok());
-            crashes_without_a_log += usize::from(!in_source && !in_target);
-            if is_target_lost && !in_target {
-                disk.remove_dir(Path::new("/b")).unwrap();
-            }
-            let (_, recovered) = start(&machine, last_run);
+            crashes_with_two_logs += usize::from(copies(&machine) == ["/a/orders-0", "/b/orders-0"]);
+
+            let node = start(&machine, &node.image);
+            node.remove_discarded();
+            let recovered = node.replica(TOPIC);
             let ends = recovered.log_ends();
-            assert_eq!((ends.log_start, ends.end), (LOG_START, Offset(BATCHES.into())), "after {calls} calls");
-            assert_eq!(recovered.size(), partition.size(), "after {calls} calls");
-            for copies in ["/a/future", "/b/future"] {
-                machine.disk.visit_files(Path::new(copies), |path, _| panic!("{} was left behind", path.display()));
-            }
-            if is_moved {
-                assert_eq!(*recovered.log_dir(), *Path::new("/b"));
+            let case = format!("{crash:?} after {calls} calls");
+            assert_eq!(ends.log_start, LOG_START, "{case}");
+            assert!(ends.end >= flushed, "{case}: the log ends at {}, but was flushed to {flushed}", ends.end);
+            assert_eq!(recovered.size(), batch_bytes * ends.end.0 as u64, "{case}");
+            assert_eq!(copies(&machine), [recovered.dir().display().to_string()], "{case}");
+            if has_survived {
+                moved.unwrap();
+                assert_eq!(*recovered.log_dir(), *Path::new("/b"), "{case}");
                 break;
             }
         }
-        assert!(crashes_without_a_log > 0, "no crash hit the switch");
+        assert!(crashes_with_two_logs > 0, "{crash:?}: no crash hit the switch");
     }
 }
 
 #[test]
-fn a_complete_copy_is_kept_while_another_directory_is_unreadable() {
-    let (machine, ..) = start_with_records(1);
-    let disk = machine.disk.new_process_handle();
-    disk.rename(Path::new("/a/orders-0"), Path::new("/a/future/orders-0")).unwrap();
-    disk.create_dir(Path::new("/b/orders-0/partition.metadata")).unwrap(); // reading a directory fails
-    assert!(open_dirs(&machine.boot_process(), LastShutdown::ProcessCrash).any_failed());
+fn the_target_of_a_move_wins_once_its_directory_is_readable_again() {
+    let (machine, node) = start_with_records(1);
+    let partition = node.replica(TOPIC);
+    let mut relocation = node.log_dirs.start_move(&partition, Path::new("/b")).unwrap();
+    while node.log_dirs.move_step(&mut relocation, STEP_BYTES).unwrap().is_some() {}
+    let end = append_durably(&partition).unwrap();
 
-    machine.disk.new_process_handle().remove_dir(Path::new("/b/orders-0")).unwrap();
-    assert_eq!(start(&machine, LastShutdown::ProcessCrash).1.log_ends().end, Offset(BATCHES.into()));
+    let (meta, away) = (Path::new("/b/meta.properties"), Path::new("/b/away"));
+    let disk = machine.disk.new_process_handle();
+    disk.rename(meta, away).unwrap();
+    disk.create_dir(meta).unwrap(); // reading a directory fails
+    let node = start(&machine, &image_of(TOPIC, NAME, leaderless()));
+    assert_eq!(node.log_dirs.failed_count(), 1);
+    assert_ne!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Intact, "the source lacks a record");
+    assert_eq!(copies(&machine), ["/a/orders-0", "/b/orders-0"]);
+    node.log_dirs.close_all();
+
+    let disk = machine.disk.new_process_handle();
+    disk.remove_dir(meta).unwrap();
+    disk.rename(away, meta).unwrap();
+    assert_eq!(start(&machine, &node.image).replica(TOPIC).log_ends().end, end);
 }
 
 #[test]
 fn nothing_is_written_to_the_mount_point_of_an_unmounted_disk() {
-    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
-    let world = machine.boot_process();
-    let (log_dirs, context) =
-        (open_dirs(&world, LastShutdown::ProcessCrash), BrokerContext::new(NodeId(1), world.clone()));
-    world.disk.rename(Path::new("/b"), Path::new("/unmounted")).unwrap();
-    world.disk.create_dir(Path::new("/b")).unwrap();
-    let context = Arc::new(context);
-    for index in (0..2).map(PartitionIndex) {
-        let partition = log_dirs.open_partition(&context, (TOPIC, "orders".into(), index), settings()).unwrap();
-        assert!(move_log(&log_dirs, &partition).is_err_and(|error| error.to_string().contains("unmounted")));
-    }
-    assert_eq!(world.disk.list(Path::new("/b")).unwrap(), []);
+    let (_machine, mut node) = start_with_records(1);
+    let disk = Arc::clone(&node.context.world.disk);
+    disk.rename(Path::new("/b"), Path::new("/unmounted")).unwrap();
+    disk.create_dir(Path::new("/b")).unwrap();
+    let moved = move_log(&node, &node.replica(TOPIC), || {});
+    assert!(moved.is_err_and(|error| error.to_string().contains("unmounted")));
+
+    // The new replica waits until the watchdog has failed the disk.
+    node.add_partition(1);
+    node.fail_disk(1, "the directory was unmounted");
+    node.partitions.retry_delayed_opens();
+    node.run_queues();
+    assert_eq!(*node.partitions.get(TOPIC, PartitionIndex(1)).unwrap().log_dir(), *Path::new("/a"));
+    assert_eq!(disk.list(Path::new("/b")).unwrap(), []);
+}
+
+/// Fails `/a`, and lets the other replica lead in epoch 1. Returns the empty log that the node then creates in `/b`.
+fn start_rebuild(node: &mut Node) -> Arc<Partition> {
+    node.fail_disk(0, "injected failure");
+    node.run_queues();
+    let (isr, offline) = (ReplicaSet::at(1), ReplicaSet::at(0));
+    let state =
+        PartitionState { isr, offline, leader: Some(OTHER), leader_epoch: LeaderEpoch(1), ..Default::default() };
+    node.apply(&[MetadataRecord::PartitionsChanged { topic: TOPIC, changes: change_to(state) }]);
+    let rebuilt = node.replica(TOPIC);
+    assert_eq!((&*rebuilt.log_dir(), rebuilt.log_ends().end), (Path::new("/b"), Offset(0)));
+    assert_eq!(node.log_dirs.state_of(&rebuilt), LogState::Unreadable, "the old log may be complete");
+    rebuilt
+}
+
+/// Rebuilds the replica in `/b` until it has rejoined the ISR. Returns the end of its log.
+fn rebuild(node: &mut Node) -> Offset {
+    let rebuilt = start_rebuild(node);
+    lead_and_append(&rebuilt, 1, 10);
+    flush(&rebuilt);
+    node.log_dirs.mark_intact(&rebuilt);
+    rebuilt.log_ends().end
 }
 
 #[test]
 fn a_repaired_disk_keeps_its_log_if_the_rebuild_had_not_caught_up() {
-    let (machine, log_dirs, _) = start_with_records(1);
-    let (disk, failed) = (machine.boot_process().disk, log_dirs.ids().next().unwrap());
-    disk.create_dir(Path::new(&format!("/data/rebuilt/{failed}/orders-0"))).unwrap();
-    Log::create(Arc::clone(&disk), Path::new("/b/orders-0"), TOPIC, Default::default(), WallMillis(0)).unwrap();
+    let (machine, mut node) = start_with_records(1);
+    start_rebuild(&mut node);
 
-    let (_, partition) = start(&machine, LastShutdown::ProcessCrash);
-    assert_eq!((&*partition.log_dir(), partition.log_ends().end), (Path::new("/a"), Offset(BATCHES.into())));
+    let node = start(&machine, &node.image);
+    let partition = node.replica(TOPIC);
+    assert_eq!((&*partition.log_dir(), partition.log_ends().end), (Path::new("/a"), Offset(BATCHES)));
+    assert_eq!(node.log_dirs.state_of(&partition), LogState::Truncated);
+}
+
+#[test]
+fn the_log_of_a_repaired_disk_is_archived_if_it_was_rebuilt() {
+    let (machine, mut node) = start_with_records(1);
+    let end = rebuild(&mut node);
+
+    let node = start(&machine, &node.image);
+    assert_eq!(node.replica(TOPIC).log_ends().end, end);
+    assert_eq!(copies(&machine), ["/a/truncated/*/orders-0", "/b/orders-0"]);
+}
+
+#[test]
+fn a_restore_prefers_the_complete_stray_to_the_log_of_a_repaired_disk() {
+    for is_restored_while_down in [false, true] {
+        let (machine, mut node) = start_with_records(1);
+        let end = rebuild(&mut node);
+        let deletion = Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1) };
+        node.apply(&[MetadataRecord::TopicSoftDeleted { topic: TOPIC, deletion }]);
+        assert_eq!(copies(&machine), ["/a/orders-0".to_owned(), format!("/b/stray/{TOPIC}/orders-0")]);
+        node.log_dirs.close_all();
+
+        let state = PartitionState { leader_epoch: LeaderEpoch(2), ..leaderless().state };
+        let restored = [MetadataRecord::TopicRestored { topic: TOPIC, changes: change_to(state) }];
+        if is_restored_while_down {
+            node = start(&machine, &with_records(&node.image, &restored));
+        } else {
+            node = start(&machine, &node.image);
+            node.apply(&restored);
+        }
+        let partition = node.replica(TOPIC);
+        assert_eq!((partition.log_ends().end, node.log_dirs.state_of(&partition)), (end, LogState::Intact));
+        assert_eq!(copies(&machine), ["/a/truncated/*/orders-0", "/b/orders-0"]);
+    }
 }

@@ -9,7 +9,9 @@ mod flush_failures;
 mod grouped_appends;
 mod log_dirs;
 mod log_moves;
+mod node;
 mod removal;
+mod restarts;
 mod slow_follower;
 mod transactions;
 

@@ -34,7 +34,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 13] = [
+const SCENARIOS: [(&str, Scenario); 14] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -48,6 +48,7 @@ const SCENARIOS: [(&str, Scenario); 13] = [
     ("the voters are restored from old copies", voters_are_restored_from_old_copies),
     ("a broker is restored from an old copy", broker_is_restored_from_an_old_copy),
     ("a wiped voter returns over a slow link", wiped_voter_returns_over_a_slow_link),
+    ("the controller dies while syncs take two seconds", controller_dies_while_syncs_take_two_seconds),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.
@@ -260,9 +261,17 @@ fn all_nodes_lose_power(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     cluster.write(TOPIC, PARTITIONS)?;
     cluster.kill_all();
-    cluster.hosts.all[cluster.random_below(VOTERS)].machine.disk.write_back();
+    let flushed = cluster.random_below(VOTERS);
+    cluster.hosts.all[flushed].machine.disk.write_back();
     (0..VOTERS).for_each(|index| cluster.hosts.all[index].machine.disk.crash_machine());
-    cluster.start_all(0..VOTERS)?;
+    if cluster.rng.chance(70) {
+        // The other two have time to fence the node with the complete logs. They must still wait for it.
+        cluster.start_all(other_voters(flushed))?;
+        cluster.hosts.advance(Duration::from_secs(12))?;
+        cluster.start(flushed);
+    } else {
+        cluster.start_all(0..VOTERS)?;
+    }
     cluster.wait_until_healthy()?;
     cluster.write(TOPIC, PARTITIONS)
 }
@@ -275,6 +284,19 @@ fn hardware_is_slow(cluster: &mut TestCluster<'_>) -> Outcome {
         cluster.hosts.sim.set_link_latency(NAMES[index], NAMES[(index + 1) % VOTERS], Duration::from_millis(link_ms));
     }
     start_and_fill(cluster, 3)?;
+    let active = cluster.image().cluster().controller.ok_or("no controller is active")?.node;
+    cluster.hosts.kill(active.0 as usize - 1);
+    cluster.wait_for("the dead node is fenced", |image| !image.nodes().is_active(active))?;
+    cluster.write(TOPIC, PARTITIONS)
+}
+
+/// A commit then takes longer than the first attempt of a command. Producers must still get their ids.
+fn controller_dies_while_syncs_take_two_seconds(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()?;
+    wait_for_voters(cluster)?;
+    cluster.hosts.all[..VOTERS].iter().for_each(|host| host.machine.set_sync_latency(2_000));
+    cluster.create_topic(TOPIC, PARTITIONS, 3)?;
     let active = cluster.image().cluster().controller.ok_or("no controller is active")?.node;
     cluster.hosts.kill(active.0 as usize - 1);
     cluster.wait_for("the dead node is fenced", |image| !image.nodes().is_active(active))?;
@@ -388,7 +410,7 @@ fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome
     copies.iter().try_for_each(|copy| cluster.restore(copy))?;
     // Hide the rollback from the voters. Their log then grows past the broker's position, and only a hash mismatch
     // reveals it.
-    (0..VOTERS).for_each(|index| cluster.delete(index, &["log/last-run.json"]));
+    (0..VOTERS).for_each(|index| cluster.delete(index, &["log/checkpoint"]));
     let late = if cluster.rng.chance(50) { VOTERS } else { cluster.size };
     cluster.start_all(0..late)?;
     cluster.wait_for("the voters serve", |image| image.cluster().controller.is_some())?;

@@ -159,6 +159,23 @@ pub fn slow_network(rng: &SharedRng, duration_ms: u64) -> Schedule {
     links.flat_map(|link| [(0, Action::Slow(link, ms)), (duration_ms, Action::ResetLatency(link))]).collect()
 }
 
+/// Moves the wall clock of a node forward or backward.
+pub fn clock_jump(rng: &SharedRng, host: usize) -> Schedule {
+    let ms = *rng.pick(&[1_000, 60_000, 3_600_000, 200_000_000]) as i64;
+    vec![(0, Action::SetClock(host, if rng.chance(50) { ms } else { -ms }))]
+}
+
+/// Moves a replica off a node, and later back again.
+pub fn move_replica(rng: &SharedRng, host: usize, duration_ms: u64) -> Schedule {
+    let partition = rng.below(PARTITIONS as u64) as usize;
+    vec![(0, Action::RemoveReplica(partition, host)), (duration_ms, Action::RestoreReplicas(partition))]
+}
+
+pub fn full_disk(rng: &SharedRng, host: usize, duration_ms: u64) -> Schedule {
+    let free_bytes = *rng.pick(&[0, 1_000, 20_000]);
+    vec![(0, Action::FillDisk(host, free_bytes)), (duration_ms, Action::FreeDisk(host))]
+}
+
 fn active_controller(monitor: &Monitor) -> Option<usize> {
     monitor.newest().cluster().controller.map(|controller| host_of(controller.node))
 }

@@ -1,7 +1,8 @@
 //! Injects random faults into the simulated cluster.
 //!
 //! Processes and machines crash. Disks fail, fill up or are wiped. Links are cut, slowed or held, in one or both
-//! directions. Clocks jump, processes pause, and leaders and replicas move.
+//! directions. Clocks jump, processes pause, and leaders and replicas move. `faults/disks.rs` has the faults of
+//! single disks.
 //!
 //! Each fault is a schedule of actions, whose last actions undo the first. Faults can overlap. Each seed weights the
 //! kinds of fault differently, because otherwise two faults of the same kind would rarely overlap.
@@ -10,6 +11,8 @@
 //! keeps all committed records, so a crash that would lose the last such replica is skipped. With `durability=fsync`,
 //! all machines may lose power at once. A disk is wiped only while all three nodes are voters, so the wiped node must
 //! become a controller again before the next wipe.
+
+mod disks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,12 +24,13 @@ use dohle::metadata::partitions::Partition;
 use turmoil::Sim;
 
 use super::fault_scripts;
-use super::monitor::{Monitor, host_of};
+use super::monitor::{Loss, Monitor, host_of};
 use super::node::{AdminOp, NAMES};
-use super::{CLIENTS, Cluster, MIN_INSYNC, PARTITIONS, Workload};
+use super::{CLIENTS, Cluster, MIN_INSYNC, Workload};
 use crate::world::disk::DiskOp;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
+use disks::{DiskAction, DiskFault};
 
 /// A directed network link, as the host names `(from, to)`.
 pub type Link = (&'static str, &'static str);
@@ -47,6 +51,7 @@ pub enum Action {
     FillDisk(usize, u64),
     /// Lifts the disk space limit, and restarts the process if it has exited.
     FreeDisk(usize),
+    Disk(DiskAction),
     Cut(Link),
     CutOneWay(Link),
     Repair(Link),
@@ -122,10 +127,11 @@ enum FaultKind {
     SlowDisks,
     /// Slows down all links between nodes.
     SlowNetwork,
+    Disk(DiskFault),
 }
 
 /// The relative weight of each kind of fault. A seed may double a weight or set it to zero.
-const WEIGHTS: [(u64, FaultKind); 31] = [
+const WEIGHTS: [(u64, FaultKind); 36] = [
     (6, FaultKind::ProcessCrash),
     (6, FaultKind::MachineCrash),
     (3, FaultKind::Wipe),
@@ -157,6 +163,11 @@ const WEIGHTS: [(u64, FaultKind); 31] = [
     (3, FaultKind::Freeze),
     (3, FaultKind::SlowDisks),
     (2, FaultKind::SlowNetwork),
+    (4, FaultKind::Disk(DiskFault::Remount)),
+    (3, FaultKind::Disk(DiskFault::Hang)),
+    (3, FaultKind::Disk(DiskFault::LeaderHang)),
+    (4, FaultKind::Disk(DiskFault::LastingFailure)),
+    (4, FaultKind::Disk(DiskFault::LogDirsChange)),
 ];
 
 /// The faults that delay handshakes, logins and ACL changes. They are more frequent in a secured cluster.
@@ -185,6 +196,8 @@ pub struct FaultInjector {
     held_one_way: Vec<Link>,
     /// The active faults on each link, regardless of direction.
     link_faults: BTreeSet<(Link, LinkFault)>,
+    /// The hosts on which a disk has hung, and which may therefore log that it stalled.
+    hung_hosts: BTreeSet<usize>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
@@ -203,6 +216,7 @@ impl FaultInjector {
             lossy: BTreeMap::new(),
             held_one_way: Vec::new(),
             link_faults: BTreeSet::new(),
+            hung_hosts: BTreeSet::new(),
             counts: BTreeMap::new(),
         }
     }
@@ -264,9 +278,9 @@ impl FaultInjector {
         let duration_ms = *self.rng.pick(&[self.rng.between(100, 1_000), self.rng.between(500, 8_000)]);
         self.log(sim, format_args!("{kind:?} {} ({}), for {duration_ms} ms", NAMES[host], NAMES[other]));
         let actions = self.schedule_for(kind, cluster, monitor, (host, other), duration_ms);
-        // After a `LostLeader` fault, delay the next fault: detecting stale metadata takes several otherwise fault-free
-        // seconds.
-        let quiet = actions.iter().map(|(delay_ms, _)| *delay_ms).max().filter(|_| kind == FaultKind::LostLeader);
+        // Detecting stale metadata or a leader on a hung disk takes several otherwise fault-free seconds.
+        let needs_quiet = matches!(kind, FaultKind::LostLeader | FaultKind::Disk(DiskFault::LeaderHang));
+        let quiet = actions.iter().map(|(delay_ms, _)| *delay_ms).max().filter(|_| needs_quiet);
         for (delay_ms, action) in actions {
             match delay_ms {
                 0 => self.apply(sim, cluster, monitor, action),
@@ -330,24 +344,15 @@ impl FaultInjector {
                     links(Action::Hold, 0).chain([(0, Action::Pause(host)), (duration_ms, Action::Resume(host))]);
                 held.chain(links(Action::Release, duration_ms)).collect()
             }
-            FaultKind::SetClock => {
-                let ms = *self.rng.pick(&[1_000, 60_000, 3_600_000, 200_000_000]) as i64;
-                vec![(0, Action::SetClock(host, if self.rng.chance(50) { ms } else { -ms }))]
-            }
+            FaultKind::SetClock => fault_scripts::clock_jump(&self.rng, host),
             FaultKind::Drain => vec![(0, Action::Drain(host)), (duration_ms, Action::Undrain(host))],
             FaultKind::RemoveVoter => {
                 let delay_ms = VOTER_REPLACEMENT_WAIT.as_millis() as u64 + duration_ms;
                 vec![(0, Action::RemoveVoter(host)), (delay_ms, Action::AddVoter(host))]
             }
-            FaultKind::Move => {
-                let partition = self.rng.below(PARTITIONS as u64) as usize;
-                vec![(0, Action::RemoveReplica(partition, host)), (duration_ms, Action::RestoreReplicas(partition))]
-            }
+            FaultKind::Move => fault_scripts::move_replica(&self.rng, host, duration_ms),
             FaultKind::DiskFailure => vec![(0, Action::FailSync(host)), (duration_ms, Action::Start(host))],
-            FaultKind::DiskFull => {
-                let free_bytes = *self.rng.pick(&[0, 1_000, 20_000]);
-                vec![(0, Action::FillDisk(host, free_bytes)), (duration_ms, Action::FreeDisk(host))]
-            }
+            FaultKind::DiskFull => fault_scripts::full_disk(&self.rng, host, duration_ms),
             FaultKind::PowerFailure if cluster.plan.is_fsync => {
                 on_all_hosts(Action::CrashMachine, 0).chain(on_all_hosts(Action::Start, duration_ms)).collect()
             }
@@ -362,6 +367,7 @@ impl FaultInjector {
             FaultKind::SlowDisks => fault_scripts::slow_disks(&self.rng, host, duration_ms),
             FaultKind::SlowNetwork => fault_scripts::slow_network(&self.rng, duration_ms),
             FaultKind::LostLeader => fault_scripts::lost_leader(&self.rng, monitor),
+            FaultKind::Disk(fault) => self.schedule_disk_fault(fault, cluster, monitor, host, duration_ms),
         }
     }
 
@@ -391,6 +397,7 @@ impl FaultInjector {
                     self.apply(sim, cluster, monitor, Action::Start(host));
                 }
             }
+            Action::Disk(action) => self.apply_to_disk(sim, cluster, monitor, action),
             Action::Cut((from, to)) => sim.partition(from, to),
             Action::CutOneWay((from, to)) => sim.partition_oneway(from, to),
             Action::Repair((from, to)) => sim.repair(from, to),
@@ -471,24 +478,31 @@ impl FaultInjector {
             self.lossy.insert(host, monitor.broker_epoch(host));
         }
         cluster.hosts[host].machine.disk.crash_machine();
-        monitor.on_data_loss(host, false);
+        monitor.on_data_loss(host, Loss::UnsyncedData);
         *self.counts.entry("machine crashes").or_default() += 1;
     }
 
-    /// Makes the host's next disk sync fail. Like a machine crash, this may lose unsynced data.
-    fn fail_sync(&mut self, sim: &Sim<'_>, cluster: &Cluster, monitor: &Monitor, host: usize) {
+    /// Makes the host's next disk sync fail.
+    fn fail_sync(&mut self, sim: &Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) {
+        if self.permit_disk_failure(sim, cluster, monitor, host) {
+            *self.counts.entry("failed syncs").or_default() += 1;
+            cluster.hosts[host].machine.disk.fail_next(DiskOp::Sync);
+        }
+    }
+
+    /// Returns whether a disk of the host may fail now, and if so, prepares the checks for that. Like a machine crash,
+    /// a failure may lose unsynced data.
+    fn permit_disk_failure(&mut self, sim: &Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) -> bool {
         if !cluster.plan.is_fsync {
             if !self.can_lose_data(monitor, host) {
-                return self.log(
-                    sim,
-                    format_args!("skipped the sync failure on {}: it could lose committed records", NAMES[host]),
-                );
+                self.log(sim, "skipped the disk failure: it could lose committed records");
+                return false;
             }
             self.lossy.insert(host, monitor.broker_epoch(host));
         }
-        *self.counts.entry("failed syncs").or_default() += 1;
         cluster.hosts[host].process().may_fail = true;
-        cluster.hosts[host].machine.disk.fail_next(DiskOp::Sync);
+        monitor.suspect_logs(host);
+        true
     }
 
     fn wipe(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) {
@@ -505,7 +519,7 @@ impl FaultInjector {
         }
         self.lossy.insert(host, monitor.broker_epoch(host));
         cluster.hosts[host].machine.disk.wipe();
-        monitor.on_data_loss(host, true);
+        monitor.on_data_loss(host, Loss::Everything);
         *self.counts.entry("wiped disks").or_default() += 1;
     }
 
@@ -561,6 +575,7 @@ impl Action {
             self,
             Self::Start(_)
                 | Self::FreeDisk(_)
+                | Self::Disk(DiskAction::Respond(..) | DiskAction::Repair(_))
                 | Self::Repair(_)
                 | Self::Release(_)
                 | Self::ResetLatency(_)

@@ -21,6 +21,7 @@ mod fault_scripts;
 mod faults;
 mod groups;
 mod history;
+mod liveness;
 mod members;
 mod metadata_history;
 mod monitor;
@@ -53,6 +54,7 @@ use crate::world::trace::Trace;
 use faults::FaultInjector;
 use groups::{GroupChecker, Positions};
 use history::{History, RecordId};
+use liveness::LivenessChecker;
 use monitor::Monitor;
 use node::{NAMES, NodeHost};
 pub use plan::{GroupProtocol, Plan, Workload};
@@ -273,6 +275,9 @@ pub const COVERAGE: Coverage = Coverage {
         "reassignments",
         "segment rolls",
         "full disks",
+        "remounts",
+        "hung disks",
+        "lasting disk failures",
         "compacted logs",
         "deleted topics",
         "restored topics",
@@ -328,6 +333,7 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
         monitor: Monitor::new(trace.with_source("metadata"), cluster.plan.is_fsync, cluster.plan.is_compacted),
         committed: LogChecker::default(),
         propagation: PropagationChecker::default(),
+        liveness: LivenessChecker::default(),
         commit_order: CommitOrder::default(),
         faults: None,
         rng: rng.fork(),
@@ -350,6 +356,7 @@ struct Driver {
     monitor: Monitor,
     committed: LogChecker,
     propagation: PropagationChecker,
+    liveness: LivenessChecker,
     commit_order: CommitOrder,
     faults: Option<FaultInjector>,
     rng: SharedRng,
@@ -493,6 +500,7 @@ impl Driver {
         if let Some(faults) = &self.faults {
             let newest = self.monitor.newest().applied();
             violations.extend(self.propagation.check(&self.cluster.hosts, newest, faults, sim.elapsed()));
+            violations.extend(self.liveness.check(&self.cluster.hosts, &self.monitor, faults, sim.elapsed()));
         }
         for (index, next) in std::mem::take(&mut self.cluster.deliveries().unchecked_reads) {
             if next > self.monitor.committed(index) {
@@ -508,12 +516,19 @@ impl Driver {
             violations.extend(self.cluster.recreated().check(&self.cluster.hosts, &self.monitor));
         }
         for (name, message) in self.alarms.take() {
-            let host = self.cluster.hosts.iter().find(|host| host.name == name);
-            if !host.is_some_and(|host| host.process().may_fail) {
+            if !self.is_expected_error(&name, &message) {
                 violations.push(format!("{name} logged an unexpected error: {message}"));
             }
         }
         violations.into_iter().for_each(|message| self.report_violation(sim, message));
+    }
+
+    /// Returns whether an injected fault explains an error that the host `name` has logged.
+    fn is_expected_error(&self, name: &str, message: &str) -> bool {
+        let Some(host) = NAMES.iter().position(|it| *it == name) else { return false };
+        let has_hung = self.faults.as_ref().is_some_and(|faults| faults.has_hung(host));
+        let may_fail = self.cluster.hosts[host].process().may_fail;
+        may_fail || has_hung && message.contains("log_dir.stalled")
     }
 
     /// Returns why the cluster has not converged yet, or `None` if it has.

@@ -11,7 +11,9 @@
 //! - A leader never commits based on acknowledgements from an earlier epoch (R6).
 //! - A replica that joins the ISR has every record up to the start of the leader's epoch (R8). With `durability=fsync`,
 //!   only flushed records count.
-//! - Every ISR and ELR member has all committed records (I5, I7), and nothing is committed while the ISR is too small.
+//! - Every ISR member has all committed records (I5, I7). So does every ELR member, unless it has lost data since it
+//!   was last in the ISR and does not report its log as intact. Nothing is committed while the ISR is too small.
+//! - A broker that restarts with healthy disks does not replace a log with a copy that lacks committed records.
 //! - Every acknowledged record is on at least `min.insync.replicas` replicas (I1).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dohle::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex};
+use dohle::base::ids::{BrokerEpoch, LeaderEpoch, LogState, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use dohle::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use dohle::config::internal_topics::{SCHEMAS, SHARE_GROUP_STATE};
 use dohle::metadata::partitions::{LeaderRecovery, Partition as PartitionInfo};
@@ -39,6 +41,24 @@ const FENCING_WINDOW: Duration = Duration::from_secs(1);
 
 /// The longest time that a response may take to reach a client.
 const MAX_RESPONSE_DELAY: Duration = Duration::from_secs(3);
+
+/// What a host has lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    UnsyncedData,
+    /// One log directory is gone.
+    LogDir,
+    /// The whole disk is gone, including the controller's data.
+    Everything,
+}
+
+/// A host whose logs may lack committed records. It stays in the ELRs, so the metadata does not show that.
+struct Suspect {
+    /// The broker epoch at the time of the fault.
+    epoch: Option<BrokerEpoch>,
+    /// The partitions whose ISR the host has joined with a later epoch.
+    rejoined: BTreeSet<(TopicId, PartitionIndex)>,
+}
 
 /// The observed state of all nodes, kept between simulation steps.
 #[derive(Default)]
@@ -63,8 +83,11 @@ pub struct Monitor {
     committing: Vec<(PartitionIndex, LeaderEpoch, usize)>,
     is_fsync: bool,
     is_compacted: bool,
-    /// The hosts that may have lost data, each as (broker epoch at the time of the loss, whether the disk was wiped).
+    /// The hosts that may have lost data, each as (broker epoch at the time of the loss, whether logs were wiped).
     losses: BTreeMap<usize, (Option<BrokerEpoch>, bool)>,
+    suspects: BTreeMap<usize, Suspect>,
+    /// Every topic that the metadata has had.
+    topics: BTreeSet<TopicId>,
     /// For each host, the last time at which it may have been missing records without the cluster knowing, for example
     /// between a machine crash and the broker's next registration.
     undetected_at: BTreeMap<usize, Duration>,
@@ -155,13 +178,40 @@ impl Monitor {
         self.leaders.len().saturating_sub(PARTITIONS as usize)
     }
 
-    /// Records that a host may have lost data in a machine crash or disk wipe. Forgets the last seen state of its
-    /// replicas, because their offsets may now go backwards.
-    pub fn on_data_loss(&mut self, host: usize, is_wiped: bool) {
+    /// Records that a host may have lost data on its disks. Forgets the last seen state of its replicas, because their
+    /// offsets may now go backwards.
+    pub fn on_data_loss(&mut self, host: usize, loss: Loss) {
         self.replicas.retain(|(other, _), _| *other != host);
-        self.wiped_controllers.extend(self.controllers.get(&host).filter(|_| is_wiped));
-        let is_wiped = is_wiped || self.has_undetected_wipe(host);
+        self.wiped_controllers.extend(self.controllers.get(&host).filter(|_| loss == Loss::Everything));
+        let is_wiped = loss != Loss::UnsyncedData || self.has_undetected_wipe(host);
         self.losses.insert(host, (self.broker_epoch(host), is_wiped));
+        if loss != Loss::UnsyncedData || !self.is_fsync {
+            self.suspect_logs(host);
+        }
+    }
+
+    /// Records that a host's logs may lack committed records, because they were lost or may be rebuilt.
+    pub fn suspect_logs(&mut self, host: usize) {
+        let suspect = Suspect { epoch: self.broker_epoch(host), rejoined: BTreeSet::new() };
+        self.suspects.insert(host, suspect);
+    }
+
+    /// Returns whether a host's replica must have every committed record, according to the newest metadata.
+    pub fn must_be_complete(&self, host: usize, name: &str, index: PartitionIndex) -> bool {
+        let Some(topic) = self.newest.topics().named(name) else { return false };
+        let Some(partition) = topic.partition(index) else { return false };
+        let Some(node) = self.newest.nodes().iter().find(|node| host_of(node.id) == host) else { return false };
+        let state = &partition.state;
+        let key = (topic.id, index);
+        let is_suspect = self.suspects.get(&host).is_some_and(|suspect| !suspect.rejoined.contains(&key));
+        let report = node.log_reports.get(&key).filter(|report| report.leader_epoch == state.leader_epoch);
+        let claims_intact = report.is_some_and(|report| report.state == LogState::Intact);
+        partition.is_in(node.id, state.isr) || partition.is_in(node.id, state.elr) && (!is_suspect || claims_intact)
+    }
+
+    /// Returns whether a stray with this topic id can be a new log whose manifest was torn. It then has a random id.
+    pub fn may_be_torn_log(&self, host: usize, topic: TopicId) -> bool {
+        self.losses.contains_key(&host) && !self.topics.contains(&topic)
     }
 
     /// Returns the epoch with which a host's broker is registered.
@@ -204,7 +254,8 @@ impl Monitor {
         }
         for (host, node) in &nodes {
             for index in (0..PARTITIONS).map(PartitionIndex) {
-                self.on_replica(*host, node, index);
+                let may_fail = hosts[*host].process().may_fail;
+                self.on_replica(*host, node, index, may_fail);
             }
         }
         self.check_joined(&nodes);
@@ -238,6 +289,8 @@ impl Monitor {
         }
         let older = std::mem::replace(&mut self.newest, Arc::clone(image));
         self.trace_changes(&older, image);
+        self.topics.extend(image.topics().iter().map(|topic| topic.id));
+        self.note_rejoins(image);
         let elected = |image: &Image| {
             let state = unclean(image)?.state;
             (state.recovery == LeaderRecovery::Recovering).then_some(state.leader_epoch)
@@ -255,6 +308,20 @@ impl Monitor {
             if let Some(before) = before.filter(|before| before.state.leader_epoch == epoch) {
                 let new = now.isr().filter(|node| !before.isr().any(|old| old == *node));
                 self.joined.extend(new.map(|node| (index, epoch, host_of(node))));
+            }
+        }
+    }
+
+    /// Records the ISRs that suspect hosts have joined since their faults.
+    fn note_rejoins(&mut self, image: &Image) {
+        for node in image.nodes().iter() {
+            let Some(suspect) = self.suspects.get_mut(&host_of(node.id)) else { continue };
+            if Some(node.epoch) <= suspect.epoch {
+                continue;
+            }
+            for topic in image.topics().iter() {
+                let in_sync = topic.partitions().filter(|(_, it)| it.is_in(node.id, it.state.isr));
+                suspect.rejoined.extend(in_sync.map(|(index, _)| (topic.id, index)));
             }
         }
     }
@@ -296,7 +363,7 @@ impl Monitor {
         }
     }
 
-    fn on_replica(&mut self, host: usize, node: &NodeHandle, index: PartitionIndex) {
+    fn on_replica(&mut self, host: usize, node: &NodeHandle, index: PartitionIndex, may_fail: bool) {
         let image = node.broker.image();
         let Some(topic) = image.topics().named(TOPIC) else { return };
         // A broker that catches up may remove a replica and create it again within one step.
@@ -319,14 +386,14 @@ impl Monitor {
             }
             return;
         };
-        self.on_log_dir(host, node, index, partition.log_dir());
+        let ends = partition.log_ends();
+        let is_being_added = topic.partition(index).is_some_and(|it| it.is_copying_to(node.broker.node()));
+        self.on_log_dir(host, node, index, partition.log_dir(), (!may_fail && !is_being_added).then_some(ends.end));
         let may_commit = |image: &Image| {
             let topic = image.topics().named(TOPIC).and_then(|topic| topic.partition(index));
             topic.is_some_and(|partition| partition.state.isr.len() >= MIN_INSYNC)
         };
-        let ends = partition.log_ends();
         let published_epoch = topic.partition(index).map(|partition| partition.state.leader_epoch);
-        let is_being_added = topic.partition(index).is_some_and(|it| it.is_copying_to(node.broker.node()));
         let last = self.replica(host, index).filter(|last| last.incarnation == node.incarnation);
         let now = ReplicaState {
             may_start_over: self.is_compacted
@@ -360,9 +427,26 @@ impl Monitor {
     }
 
     /// Notices a replica that has moved to another log directory, or that was offline and is being rebuilt there.
-    fn on_log_dir(&mut self, host: usize, node: &NodeHandle, index: PartitionIndex, dir: Arc<Path>) {
+    ///
+    /// `end` is the end of the log, or `None` if the broker may have had to open an older copy or start a new one.
+    fn on_log_dir(
+        &mut self,
+        host: usize,
+        node: &NodeHandle,
+        index: PartitionIndex,
+        dir: Arc<Path>,
+        end: Option<Offset>,
+    ) {
         let has_changed = self.log_dirs.insert((host, index), Arc::clone(&dir)).is_some_and(|before| before != dir);
-        match self.replica(host, index).filter(|last| has_changed && last.incarnation == node.incarnation) {
+        match self.replica(host, index).filter(|_| has_changed) {
+            Some(last) if last.incarnation != node.incarnation => match end {
+                Some(end) if end < last.high_watermark => self.report_violation(format!(
+                    "{} restarted with a copy of partition {index} that ends at {end}, below its high watermark {}",
+                    NAMES[host], last.high_watermark
+                )),
+                Some(_) => {}
+                None => self.undetected_at.extend([(host, self.now)]),
+            },
             Some(last) if last.seen_at + STEP >= self.now => self.log_moves += 1,
             Some(_) => {
                 self.rebuilds += 1;
@@ -439,12 +523,12 @@ impl Monitor {
         }
     }
 
-    /// Checks that every ISR and ELR member has all committed records.
+    /// Checks that the members of each ISR and ELR have all committed records, unless they are excused.
     fn check_isr(&mut self, nodes: &[(usize, NodeHandle)]) {
         let mut violations = Vec::new();
-        for (index, assigned) in self.partitions() {
+        for (index, _) in self.partitions() {
             let committed = self.committed.get(&index).copied().unwrap_or_default();
-            for member in assigned.isr().chain(assigned.elr()).map(host_of) {
+            for member in (0..NAMES.len()).filter(|host| self.must_be_complete(*host, TOPIC, index)) {
                 let end = self.live_replica(nodes, member, index).map(|replica| replica.end);
                 if let Some(end) = end.filter(|end| *end < committed) {
                     violations.push(format!(

@@ -27,11 +27,17 @@ pub const KAFKA_PORT: u16 = 9092;
 pub const PEER_PORT: u16 = 9093;
 pub const ADMIN_PORT: u16 = 9094;
 pub const REGISTRY_PORT: u16 = 8081;
+/// A node starts with two log directories, so that a disk failure affects only one of them.
+const LOG_DIRS: [&str; 2] = ["/data/log/a", "/data/log/b"];
+/// The log directory that a fault may add.
+pub const SPARE_LOG_DIR: &str = "/data/log/c";
 
 /// A simulated machine that runs a node, with the state of its current process.
 pub struct NodeHost {
     pub name: &'static str,
     pub machine: Machine,
+    /// The value of `log.dirs` for the next process.
+    log_dirs: Mutex<Vec<&'static str>>,
     process: Mutex<ProcessState>,
 }
 
@@ -101,7 +107,15 @@ impl AdminOp {
 
 impl NodeHost {
     pub fn new(name: &'static str, machine: Machine) -> Self {
-        Self { name, machine, process: Mutex::default() }
+        Self { name, machine, log_dirs: Mutex::new(LOG_DIRS.to_vec()), process: Mutex::default() }
+    }
+
+    pub fn log_dirs(&self) -> Vec<&'static str> {
+        self.log_dirs.lock().expect("lock poisoned").clone()
+    }
+
+    pub fn set_log_dirs(&self, dirs: Vec<&'static str>) {
+        *self.log_dirs.lock().expect("lock poisoned") = dirs;
     }
 
     pub fn process(&self) -> MutexGuard<'_, ProcessState> {
@@ -144,7 +158,8 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     let host = &cluster.hosts[index];
     let stop = {
         let mut process = host.process();
-        *process = ProcessState { incarnation: process.incarnation + 1, ..ProcessState::default() };
+        let may_fail = host.machine.disk.has_failed_dir();
+        *process = ProcessState { incarnation: process.incarnation + 1, may_fail, ..ProcessState::default() };
         Arc::clone(&process.stop)
     };
     let trace = cluster.trace.with_source(host.name);
@@ -174,7 +189,7 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
         flags
             .extend(queues::node_settings(host.name).map(|it| RawSetting::from_set_arg(&it).expect("invalid setting")));
     }
-    let config = config(host.name, &cluster.plan, flags);
+    let config = config(host, &cluster.plan, flags);
     let starting = RunningNode::start(world, &config);
     let node = tokio::select! {
         biased;
@@ -218,7 +233,8 @@ const MAX_QUEUED_OPS: usize = 16;
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds a node's configuration from the flags that the command line would pass.
-fn config(name: &str, plan: &Plan, workload_flags: Vec<RawSetting>) -> NodeConfig {
+fn config(host: &NodeHost, plan: &Plan, workload_flags: Vec<RawSetting>) -> NodeConfig {
+    let name = host.name;
     let seeds = NAMES.map(|name| format!("{name}:{PEER_PORT}")).join(",");
     let mut flags = vec![
         RawSetting::flag("--data-dir", "/data"),
@@ -229,9 +245,11 @@ fn config(name: &str, plan: &Plan, workload_flags: Vec<RawSetting>) -> NodeConfi
     if plan.has_schema_registry {
         flags.push(RawSetting::flag("--schema-registry-listen", &format!(":{REGISTRY_PORT}")));
     }
-    // Use short intervals, so that silent followers leave the ISR and logs are compacted within a run. Use two log
-    // directories, so that a disk failure affects only one of them.
-    for setting in ["replica.lag.time.max.ms=3000", "log.cleaner.backoff.ms=700", "log.dirs=/data/log/a,/data/log/b"] {
+    // Use short intervals, so that silent followers leave the ISR, logs are compacted and hung disks are noticed within
+    // a run.
+    let log_dirs = format!("log.dirs={}", host.log_dirs().join(","));
+    let stall_timeout = "dohle.log.dir.stall.timeout.ms=2000";
+    for setting in ["replica.lag.time.max.ms=3000", "log.cleaner.backoff.ms=700", stall_timeout, log_dirs.as_str()] {
         flags.push(RawSetting::from_set_arg(setting).expect("the setting is a key=value pair"));
     }
     // Make committed offsets as durable as the workload's records, and compact their log during the run. Use short

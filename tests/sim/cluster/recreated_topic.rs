@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::clients::OPTIONS;
-use super::monitor::{Monitor, host_of};
+use super::monitor::Monitor;
 use super::node::{NAMES, NodeHost};
 use super::replicas::LOG_ROOT;
 use super::{Cluster, Phase, Plan};
@@ -125,14 +125,13 @@ impl RecreatedTopic {
     /// Checks the topic's log on every disk and returns the violations.
     pub fn check(&mut self, hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
         let Some(topic) = monitor.newest().topics().named(NAME) else { return Vec::new() };
-        let Some(assigned) = topic.partition(PartitionIndex(0)) else { return Vec::new() };
         let mut violations = Vec::new();
         for (i, host) in hosts.iter().enumerate() {
             let partition = host.node().and_then(|node| node.broker.partition(topic.id, PartitionIndex(0)).ok());
             let Some(partition) = partition.filter(|_| !monitor.has_undetected_loss(i)) else { continue };
             let [.., cleaned_to] = partition.checkpoint();
             let records = read_records(host, &partition.dir());
-            let may_lead = assigned.isr().chain(assigned.elr()).any(|node| host_of(node) == i);
+            let may_lead = monitor.must_be_complete(i, NAME, PartitionIndex(0));
             let result = self.check_topic_id(topic.id, &records).and_then(|()| check_compacted(&records, cleaned_to));
             let result = result.and_then(|()| if may_lead { self.check_latest_values(&records) } else { Ok(()) });
             violations.extend(result.err().map(|reason| format!("log {NAME}-0 on {}: {reason}", host.name)));
@@ -207,7 +206,7 @@ fn read_records(host: &NodeHost, dir: &Path) -> Vec<DiskRecord> {
 /// is exempt, because a clock jump can extend its grace period beyond the end of the run.
 pub fn find_strays(hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
     let mut violations = BTreeSet::new();
-    for host in hosts {
+    for (i, host) in hosts.iter().enumerate() {
         host.machine.disk.visit_files(Path::new(LOG_ROOT), |path, _| {
             let dir = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
             let topic = dir.rsplit_once('-').map_or("", |(topic, _)| topic);
@@ -217,7 +216,10 @@ pub fn find_strays(hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
                 false => *it.topic.name == *topic,
             });
             let is_kept = is_kept || path.iter().any(|part| part == "truncated"); // only an operator deletes archives
-            if !topic.is_empty() && monitor.newest().topics().named(topic).is_none() && !is_kept {
+            let stray_id = path.iter().skip_while(|part| *part != "stray").nth(1);
+            let stray_id = stray_id.and_then(|id| id.to_str()?.parse::<TopicId>().ok());
+            let is_torn = stray_id.is_some_and(|id| monitor.may_be_torn_log(i, id));
+            if !topic.is_empty() && monitor.newest().topics().named(topic).is_none() && !is_kept && !is_torn {
                 violations.insert(format!("{} still has directory {dir} of a deleted topic", host.name));
             }
         });

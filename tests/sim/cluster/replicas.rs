@@ -2,16 +2,17 @@
 //!
 //! - Within a log, offsets are contiguous and leader epochs never decrease (I6).
 //! - Below its high watermark, every replica has exactly the batches committed at those offsets (I6, I10).
-//! - Every ISR or ELR member has all committed batches (I7). With `durability=fsync` they must be synced, so that they
-//!   would survive a power failure on all machines. This also applies while the node is down.
+//! - Every ISR or ELR member has all committed batches (I7), unless the monitor excuses it. With `durability=fsync`
+//!   they must be synced, so that they would survive a power failure on all machines. This also applies while the node
+//!   is down.
 //! - At the end of the run, all replicas hold the same bytes (I10).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dohle::base::ids::PartitionIndex;
 
-use super::monitor::{Monitor, host_of};
+use super::monitor::Monitor;
 use super::node::{NAMES, NodeHost};
 use super::{Cluster, PARTITIONS, TOPIC, UNCLEAN};
 use crate::world::disk::SimDisk;
@@ -21,6 +22,8 @@ pub const LOG_ROOT: &str = "/data/log";
 const SWAP_SUFFIX: &str = ".log.swap";
 /// The length of a batch header, up to and including `lastOffsetDelta`.
 const HEADER_LEN: usize = 27;
+/// The position of the compacted offset in a line of a log directory's `checkpoint`.
+const CLEANED_TO_FIELD: usize = 9;
 
 /// The header fields that uniquely identify a batch. The CRC covers the rest of the batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,20 +51,10 @@ impl LogChecker {
         }
         for (i, host) in cluster.hosts.iter().enumerate() {
             if host.node().is_some() && !monitor.has_undetected_loss(i) {
-                violations.extend(self.find_missing(
-                    monitor,
-                    i,
-                    "has lost",
-                    &current(logs_on(&host.machine.disk), i, monitor),
-                ));
+                violations.extend(self.find_missing(monitor, i, "has lost", logs_on(&host.machine.disk)));
             }
             if cluster.plan.is_fsync && !monitor.has_undetected_wipe(i) {
-                violations.extend(self.find_missing(
-                    monitor,
-                    i,
-                    "has not synced",
-                    &current(durable_logs_on(&host.machine.disk), i, monitor),
-                ));
+                violations.extend(self.find_missing(monitor, i, "has not synced", durable_logs_on(&host.machine.disk)));
             }
         }
         violations
@@ -82,17 +75,22 @@ impl LogChecker {
         violations
     }
 
-    /// Reports each partition for which this host is in the ISR or ELR but is missing a committed batch.
-    fn find_missing(&self, monitor: &Monitor, i: usize, problem: &str, logs: &Logs) -> Vec<String> {
+    /// Reports each partition for which this host must have all committed batches, and has no copy with all of them.
+    ///
+    /// Any copy will do, because the batches of a log that has just moved may be durable only in its old directory.
+    fn find_missing(&self, monitor: &Monitor, i: usize, problem: &str, logs: Logs) -> Vec<String> {
+        let copies = split_by_log_dir(logs);
         let mut violations = Vec::new();
-        for (index, assigned) in monitor.partitions() {
-            if !assigned.isr().chain(assigned.elr()).any(|node| host_of(node) == i) {
-                continue;
-            }
-            let Some(known) = self.batches.get(&index) else { continue };
-            let (batches, _) = batches_of(logs, index);
-            let present: BTreeMap<i64, BatchId> = batches.iter().map(|batch| (batch.base, *batch)).collect();
-            if let Some(lost) = known.values().find(|batch| present.get(&batch.base) != Some(batch)) {
+        for (index, known) in self.batches.iter().filter(|(index, _)| monitor.must_be_complete(i, TOPIC, **index)) {
+            let first_missing = |logs: &Logs| {
+                let (batches, _) = batches_of(logs, *index);
+                let present: BTreeMap<i64, BatchId> = batches.iter().map(|batch| (batch.base, *batch)).collect();
+                known.values().find(|batch| present.get(&batch.base) != Some(*batch)).copied()
+            };
+            // The empty copy stands in for a host that has no files at all.
+            let no_files = Logs::new();
+            let gaps: Option<Vec<BatchId>> = copies.values().chain([&no_files]).map(first_missing).collect();
+            if let Some(lost) = gaps.and_then(|gaps| gaps.into_iter().max_by_key(|batch| batch.base)) {
                 violations.push(format!(
                     "{} is eligible to lead partition {index} but {problem} committed {lost:?}",
                     NAMES[i]
@@ -153,9 +151,12 @@ pub fn count_compacted(hosts: &[NodeHost], topic: &str) -> usize {
     let mut compacted = 0;
     for host in hosts {
         host.machine.disk.visit_files(Path::new(LOG_ROOT), |path, bytes| {
-            if path.ends_with("cleaner-offset-checkpoint") {
-                let rows = std::str::from_utf8(bytes).unwrap_or_default().lines().skip(2);
-                compacted += rows.filter(|row| row.starts_with(topic) && !row.ends_with(" 0")).count();
+            if path.ends_with("checkpoint") {
+                for row in std::str::from_utf8(bytes).unwrap_or_default().lines() {
+                    let fields: Vec<&str> = row.split(' ').collect();
+                    let is_compacted = fields.get(CLEANED_TO_FIELD).is_some_and(|offset| *offset != "0");
+                    compacted += usize::from(fields[0] == topic && is_compacted);
+                }
             }
         });
     }
@@ -166,15 +167,25 @@ pub fn count_compacted(hosts: &[NodeHost], topic: &str) -> usize {
 /// repeats the batches of the segments that it will replace, and sorts directly after the first of them.
 type Logs = BTreeMap<PartitionIndex, BTreeMap<PathBuf, Vec<u8>>>;
 
-/// Drops the obsolete log that a rebuilt replica has left in a failed log directory.
+/// Keeps only the copy of each log that the broker last had open. A move or a rebuild leaves another one for a while.
 fn current(mut logs: Logs, host: usize, monitor: &Monitor) -> Logs {
     for (index, segments) in &mut logs {
-        let dirs: BTreeSet<_> = segments.keys().map(|path| path.parent().map(Path::to_owned)).collect();
-        if let Some(dir) = monitor.log_dir(host, *index).filter(|_| dirs.len() > 1) {
-            segments.retain(|path, _| path.starts_with(dir));
-        }
+        let dir = monitor.log_dir(host, *index);
+        segments.retain(|path, _| dir.is_some_and(|dir| path.starts_with(dir)));
     }
     logs
+}
+
+/// Separates the copies in different log directories.
+fn split_by_log_dir(logs: Logs) -> BTreeMap<PathBuf, Logs> {
+    let mut copies: BTreeMap<PathBuf, Logs> = BTreeMap::new();
+    for (index, segments) in logs {
+        for (path, bytes) in segments {
+            let dir = path.ancestors().nth(2).expect("a segment is in a partition's directory").to_owned();
+            copies.entry(dir).or_default().entry(index).or_default().insert(path, bytes);
+        }
+    }
+    copies
 }
 
 fn logs_on(disk: &SimDisk) -> Logs {
@@ -197,7 +208,7 @@ fn collect_segment(logs: &mut Logs, topic: &str, path: &Path, bytes: &[u8]) {
     let dir = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
     let index = dir.strip_prefix(topic).and_then(|rest| rest.strip_prefix('-')?.parse().ok());
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let is_in_use = !path.iter().any(|part| part == "future" || part == "truncated");
+    let is_in_use = !path.iter().any(|part| part == "future" || part == "truncated" || part == "stray");
     if let Some(index) = index.filter(|_| is_in_use && (name.ends_with(".log") || name.ends_with(SWAP_SUFFIX))) {
         logs.entry(PartitionIndex(index)).or_default().insert(path.to_owned(), bytes.to_vec());
     }

@@ -4,6 +4,7 @@
 //! - A *machine crash* keeps synced data. Each unsynced 4 KiB page survives or is lost independently (torn writes), and
 //!   a file's length ends up anywhere between the old and the new one. Of the creations, renames and removals whose
 //!   directory was not synced, only a random prefix survives.
+//! - A *remount* loses the same data as a machine crash, but keeps the boot id.
 //! - Reads, writes and syncs can be made to fail (EIO), and the disk can run out of space (ENOSPC).
 //! - One disk in four acts like a container's overlay file system: cache-only reads and directory renames always fail.
 //!
@@ -51,6 +52,8 @@ struct State {
     is_overlay: bool,
     /// The kinds of disk operation that will return an injected error the next time they are called.
     failing_ops: BTreeSet<DiskOp>,
+    /// A directory whose disk has failed, with the process that was running then. See [`SimDisk::fail_dir`].
+    failed_dir: Option<(PathBuf, u64)>,
     /// How many more disk calls the current process may make before it is treated as killed.
     calls_left: Option<u64>,
     names: Names,
@@ -95,6 +98,7 @@ impl SimDisk {
             process: 0,
             capacity: u64::MAX,
             failing_ops: BTreeSet::new(),
+            failed_dir: None,
             calls_left: None,
             names: root.clone(),
             durable_names: root,
@@ -125,6 +129,44 @@ impl SimDisk {
         state.lose_unsynced_pages();
     }
 
+    /// Discards a random part of the unsynced changes without a reboot, as when a volume is detached by force.
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn remount(&self) {
+        let boot = self.lock().boot;
+        self.crash_machine();
+        self.lock().boot = boot;
+    }
+
+    /// Makes the syncs below `dir` fail until [`Self::repair_dir`]. Later processes cannot even read the directory.
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn fail_dir(&self, dir: &Path) {
+        let mut state = self.lock();
+        let process = state.process;
+        state.failed_dir = Some((dir.to_owned(), process));
+    }
+
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn repair_dir(&self) {
+        self.lock().failed_dir = None;
+    }
+
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn has_failed_dir(&self) -> bool {
+        self.lock().failed_dir.is_some()
+    }
+
+    /// Durably removes `dir` and all that it holds, as if its disk were taken out of the machine.
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn remove_volume(&self, dir: &Path) {
+        let mut state = self.lock();
+        state.names.retain(|path, _| !path.starts_with(dir));
+        state.durable_names.retain(|path, _| !path.starts_with(dir));
+        state.pending.retain(|change| {
+            let (NameChange::Add(path, _) | NameChange::Remove(path) | NameChange::Rename(path, _)) = change;
+            !path.starts_with(dir)
+        });
+    }
+
     /// Makes all changes durable, as the kernel's background writeback eventually does.
     #[allow(dead_code, reason = "the integration tests do not use this")]
     pub fn write_back(&self) {
@@ -150,6 +192,7 @@ impl SimDisk {
         (state.names, state.durable_names) = (root.clone(), root);
         state.pending.clear();
         state.files.clear();
+        state.failed_dir = None;
     }
 
     /// Sets whether the disk acts like a container's overlay file system, where directory renames and cache-only reads
@@ -246,6 +289,16 @@ impl State {
         })
     }
 
+    /// Fails if `op` cannot be applied to `path` because its disk has failed.
+    fn check_dir(&self, path: &Path, op: DiskOp) -> io::Result<()> {
+        match &self.failed_dir {
+            Some((dir, process)) if path.starts_with(dir) && (op == DiskOp::Sync || *process != self.process) => {
+                Err(io::Error::other(format!("simulated EIO on {op:?} in {}", dir.display())))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn used(&self) -> u64 {
         self.files.values().map(|content| content.current.len() as u64).sum()
     }
@@ -332,6 +385,7 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.lock_if_alive()?;
         state.check_fault(DiskOp::Open)?;
+        state.check_dir(path, DiskOp::Open)?;
         let file = match (state.names.get(path), mode) {
             (Some(Node::Dir), _) => return Err(io::ErrorKind::IsADirectory.into()),
             (Some(Node::File(_)), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -351,6 +405,7 @@ impl Disk for SimDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let state = self.lock_if_alive()?;
+        state.check_dir(dir, DiskOp::Read)?;
         state.require_dir(dir)?;
         let children = state.names.iter().filter(|(path, _)| path.parent() == Some(dir));
         Ok(children
@@ -407,6 +462,7 @@ impl Disk for SimDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.lock_if_alive()?;
         state.check_fault(DiskOp::Sync)?;
+        state.check_dir(dir, DiskOp::Sync)?;
         state.require_dir(dir)?;
         let touches = |change: &NameChange| match change {
             NameChange::Add(path, _) | NameChange::Remove(path) => path == dir || path.parent() == Some(dir),
@@ -502,6 +558,7 @@ impl File for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.disk.lock_if_alive()?;
         state.check_fault(DiskOp::Sync)?;
+        state.check_dir(&self.path, DiskOp::Sync)?;
         state.content(self.file).sync();
         state.trace.event(format_args!("sync {}", self.path.display()));
         Ok(())

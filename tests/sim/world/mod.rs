@@ -20,7 +20,7 @@ use dohle::base::executor::{FailureSignal, LocalTaskFactory};
 use tokio::sync::mpsc;
 
 use disk::SimDisk;
-use pause::Gate;
+use pause::{DiskGates, Gate};
 use rng::SharedRng;
 use trace::Trace;
 
@@ -31,6 +31,8 @@ pub struct Machine {
     pub gate: Gate,
     /// A switch that, while closed, makes every attempt to create or remove a partition directory hang.
     pub directory_gate: Gate,
+    /// The switches that make single log directories hang. They work only with [`Self::with_disk_stalls`].
+    pub disk_gates: DiskGates,
     pub sent: Arc<network::SentCounts>,
     clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,
@@ -49,6 +51,7 @@ impl Machine {
             disk,
             gate,
             directory_gate: Gate::default(),
+            disk_gates: DiskGates::default(),
             sent: Arc::default(),
             clock_offset_ms,
             sync_latency_ms: Arc::default(),
@@ -73,6 +76,11 @@ impl Machine {
     /// Sets the latency of each log sync. It is added to the random delays of [`Self::with_disk_stalls`].
     pub fn set_sync_latency(&self, ms: u64) {
         self.sync_latency_ms.store(ms, Ordering::Relaxed);
+    }
+
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn has_slow_syncs(&self) -> bool {
+        self.sync_latency_ms.load(Ordering::Relaxed) > 0
     }
 
     /// Moves the wall clock forward by `ms`, or backward if `ms` is negative.
@@ -109,6 +117,7 @@ impl Machine {
             executor: Arc::new(process::SimExecutor {
                 gate: self.gate.clone(),
                 directory_gate: self.directory_gate.clone(),
+                disk_gates: self.disk_gates.clone(),
                 stall_rng: self.stall_rng.clone(),
                 sync_latency_ms: Arc::clone(&self.sync_latency_ms),
                 failure: FailureSignal::default(),

@@ -3,7 +3,9 @@
 //! A paused process neither reads nor writes its sockets, so requests wait in the buffers. Tasks that libraries spawn
 //! themselves, such as the Raft engine, keep running but cannot reach the network.
 
+use std::collections::BTreeMap;
 use std::future::Future;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
@@ -53,6 +55,21 @@ impl Gate {
 
     fn lock(&self) -> MutexGuard<'_, GateState> {
         self.0.lock().expect("lock poisoned")
+    }
+}
+
+/// One gate for each log directory of a machine. While a gate is closed, that directory's disk hangs.
+#[derive(Clone, Default)]
+pub struct DiskGates(Arc<Mutex<BTreeMap<PathBuf, Gate>>>);
+
+impl DiskGates {
+    pub fn get(&self, dir: &Path) -> Gate {
+        self.0.lock().expect("lock poisoned").entry(dir.to_owned()).or_default().clone()
+    }
+
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn is_any_closed(&self) -> bool {
+        self.0.lock().expect("lock poisoned").values().any(Gate::is_closed)
     }
 }
 

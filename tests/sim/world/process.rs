@@ -1,5 +1,7 @@
 //! The executor, wall clock and entropy source of a simulated process.
 
+use std::future::poll_fn;
+use std::path::Path;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,16 +14,17 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::pause::Gate;
+use super::pause::{DiskGates, Gate};
 use super::rng::SharedRng;
 
 /// An executor that runs tasks on the simulated host.
 ///
 /// Workers run their jobs inline, because simulated disk I/O takes no time. If the machine has disk stalls enabled, the
-/// workers that sync the disk add a random delay to each job.
+/// workers that sync the disk add a random delay to each job, and the workers of a log directory wait while it hangs.
 pub struct SimExecutor {
     pub gate: Gate,
     pub directory_gate: Gate,
+    pub disk_gates: DiskGates,
     pub stall_rng: Option<Arc<SharedRng>>,
     pub sync_latency_ms: Arc<AtomicU64>,
     pub failure: FailureSignal,
@@ -40,22 +43,35 @@ pub fn start_spawner() -> mpsc::Sender<LocalTaskFactory> {
     sender
 }
 
+impl SimExecutor {
+    /// Creates a worker. `disk` is the gate of the log directory that its jobs use, if they use only one.
+    fn create_worker(&self, name: &'static str, disk: Option<Gate>) -> Arc<dyn Worker> {
+        // A write to the Raft log syncs the store and the hard state.
+        let (max_stall_ms, syncs) = match name {
+            "log-flush" => (300, 1),
+            "raft-log" => (30, 2),
+            "log-directories" => (1_500, 1),
+            _ if disk.is_some() => (0, 0),
+            _ => return Arc::new(InlineWorker),
+        };
+        let Some(rng) = &self.stall_rng else { return Arc::new(InlineWorker) };
+        let gate = if name == "log-directories" { self.directory_gate.clone() } else { Gate::default() };
+        let latency_ms = Arc::clone(&self.sync_latency_ms);
+        Arc::new(SlowWorker::start(rng.fork(), &gate, disk.unwrap_or_default(), max_stall_ms, syncs, latency_ms))
+    }
+}
+
 impl Executor for SimExecutor {
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
         Task::new(tokio::spawn(self.gate.wrap(Box::pin(self.failure.catch_panic(name, future)))))
     }
 
     fn worker(&self, name: &'static str) -> Arc<dyn Worker> {
-        // A write to the Raft log syncs the store and the hard state.
-        let (max_stall_ms, syncs) = match name {
-            "log-flush" => (300, 1),
-            "raft-log" => (30, 2),
-            "log-directories" => (1_500, 1),
-            _ => return Arc::new(InlineWorker),
-        };
-        let Some(rng) = &self.stall_rng else { return Arc::new(InlineWorker) };
-        let gate = if name == "log-directories" { self.directory_gate.clone() } else { Gate::default() };
-        Arc::new(SlowWorker::start(rng.fork(), &gate, max_stall_ms, syncs, Arc::clone(&self.sync_latency_ms)))
+        self.create_worker(name, None)
+    }
+
+    fn disk_worker(&self, name: &'static str, dir: &Path) -> Arc<dyn Worker> {
+        self.create_worker(name, Some(self.disk_gates.get(dir)))
     }
 
     fn cores(&self) -> usize {
@@ -103,15 +119,24 @@ impl Worker for InlineWorker {
     }
 }
 
-/// A worker that simulates disk latency. It delays about half of all jobs, usually by a few milliseconds.
+/// A worker that simulates disk latency. Unless `max_stall_ms` is 0, it delays about half of all jobs, usually by a few
+/// milliseconds.
 struct SlowWorker(mpsc::Sender<Job>);
 
 impl SlowWorker {
-    fn start(rng: SharedRng, gate: &Gate, max_stall_ms: u64, syncs: u64, sync_latency_ms: Arc<AtomicU64>) -> Self {
+    fn start(
+        rng: SharedRng,
+        gate: &Gate,
+        disk: Gate,
+        max_stall_ms: u64,
+        syncs: u64,
+        sync_latency_ms: Arc<AtomicU64>,
+    ) -> Self {
         let (jobs, mut receiver) = mpsc::channel::<Job>(MAX_QUEUED_JOBS);
         let run = async move {
             while let Some(job) = receiver.recv().await {
                 let delay_ms = match rng.below(100) {
+                    _ if max_stall_ms == 0 => 0,
                     0..50 => 0,
                     50..97 => rng.between(1, 3),
                     _ => rng.between(10, max_stall_ms),
@@ -120,6 +145,7 @@ impl SlowWorker {
                 if delay_ms > 0 {
                     sleep(Duration::from_millis(delay_ms)).await;
                 }
+                poll_fn(|cx| disk.poll_open(cx)).await;
                 job();
             }
         };

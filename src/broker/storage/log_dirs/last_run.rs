@@ -1,99 +1,317 @@
-//! Detects whether a log directory or the cluster metadata has been replaced with an older copy.
+//! Records each run of the broker in `<data-dir>/session.toml`, and decides what the last one means for each log.
 //!
-//! Each log directory records the last broker run that used it, and how far that run had read the metadata log. The
-//! directory is outdated if the node knows of a later run. The metadata is outdated if it does not continue from the
-//! recorded position (`metadata_feed.rs`).
+//! A log is intact after a restart only if it was closed, or if the metadata says that it had synced every committed
+//! record. The record of the last run only adds evidence of a loss: a reboot, a failed disk, or a disk that is older
+//! than the record. An unchanged boot id proves nothing, because a volume can lose its cache without a reboot.
+//!
+//! A run begins in three steps, so that a crash at any point loses no evidence. The conclusions go to the checkpoints
+//! first, then the ids of the disks are saved, and only then is the record replaced.
 
+use std::io;
+use std::path::Path;
 use std::sync::{MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
-use tracing::warn;
+use tracing::{error, warn};
 
 use super::LogDirs;
-use super::dir::Dir;
-use crate::base::ids::{BrokerEpoch, ClusterIdentity, MetadataIndex, RecoveryId};
-use crate::log::LastShutdown;
+use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place};
+use super::checkpoint::RunStamp;
+use crate::base::disk::{Disk, OpenMode};
+use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, TopicId};
+use crate::base::limits::MAX_LOGGED_PARTITIONS;
+use crate::base::mutants::Mutant;
+use crate::broker::storage::copies::Assignment;
+use crate::log::{LastShutdown, LogError, Manifest};
+use crate::metadata::nodes::{BootKind, Node};
+use crate::metadata::topics::Topic;
 use crate::metadata::{Image, StateHash};
 
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct LastRun {
-    /// The cluster's identity, as text. Broker epochs from different clusters cannot be compared.
-    cluster: String,
-    /// Identifies the last disaster recovery of the metadata. After a newer recovery, `metadata_index` is invalid.
-    recovery: u64,
+const FILE: &str = "session.toml";
+
+/// The format of `session.toml`.
+#[derive(Serialize, Deserialize)]
+struct SessionFile {
     broker_epoch: i64,
-    stopped_cleanly: bool,
-    metadata_index: u64,
-    metadata_hash: u64,
+    /// The operating system's boot id.
+    boot_id: String,
+    /// Whether the run ended with an orderly stop.
+    clean: bool,
+    /// The ids of the log directories that failed.
+    #[serde(default)]
+    failed_directories: Vec<String>,
+}
+
+/// The evidence that a starting broker has about its previous run.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct PreviousRun {
+    /// The broker epoch, or `None` if there is no readable record.
+    pub epoch: Option<BrokerEpoch>,
+    has_stopped: bool,
+    is_same_boot: bool,
+    /// Whether the record exists but is unreadable. A run empties the file if it cannot write that a disk has failed.
+    is_unreadable: bool,
+    failed_directories: Vec<String>,
+}
+
+impl PreviousRun {
+    /// Reads `session.toml`.
+    pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Self> {
+        let Some(bytes) = disk.read(&data_dir.join(FILE))? else { return Ok(Self::default()) };
+        let Ok(file) = toml::from_slice::<SessionFile>(&bytes) else {
+            return Ok(Self { is_unreadable: true, ..Self::default() });
+        };
+        Ok(Self {
+            epoch: Some(BrokerEpoch(file.broker_epoch)),
+            has_stopped: file.clean,
+            is_same_boot: file.boot_id == disk.boot_id()?.0.to_string(),
+            is_unreadable: false,
+            failed_directories: file.failed_directories,
+        })
+    }
+
+    /// Returns how the run ended, for the node's registration. A node that has never run counts as stopped cleanly.
+    pub fn boot(&self) -> BootKind {
+        if self.has_stopped || *self == Self::default() {
+            BootKind::Clean
+        } else if self.is_same_boot {
+            BootKind::ProcessCrash
+        } else {
+            BootKind::MachineCrash
+        }
+    }
+
+    /// Returns whether a disk missed a part of this run. `stamp` is from its checkpoint, if this cluster wrote that.
+    pub(super) fn is_missed_by(&self, directory: &str, stamp: Option<&RunStamp>) -> bool {
+        let has_failed = self.is_unreadable || self.failed_directories.iter().any(|id| id == directory);
+        has_failed || stamp.map(|it| (it.epoch, it.has_stopped)) < self.epoch.map(|epoch| (epoch, self.has_stopped))
+    }
+}
+
+/// The infos from which the state of one log after a restart follows.
+#[derive(Clone, Copy)]
+struct Evidence {
+    /// The log's disk missed a part of the last run, or the whole node is an older copy.
+    is_outdated: bool,
+    is_same_boot: bool,
+    /// The metadata says that this replica had synced every committed record, and this must be the copy that did.
+    is_synced: bool,
+}
+
+/// Lowers the state of a log to what the evidence allows, and chooses its recovery.
+fn assess(entry: &mut Entry, evidence: Evidence) {
+    if evidence.is_outdated {
+        entry.shutdown = LastShutdown::DiskFailure;
+        return entry.distrust(LogState::Truncated);
+    }
+    if entry.shutdown == LastShutdown::CleanStop || evidence.is_synced || Mutant::MachineCrashUnnoticed.is_enabled() {
+        return;
+    }
+    entry.distrust(if evidence.is_same_boot { LogState::MaybeTruncated } else { LogState::Truncated });
 }
 
 impl LogDirs {
-    /// Reads `last-run.json` from each log directory, and returns whether any directory is outdated. `expected` holds
-    /// the previous run's broker epoch and clean-shutdown flag.
-    pub fn load_last_run(&mut self, cluster: ClusterIdentity, expected: Option<(BrokerEpoch, bool)>) -> bool {
-        let origin = ClusterIdentity { recovery: RecoveryId::default(), ..cluster };
-        let mut current = LastRun { cluster: origin.to_string(), recovery: cluster.recovery.0, ..LastRun::default() };
-        let mut is_outdated = false;
-        for dir in self.usable() {
-            let found = read(dir).unwrap_or_else(|error| {
-                let dir = dir.files.path().display();
-                warn!(
-                    event = "log_dir.last_run_unreadable",
-                    %dir,
-                    %error,
-                    "ignoring last-run.json because the file could not be read"
-                );
-                None
+    /// Begins the run that `image` has registered as `me`. No log may be opened earlier. Blocks on disk I/O.
+    pub fn begin_run(&self, image: &Image, me: &Node) {
+        let is_node_outdated = me.registration.boot == BootKind::Outdated;
+        {
+            let mut catalog = self.catalog();
+            self.assess_copies(&mut catalog, image, is_node_outdated);
+            self.note_absent_copies(&mut catalog, image, is_node_outdated);
+        }
+        self.update_stamp(|stamp| stamp.epoch = me.epoch);
+        self.note_metadata(image);
+        for (disk, dir) in self.usable() {
+            // A full disk keeps the stamp of the last run. That is safe, because the disk then counts as outdated.
+            if let Err(error) = self.write_checkpoint(disk)
+                && !error.is_retriable()
+            {
+                dir.fail(&error.to_string());
+                log_open_failure(&dir.path, &error);
+            }
+        }
+        self.save_directory_ids();
+        self.write_session();
+    }
+
+    fn assess_copies(&self, catalog: &mut Catalog, image: &Image, is_node_outdated: bool) {
+        // A newer copy of any log may be on a disk that cannot be read.
+        let sees_all_copies = !self.has_lost_disk && self.dirs.iter().all(|dir| !dir.is_unscanned);
+        let ids: Vec<CopyId> = catalog.iter().map(|(id, _)| id).collect();
+        for id in &ids {
+            let (topic, index) = id.0;
+            let partition = find_topic(image, topic).and_then(|topic| topic.partition(index));
+            let is_synced = sees_all_copies && partition.is_some_and(|it| it.is_in(self.me, it.state.flushed));
+            catalog.update(*id, |entry| {
+                let is_outdated = is_node_outdated || self.dirs[entry.disk].is_outdated;
+                assess(entry, Evidence { is_outdated, is_same_boot: self.previous_run.is_same_boot, is_synced });
+                entry.may_be_open = entry.place == Place::Top;
             });
-            let Some(mut found) = found else { continue };
-            // Another cluster has used this log directory since, and may have changed or deleted its replicas.
-            if found.cluster != current.cluster {
-                found = LastRun::default();
-            }
-            if Some((BrokerEpoch(found.broker_epoch), found.stopped_cleanly)) < expected {
-                let dir = dir.files.path().display();
-                warn!(event = "log_dir.outdated", %dir, "a log directory is out of date and may be missing records");
-                is_outdated = true;
-            }
-            if found.recovery == current.recovery && found.metadata_index > current.metadata_index {
-                (current.metadata_index, current.metadata_hash) = (found.metadata_index, found.metadata_hash);
+        }
+        // Choosing between several copies can lower a state too, which must be durable before the others are moved.
+        for id in ids {
+            self.classify(catalog, id.0, Assignment::of(image, id.0, self.me));
+        }
+    }
+
+    /// Adds an entry for each replica that has no copy, if there is a reason to believe that it had one.
+    fn note_absent_copies(&self, catalog: &mut Catalog, image: &Image, is_node_outdated: bool) {
+        let has_lost_logs = is_node_outdated || self.has_lost_disk || self.dirs.iter().any(|dir| dir.is_outdated);
+        let unscanned = self.dirs.iter().position(|dir| dir.is_unscanned);
+        let usable = self.usable().next().map(|(disk, _)| disk);
+        let location: Option<(DiskIndex, Place)> = match unscanned {
+            Some(disk) => Some((disk, Place::Top)),
+            None => usable.filter(|_| has_lost_logs).map(|disk| (disk, Place::Gone)),
+        };
+        let deleted = image.restorable().iter().map(|it| &*it.topic);
+        let mut missing = Vec::new();
+        for topic in image.topics().iter().chain(deleted) {
+            for (index, _) in topic.partitions().filter(|(_, it)| it.position(self.me).is_some()) {
+                let key = (topic.id, index);
+                // A replica whose disk missed the last run may have been rebuilt on the disk that is now unreadable.
+                let may_be_replaced = |entry: &Entry| unscanned.is_some() && self.dirs[entry.disk].is_outdated;
+                if catalog.of(key).any(|(_, entry)| entry.place != Place::Gone && !may_be_replaced(entry)) {
+                    continue;
+                }
+                if let Some((disk, place)) = location.filter(|_| unscanned.is_some() || catalog.of(key).count() == 0) {
+                    let manifest = Manifest { state: LogState::Missing, ..Manifest::unknown(topic.id, index) };
+                    catalog.insert(Entry::new(manifest, topic.name.clone(), disk, place));
+                }
+                if unscanned.is_none() && catalog.of(key).count() > 0 {
+                    missing.push(format!("{}-{index}", topic.name));
+                }
             }
         }
-        // The directory may have been copied from a running broker, so expect partial writes, as after a power loss.
-        if is_outdated && self.last_shutdown == LastShutdown::ProcessCrash {
-            self.last_shutdown = LastShutdown::MachineCrash;
+        if !missing.is_empty() {
+            warn!(
+                event = "broker.replicas_lost",
+                count = missing.len(),
+                partitions = missing[..missing.len().min(MAX_LOGGED_PARTITIONS)].join(", "),
+                "the logs of some replicas are gone, and will be copied from their leaders. A partition without \
+                 another replica stays offline. If a volume is not mounted, see docs/recovery.md"
+            );
         }
-        self.last_run = current.into();
-        is_outdated
+    }
+
+    /// Ends the run after its logs were closed. Does nothing if it has not begun. Blocks on disk I/O.
+    pub(super) fn end_run(&self) {
+        if self.stamp().epoch == BrokerEpoch(0) {
+            return;
+        }
+        {
+            let mut catalog = self.catalog();
+            let unused: Vec<CopyId> = catalog.iter().filter(|(_, it)| it.is_free()).map(|(id, _)| id).collect();
+            unused.into_iter().for_each(|id| catalog.update(id, |entry| entry.may_be_open = false));
+        }
+        self.update_stamp(|stamp| stamp.has_stopped = true);
+        for (disk, _) in self.usable().filter(|(disk, _)| !self.is_stalled(*disk)) {
+            if let Err(error) = self.write_checkpoint(disk) {
+                warn!(event = "log.checkpoint_failed", %error, "failed to write a log directory's last checkpoint");
+            }
+        }
+        self.write_session();
+    }
+
+    /// Writes the record of this run, if it has begun. Blocks on disk I/O.
+    pub fn write_session(&self) {
+        // The record is built under the lock, so that a later write never lacks a failure that an earlier one had.
+        let _guard = self.session_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let RunStamp { epoch, has_stopped, .. } = *self.stamp();
+        if epoch == BrokerEpoch(0) {
+            return;
+        }
+        let failed = self.dirs.iter().filter(|dir| !dir.is_usable());
+        let failed_directories: Vec<String> = failed.filter_map(|dir| Some(dir.id?.to_string())).collect();
+        let has_failure = !failed_directories.is_empty();
+        let (disk, path) = (&*self.world.disk, self.data_dir.join(FILE));
+        let write = || {
+            let boot_id = disk.boot_id()?.0.to_string();
+            let file = SessionFile { broker_epoch: epoch.0, boot_id, clean: has_stopped, failed_directories };
+            disk.replace(&path, toml::to_string(&file).map_err(io::Error::other)?.as_bytes())
+        };
+        let Err(error) = write() else { return };
+        warn!(event = "broker.session_write_failed", %error, "failed to write session.toml");
+        // The file may be on the disk that has failed. Emptying it needs no sync, and makes every disk outdated.
+        if has_failure && let Err(error) = disk.open(&path, OpenMode::Write).and_then(|file| file.set_len(0)) {
+            error!(
+                event = "log_dir.failure_not_recorded",
+                %error,
+                "failed to record a disk failure; the next start will not know that a disk failed"
+            );
+        }
     }
 
     /// Returns the index and hash of the latest metadata that this broker is known to have applied.
     pub(crate) fn metadata_position(&self) -> Option<(MetadataIndex, StateHash)> {
-        let run = self.last_run();
-        (run.metadata_index > 0).then(|| (MetadataIndex(run.metadata_index), StateHash(run.metadata_hash)))
+        let stamp = self.stamp();
+        (stamp.metadata_index > 0).then(|| (MetadataIndex(stamp.metadata_index), StateHash(stamp.metadata_hash)))
     }
 
-    /// Prepares `last-run.json` for the next checkpoint. This broker must already be registered in `image`.
-    pub fn record_run(&self, epoch: BrokerEpoch, image: Option<&Image>, stopped_cleanly: bool) {
-        let mut current = self.last_run();
-        let mut new = LastRun { broker_epoch: epoch.0, ..current.clone() };
-        new.stopped_cleanly |= stopped_cleanly;
-        if let Some(image) = image {
-            (new.metadata_index, new.metadata_hash) = (image.applied().0, image.hash().0);
-        }
-        if new != *current {
-            let text = serde_json::to_string(&new)
-                .expect("last-run.json should serialize, as it has only strings, numbers and booleans");
-            self.usable().for_each(|dir| dir.set_last_run(text.clone()));
-            *current = new;
+    /// Notes for the next checkpoints that this broker has applied `image`, which must contain its registration.
+    pub(crate) fn note_metadata(&self, image: &Image) {
+        self.update_stamp(|stamp| {
+            if image.applied().0 > stamp.metadata_index {
+                (stamp.metadata_index, stamp.metadata_hash) = (image.applied().0, image.hash().0);
+            }
+        });
+    }
+
+    fn update_stamp(&self, change: impl FnOnce(&mut RunStamp)) {
+        let mut stamp = self.stamp();
+        let before = stamp.clone();
+        change(&mut stamp);
+        let is_changed = *stamp != before;
+        drop(stamp);
+        if is_changed {
+            let mut catalog = self.catalog();
+            (0..self.dirs.len()).for_each(|disk| catalog.mark_dirty(disk));
         }
     }
 
-    fn last_run(&self) -> MutexGuard<'_, LastRun> {
-        self.last_run.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn stamp(&self) -> MutexGuard<'_, RunStamp> {
+        self.stamp.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn read(dir: &Dir) -> Result<Option<LastRun>, Box<dyn std::error::Error>> {
-    Ok(dir.files.read_last_run()?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
+fn find_topic(image: &Image, id: TopicId) -> Option<&Topic> {
+    image.topics().get(id).or_else(|| image.restorable().get(id).map(|it| &*it.topic))
+}
+
+pub(super) fn log_open_failure(dir: &Path, error: &LogError) {
+    error!(
+        event = "log_dir.open_failed",
+        dir = %dir.display(),
+        %error,
+        "failed to open a log directory; fix the directory and restart the broker"
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::PartitionIndex;
+    use LastShutdown::{CleanStop, Crash, DiskFailure};
+    use LogState::{Intact, MaybeTruncated, Missing, Truncated};
+
+    #[test]
+    fn state_after_a_restart_follows_from_the_evidence() {
+        let none = Evidence { is_outdated: false, is_same_boot: true, is_synced: false };
+        let reboot = Evidence { is_same_boot: false, ..none };
+        let cases = [
+            ((Intact, CleanStop), reboot, (Intact, CleanStop)),
+            ((Intact, Crash), none, (MaybeTruncated, Crash)),
+            ((Intact, Crash), reboot, (Truncated, Crash)),
+            ((Intact, Crash), Evidence { is_synced: true, ..reboot }, (Intact, Crash)),
+            ((Intact, CleanStop), Evidence { is_outdated: true, is_synced: true, ..none }, (Truncated, DiskFailure)),
+            ((MaybeTruncated, CleanStop), none, (MaybeTruncated, CleanStop)),
+            ((Truncated, Crash), Evidence { is_synced: true, ..none }, (Truncated, Crash)),
+            ((Missing, Crash), reboot, (Missing, Crash)),
+        ];
+        for ((state, shutdown), evidence, expected) in cases {
+            let manifest = Manifest::unknown(TopicId::default(), PartitionIndex(0));
+            let mut entry = Entry { state, shutdown, ..Entry::new(manifest, "t".into(), 0, Place::Top) };
+            assess(&mut entry, evidence);
+            assert_eq!((entry.state, entry.shutdown), expected, "the log was {state:?} after {shutdown:?}");
+        }
+    }
 }

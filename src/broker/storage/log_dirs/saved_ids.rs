@@ -1,7 +1,7 @@
 //! Saves the ids of all log directories in `log_dirs.toml`, in the data directory and in each log directory.
 //!
-//! A log directory stores its own id, which is unavailable if it fails to open. If the registration lacked that id, the
-//! controller would treat the disk as gone and all of this node's replicas as lost, even those on other disks.
+//! A log directory stores its own id, which is unavailable if it fails to open. The saved ids let the broker tell
+//! such a disk, whose logs are unreadable, from one that was removed or replaced, whose logs are missing.
 //!
 //! ```toml
 //! "/var/lib/kafka/a" = "Zm9yIHRoZSBleGFtcGxlIQ"
@@ -28,6 +28,12 @@ pub(crate) fn read(disk: &dyn Disk, data_dir: &Path) -> DirectoryIds {
     table.into_iter().filter_map(|(path, id)| Some((path, id.parse().ok()?))).collect()
 }
 
+/// Reads the saved ids from the data directory or, if it has none, from the log directories.
+pub(crate) fn read_any(disk: &dyn Disk, data_dir: &Path, log_dirs: &[PathBuf]) -> DirectoryIds {
+    let ids = read(disk, data_dir);
+    if ids.is_empty() { log_dirs.iter().flat_map(|path| read(disk, path)).collect() } else { ids }
+}
+
 pub(crate) fn write(disk: &dyn Disk, data_dir: &Path, ids: &DirectoryIds) -> io::Result<()> {
     let table: BTreeMap<&Path, String> = ids.iter().map(|(path, id)| (path.as_path(), id.to_string())).collect();
     disk.replace(&data_dir.join(FILE), toml::to_string(&table).map_err(io::Error::other)?.as_bytes())
@@ -51,18 +57,15 @@ pub struct MissingLogDir {
 
 /// Checks that no unformatted directory in `paths` would replace a log directory that this node has used.
 ///
-/// An empty mount point looks like a new disk. If it were formatted, partitions without another replica would start
-/// again from offset 0. The operator confirms a real loss by listing the old id in `lost_ids`.
+/// An empty mount point looks like a new disk. If it were formatted, its replicas would be copied onto the wrong file
+/// system. The operator confirms a real loss by listing the old id in `lost_ids`.
 pub fn check_for_missing_log_dirs(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
     paths: &[PathBuf],
     lost_ids: &[String],
 ) -> Result<(), MissingLogDir> {
-    let mut missing = read(&**disk, data_dir);
-    if missing.is_empty() {
-        missing.extend(paths.iter().flat_map(|path| read(&**disk, path)));
-    }
+    let mut missing = read_any(&**disk, data_dir, paths);
     missing.retain(|_, id| !lost_ids.contains(&id.to_string()));
     let mut unformatted = None;
     for path in paths {

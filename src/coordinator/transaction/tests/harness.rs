@@ -168,7 +168,8 @@ impl TestShard {
     pub fn restore(&mut self, topic: TopicId) {
         let mut changes = Vec::new();
         for (partition, old) in self.image.restorable().get(topic).unwrap().topic.partitions() {
-            let state = PartitionState { partition_epoch: old.state.partition_epoch.next(), ..old.state };
+            let (leader_epoch, partition_epoch) = (old.state.leader_epoch.next(), old.state.partition_epoch.next());
+            let state = PartitionState { leader: None, leader_epoch, partition_epoch, ..old.state };
             changes.push(PartitionChange { partition, state });
         }
         self.change_topics(&MetadataRecord::TopicRestored { topic, changes });

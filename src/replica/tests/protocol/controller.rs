@@ -41,8 +41,7 @@ impl Metadata {
     }
 
     pub(super) fn policy(&self) -> IsrPolicy {
-        let (min_insync_replicas, durability) = (self.min_isr, self.durability);
-        IsrPolicy { min_insync_replicas, durability, replica_lag_time_max_ms: 400 }
+        IsrPolicy { min_insync_replicas: Some(self.min_isr), durability: self.durability, replica_lag_time_max_ms: 400 }
     }
 
     fn status(&self, id: NodeId) -> &BrokerStatus {

@@ -106,7 +106,7 @@ fn topic_events<'a>(
         Some((after, *index, before.partition(*index)?, after.partition(*index)?))
     });
     topic_event.into_iter().chain(partitions.flat_map(|(topic, index, before, after)| {
-        let describers = [replicas_event, leader_event, isr_event, offline_event];
+        let describers = [replicas_event, leader_event, isr_event, offline_event, impaired_event];
         describers.into_iter().filter_map(move |describe| describe(topic, index.0, before, after))
     }))
 }
@@ -180,7 +180,7 @@ fn node_properties(old: &Image, new: &Image, id: NodeId) -> Vec<Kind> {
         property("stray_topics", both.map(|it| it.strays.len()), false),
         property("disk_bytes", both.map(|it| it.disk_bytes.unwrap_or_default()), true),
         property("schema_registry", both.map(|it| it.has_schema_registry), true),
-        property("reported_log_ends", both.map(|it| it.log_ends.len()), true),
+        property("reported_log_ends", both.map(|it| it.log_reports.len()), true),
     ];
     let of_node = |it| Kind::PropertyChanged(proto::PropertyChanged { node_id: Some(id.0), ..it });
     properties.into_iter().flatten().map(of_node).collect()
@@ -189,6 +189,13 @@ fn node_properties(old: &Image, new: &Image, id: NodeId) -> Vec<Kind> {
 fn offline_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {
     let offline = [before, after].map(|it| to_ids(it.members(it.state.offline)));
     let changed = property("offline_replicas", offline.map(|nodes| format!("{nodes:?}")), false)?;
+    let (topic, partition) = (Some(topic.name.to_string()), Some(partition));
+    Some(Kind::PropertyChanged(proto::PropertyChanged { topic, partition, ..changed }))
+}
+
+fn impaired_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {
+    let impaired = [before, after].map(|it| to_ids(it.members(it.state.impaired)));
+    let changed = property("impaired_replicas", impaired.map(|nodes| format!("{nodes:?}")), false)?;
     let (topic, partition) = (Some(topic.name.to_string()), Some(partition));
     Some(Kind::PropertyChanged(proto::PropertyChanged { topic, partition, ..changed }))
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use super::election_wait;
 use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
 use crate::base::limits::MAX_VOTER_SILENCE;
 use crate::broker::OfflineReplica;
@@ -48,7 +49,7 @@ pub(super) fn cluster(
     for node in nodes.iter_mut().filter(|node| quorum.unreachable.contains(&node.node_id)) {
         node.set_state(proto::NodeState::Unreachable);
     }
-    let awaiting = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.awaits_recovery()).count();
+    let awaiting = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.state.awaits_recovery).count();
     proto::ClusterStatus {
         partitions_awaiting_recovery: awaiting as u64,
         awaited_brokers: awaited_brokers(image).filter(|_| awaiting > 0).map(|node| node.0).collect(),
@@ -64,7 +65,23 @@ pub(super) fn cluster(
         quorum: Some(quorum),
         strays: strays(image),
         security: None,
+        election_waits: election_waits(image),
     }
+}
+
+/// The most partitions whose wait a status explains. `dohle explain cluster` groups all of them by their cause.
+const MAX_ELECTION_WAITS: usize = 3;
+
+/// Explains the first few partitions that have no leader.
+fn election_waits(image: &Image) -> Vec<String> {
+    let topics = image.topics().iter_by_name();
+    let partitions = topics.flat_map(|topic| topic.partitions().map(move |(index, it)| (topic, index, it)));
+    let leaderless = partitions.filter(|(_, _, partition)| partition.state.leader.is_none());
+    let describe = |located: election_wait::Located<'_>| {
+        let (topic, index, _) = located;
+        format!("{}-{index}: {}", topic.name, election_wait::explain(image, located).description)
+    };
+    leaderless.take(MAX_ELECTION_WAITS).map(describe).collect()
 }
 
 pub(super) fn strays(image: &Image) -> Vec<proto::StrayTopic> {
@@ -105,10 +122,12 @@ pub(super) fn nodes(image: &Image) -> Vec<proto::Node> {
 pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
     let registration = &node.registration;
     let listeners = registration.listeners.iter();
-    let hosted = image.topics().hosted_by(node.id);
-    let (replicas, leaders) = hosted.fold((0, 0), |(replicas, leaders), (_, _, partition)| {
-        (replicas + 1, leaders + u64::from(partition.state.leader == Some(node.id)))
-    });
+    let (mut replicas, mut leaders, mut impaired_replicas) = (0, 0, 0);
+    for (_, _, partition) in image.topics().hosted_by(node.id) {
+        replicas += 1;
+        leaders += u64::from(partition.state.leader == Some(node.id));
+        impaired_replicas += u64::from(partition.is_in(node.id, partition.state.impaired));
+    }
     let deleted = image.restorable().iter().flat_map(|it| it.topic.partitions());
     let is_sole = |partition: &Partition| {
         let complete = partition.state.isr.with(partition.state.elr);
@@ -129,6 +148,7 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
         version: registration.version.clone(),
         replicas,
         leaders,
+        impaired_replicas,
         full_log_dirs: node.full_log_dirs.clone(),
         disk_bytes: node.disk_bytes,
         leader_throttled_rate: image.configs().throttle_rate(node.id, LEADER_THROTTLED_RATE),
@@ -160,7 +180,7 @@ pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatu
         let (state, own) = (&partition.state, partition.only(id));
         let min_isr = partition.effective_min_isr(image.configs().min_insync_replicas(topic.id));
         let falls_below = state.isr.len() >= min_isr && state.isr.without(own).len() < min_isr;
-        let mut others = partition.members(state.isr.with(state.elr).without(own));
+        let mut others = partition.members(state.isr.with(state.elr).without(own).without(state.offline));
         let goes_offline = state.leader == Some(id) && !others.any(|node| image.nodes().is_active(node));
         impact.under_min_isr += u64::from(falls_below);
         impact.offline += u64::from(goes_offline);
@@ -305,12 +325,13 @@ fn partition(topic: &Topic, index: PartitionIndex, partition: &Partition) -> pro
         isr: partition.isr().map(|node| node.0).collect(),
         elr: partition.elr().map(|node| node.0).collect(),
         offline: partition.members(state.offline).map(|node| node.0).collect(),
+        impaired: partition.members(state.impaired).map(|node| node.0).collect(),
         adding: partition.members(state.adding).map(|node| node.0).collect(),
         removing: partition.members(state.removing).map(|node| node.0).collect(),
     }
 }
 
-fn has_condition(partition: &Partition, condition: proto::Condition, min_insync_replicas: usize) -> bool {
+fn has_condition(partition: &Partition, condition: proto::Condition, min_insync_replicas: Option<usize>) -> bool {
     let in_sync = partition.state.isr.len();
     match condition {
         proto::Condition::Any => true,

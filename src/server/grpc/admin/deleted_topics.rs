@@ -7,14 +7,16 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::AdminServices;
+use super::election_wait::{self, ElectionWait, Located, reported_state};
 use super::topics::origin;
-use crate::base::ids::{LogEnd, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::RESTORE_STEP_TIMEOUT;
-use crate::controller::{Command, restored};
+use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::deleted::RestorableTopic;
 use crate::metadata::partitions::Partition;
+use crate::metadata::topics::Topic;
 use crate::rpc::admin as proto;
 use crate::rpc::admin::deleted_topics_server::DeletedTopics;
 use crate::server::admin_auth::Caller;
@@ -117,7 +119,11 @@ impl AdminServices {
             return Err(Status::unknown("the topic was restored, but this node does not list it"));
         };
         let leaderless = topic.partitions().filter(|(_, it)| it.state.leader.is_none());
-        Ok(leaderless.map(|(index, partition)| describe_wait(&image, id, index, partition)).collect())
+        let describe = |(index, partition)| {
+            let located = (topic, index, partition);
+            to_waiting(&image, located, election_wait::explain(&image, located))
+        };
+        Ok(leaderless.map(describe).collect())
     }
 }
 
@@ -125,26 +131,37 @@ impl AdminServices {
 fn predict_waiting(image: &Image, deleted: &RestorableTopic) -> Vec<proto::WaitingPartition> {
     let predict = |(index, partition): (PartitionIndex, &Partition)| {
         let partition = Partition { state: restored(partition), ..partition.clone() };
-        let is_active = |node: NodeId| image.nodes().is_active(node);
-        let can_elect = partition.elr().any(is_active)
-            || partition.state.last_known_leader.is_some() && partition.replicas.iter().copied().all(is_active);
-        (!can_elect).then(|| describe_wait(image, deleted.topic.id, index, &partition))
+        let topic: &Topic = &deleted.topic;
+        let verdict = match evaluate_leaderless(image, topic.id, index, &partition) {
+            // No broker reports a log before the restore, so the prediction assumes that the logs are intact.
+            Verdict::Wait { reason: WaitReason::Reports, awaited: running } => {
+                let has_complete_log = !partition.state.awaits_recovery && !running.and(partition.state.elr).is_empty();
+                let absent = partition.all().without(running);
+                if has_complete_log || absent.is_empty() {
+                    return None;
+                }
+                Verdict::Wait { reason: WaitReason::AbsentReplicas, awaited: absent }
+            }
+            verdict => verdict,
+        };
+        let located = (topic, index, &partition);
+        Some(to_waiting(image, located, election_wait::explain_verdict(image, located, verdict)))
     };
     deleted.topic.partitions().filter_map(predict).collect()
 }
 
-fn describe_wait(image: &Image, id: TopicId, index: PartitionIndex, partition: &Partition) -> proto::WaitingPartition {
-    let mut waiting = proto::WaitingPartition { partition: index.0, ..Default::default() };
-    let candidates = if partition.state.elr.is_empty() { partition.all() } else { partition.state.elr };
-    for node in partition.members(candidates) {
-        let report = image.nodes().get(node).and_then(|it| it.log_ends.get(&(id, index)));
-        match report.filter(|(epoch, _)| *epoch == partition.state.leader_epoch) {
-            Some((_, end)) if *end == LogEnd::MISSING => waiting.nodes_without_files.push(node.0),
-            Some(_) if image.nodes().is_active(node) => {}
-            _ => waiting.awaited_nodes.push(node.0),
-        }
+fn to_waiting(image: &Image, located: Located<'_>, wait: ElectionWait) -> proto::WaitingPartition {
+    let (_, index, partition) = located;
+    let lacks_files = |node: &&NodeId| {
+        matches!(reported_state(image, located, **node), Some(LogState::Missing | LogState::Truncated))
+    };
+    proto::WaitingPartition {
+        partition: index.0,
+        awaited_nodes: wait.nodes.iter().filter(|node| !lacks_files(node)).map(|node| node.0).collect(),
+        nodes_without_files: partition.replicas.iter().filter(lacks_files).map(|node| node.0).collect(),
+        reason: wait.description,
+        hint: wait.remedy,
     }
-    waiting
 }
 
 fn to_message(deleted: &RestorableTopic) -> proto::RestorableTopic {

@@ -10,9 +10,9 @@ use crate::metadata::topics::Topic;
 use crate::rpc::admin::CappedMinIsr;
 use crate::server::admin_auth::Caller;
 
-/// Parses a valid value of `min.insync.replicas`. Returns the default if there is none.
-pub(super) fn parse(value: Option<&str>) -> u32 {
-    value.and_then(|value| value.trim().parse().ok()).unwrap_or(1)
+/// Parses a valid value of `min.insync.replicas`.
+pub(super) fn parse(value: Option<&str>) -> Option<u32> {
+    value?.trim().parse().ok()
 }
 
 /// Returns the topics that are capped once the key has `value` for `topic` or, without one, for the cluster.
@@ -24,7 +24,7 @@ pub(super) fn find_capped(
 ) -> Option<CappedMinIsr> {
     let stored = |scope| image.configs().value(&scope, MIN_INSYNC_REPLICAS);
     let is_readable = |it: &&Topic| caller.may(image, Operation::DescribeConfigs, ResourceType::Topic, &it.name);
-    let (topics, min_insync_replicas): (Vec<&Topic>, _) = match topic {
+    let (topics, configured): (Vec<&Topic>, _) = match topic {
         Some(name) => {
             let topic = image.topics().named(name).filter(|it| value.is_some() || is_readable(it));
             (Vec::from_iter(topic), parse(value.or_else(|| stored(ConfigScope::Cluster))))
@@ -34,6 +34,8 @@ pub(super) fn find_capped(
             (inheriting.filter(is_readable).collect(), parse(value))
         }
     };
+    // The default follows the replication factor, so it is never capped.
+    let min_insync_replicas = configured?;
     let mut capped = topics.into_iter().filter(|it| convert::replication_factor(it) < min_insync_replicas);
     let first = capped.next()?;
     Some(CappedMinIsr {

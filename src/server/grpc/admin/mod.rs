@@ -31,6 +31,7 @@ mod clients;
 mod cluster;
 mod configs;
 mod deleted_topics;
+mod election_wait;
 mod events;
 mod explain;
 mod groups;

@@ -166,6 +166,7 @@ fn topic_includes_its_partitions_and_config_overrides() {
         isr: vec![2],
         elr: vec![1],
         offline: vec![3],
+        impaired: vec![],
         adding: vec![],
         removing: vec![],
     };

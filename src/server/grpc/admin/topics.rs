@@ -17,6 +17,7 @@ use crate::controller::{
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::{ConfigScope, MIN_INSYNC_REPLICAS};
+use crate::metadata::partitions::effective_min_isr;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::{Topic as MetadataTopic, check_name};
 use crate::rpc::ResponseStream;
@@ -73,7 +74,9 @@ impl Topics for AdminServices {
         let (mut created, image) = (to_created_topic(reply)?, self.image()?);
         if own_min_isr.is_some() || caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, &created.name) {
             let inherited = image.configs().value(&ConfigScope::Cluster, MIN_INSYNC_REPLICAS);
-            created.min_insync_replicas = Some(min_isr::parse(own_min_isr.as_deref().or(inherited)));
+            let configured = min_isr::parse(own_min_isr.as_deref().or(inherited));
+            let default = effective_min_isr(None, created.replication_factor as usize) as u32;
+            created.min_insync_replicas = Some(configured.unwrap_or(default));
         }
         Ok(Response::new(created))
     }

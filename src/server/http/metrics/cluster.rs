@@ -1,6 +1,7 @@
 //! Metrics for partitions, replicas and controllers, mostly derived from the metadata image.
 
 use crate::base::ids::{NodeId, PartitionIndex};
+use crate::broker::Broker;
 use crate::controller::liveness::FenceReason;
 use crate::metadata::Image;
 use crate::metadata::nodes::{Node, NodeState};
@@ -21,6 +22,7 @@ pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out
         out.gauge("kafka_server_replicamanager_offlinereplicacount", "Offline replicas on this broker.").value(offline);
         out.gauge("kafka_log_logmanager_offlinelogdirectorycount", "Failed log directories on this broker.")
             .value(broker.failed_log_dirs());
+        write_disks(broker, out);
         out.gauge("dohle_deleted_topic_bytes", "Bytes that this broker keeps for deleted topics that can be restored.")
             .value(broker.deleted_topic_bytes());
         out.counter("kafka_server_replicamanager_isrshrinks_total", "Replicas removed from this leader's ISRs.")
@@ -38,6 +40,38 @@ pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out
             "Unclean leader elections performed by this controller.",
         )
         .value(changes.unclean_elections);
+    }
+}
+
+fn write_disks(broker: &Broker, out: &mut Exposition) {
+    let disks = broker.disk_statuses();
+    out.gauge("dohle_stalled_log_dirs", "Log directories on this broker with a call that is past its deadline.")
+        .value(disks.iter().filter(|disk| disk.is_stalled).count());
+    out.gauge("dohle_damaged_replicas", "Replicas on this broker whose log is damaged.")
+        .value(broker.damaged_replicas());
+    let mut open_files = out.gauge("dohle_log_dir_open_files", "Files that are open in a log directory.");
+    for disk in &disks {
+        open_files.sample(&[("dir", &disk.path.display())], disk.stats.open_files);
+    }
+
+    let mut rows = Vec::new();
+    for disk in &disks {
+        let stats = &disk.stats;
+        let operations =
+            [("read", &stats.reads), ("write", &stats.writes), ("sync", &stats.syncs), ("other", &stats.others)];
+        rows.extend(operations.map(|(operation, totals)| (disk.path.display(), operation, totals)));
+    }
+    let mut calls = out.counter("dohle_log_dir_calls_total", "Calls to a log directory.");
+    for (dir, operation, totals) in &rows {
+        calls.sample(&[("dir", dir), ("operation", operation)], totals.calls);
+    }
+    let mut errors = out.counter("dohle_log_dir_errors_total", "Calls to a log directory that failed.");
+    for (dir, operation, totals) in &rows {
+        errors.sample(&[("dir", dir), ("operation", operation)], totals.errors);
+    }
+    let mut seconds = out.counter("dohle_log_dir_call_seconds_total", "Time spent in calls to a log directory.");
+    for (dir, operation, totals) in &rows {
+        seconds.sample(&[("dir", dir), ("operation", operation)], totals.time.as_secs_f64());
     }
 }
 
@@ -161,7 +195,7 @@ fn write_controller(image: &Image, controller: &Controller, out: &mut Exposition
     gauge(
         "dohle_partitions_awaiting_recovery",
         "Partitions that have had no leader since the metadata was recovered.",
-        partitions().filter(|partition| partition.awaits_recovery()).count(),
+        partitions().filter(|partition| partition.state.awaits_recovery).count(),
     );
     gauge("kafka_controller_kafkacontroller_globaltopiccount", "Topics in the cluster.", image.topics().count());
     gauge("kafka_controller_kafkacontroller_globalpartitioncount", "Total partitions.", partitions().count());

@@ -147,7 +147,7 @@ fn to_result(
             topic_id: shape.id.0,
             num_partitions: i32::try_from(shape.partitions).unwrap_or(i32::MAX),
             replication_factor: i16::try_from(shape.replication_factor).unwrap_or(i16::MAX),
-            configs: Some(list_configs(context, view, topic)),
+            configs: Some(list_configs(context, view, topic, shape.replication_factor)),
             ..Default::default()
         },
         Err(ApiError { code, message }) => CreatableTopicResult {
@@ -161,14 +161,20 @@ fn to_result(
 }
 
 /// Returns every topic configuration key, with the value from the request or else the default for new topics.
-fn list_configs(context: &RequestContext, view: &MetadataView, topic: &CreatableTopic) -> Vec<CreatableTopicConfigs> {
+fn list_configs(
+    context: &RequestContext,
+    view: &MetadataView,
+    topic: &CreatableTopic,
+    replicas: usize,
+) -> Vec<CreatableTopicConfigs> {
     let values = context.config_lookup(view);
     let mut keys: Vec<_> = table::topic().iter().collect();
     keys.sort_by_key(|key| key.name);
     let config = |key: &'static Key| {
         let explicit = topic.configs.iter().find(|config| config.name == key.name);
         let explicit = explicit.and_then(|config| key.parse(config.value.as_deref()?).ok());
-        let (value, source) = explicit.map_or_else(|| values.topic_default(key), |value| (value, ConfigSource::Topic));
+        let (value, source) =
+            explicit.map_or_else(|| values.topic_default(replicas, key), |value| (value, ConfigSource::Topic));
         let (name, value) = (Text::from_static(key.name), Some(value.to_string().into()));
         CreatableTopicConfigs { name, value, config_source: source as i8, ..Default::default() }
     };

@@ -137,7 +137,10 @@ impl ConfigDescriber<'_> {
                 .map_or_else(|reason| ApiError::new(ErrorCode::InvalidTopicException, reason), |()| unknown())
         })?;
         let id: TopicId = topic.id;
-        Ok(self.build_entries(table::topic(), |key| self.context.config_lookup(&self.view).for_topic(Some(id), key)))
+        // Replicas that a reassignment is adding do not count towards the default of `min.insync.replicas`.
+        let replicas = topic.partitions().next().map_or(0, |(_, partition)| partition.original_replicas().count());
+        let values = self.context.config_lookup(&self.view);
+        Ok(self.build_entries(table::topic(), |key| values.for_topic(Some(id), replicas, key)))
     }
 
     fn broker_entries(&self, name: &Text) -> Result<Vec<ConfigEntry>, ApiError> {

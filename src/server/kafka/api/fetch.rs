@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_PARKED;
+use crate::base::read_origin::ReadOrigin;
 use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
@@ -76,7 +77,7 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
             drop(pass);
             pass = fetch.confirm_out_of_range(&context).await;
         }
-        complete_reads(&mut pass, &context).await;
+        complete_reads(&mut pass).await;
         fetch.respond(&context, pass)
     })))
 }
@@ -300,12 +301,13 @@ fn topic_entry<'a>(
     responses.last_mut().expect("the response should have an entry for the topic")
 }
 
-/// Uses a worker thread to finish the reads that need disk I/O.
-async fn complete_reads(pass: &mut FetchPass, context: &RequestContext) {
+/// Finishes the reads that need disk I/O, each on a worker of its disk.
+async fn complete_reads(pass: &mut FetchPass) {
     for (tag, outcome) in std::mem::take(&mut pass.outcomes) {
         let outcome = match outcome {
             Ok(fetched) if fetched.is_incomplete() => {
-                context.listener_context().cold_reads.call(move || fetched.complete()).await
+                let reader = fetched.partition.reader();
+                reader.call(move || fetched.complete()).await
             }
             outcome => outcome,
         };
@@ -326,10 +328,13 @@ fn success_entry(
 ) -> PartitionData {
     let records = match fetched.records {
         ReadLocation::Memory(slice) => join_parts(slice),
-        ReadLocation::File(range, _) => Records::Stored(range),
+        ReadLocation::File(range, _) => {
+            let origin = ReadOrigin { owner: fetched.partition.clone(), version: fetched.version };
+            Records::Stored(range, origin)
+        }
         ReadLocation::Cold(_) => unreachable!("disk reads should be completed before the response is built"),
     };
-    fetched.traffic.add(TrafficKind::BytesOut, records.len() as u64);
+    fetched.partition.traffic.add(TrafficKind::BytesOut, records.len() as u64);
     let counts = &context.listener_context().metrics.follower_fetches;
     if fetched.is_from_follower {
         counts.bytes.fetch_add(records.len() as u64, Ordering::Relaxed);

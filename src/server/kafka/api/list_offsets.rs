@@ -90,7 +90,7 @@ async fn list_partition(
         return ListOffsetsPartitionResponse { error_code: ErrorCode::UnsupportedVersion, ..unknown };
     }
     let found = match partition {
-        Ok(partition) => find_offset(context, &partition, query, isolation).await,
+        Ok(partition) => find_offset(&partition, query, isolation).await,
         Err(error) => Err(error),
     };
     match found {
@@ -121,7 +121,6 @@ fn min_version(timestamp: i64) -> i16 {
 }
 
 async fn find_offset(
-    context: &RequestContext,
     partition: &Partition,
     query: &ListOffsetsPartition,
     isolation: Isolation,
@@ -135,20 +134,19 @@ async fn find_offset(
         EARLIEST | EARLIEST_LOCAL => partition.earliest_offset().map(to_found),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(None),
         MAX_TIMESTAMP => match partition.max_timestamp()? {
-            Some(largest) => search(context, partition, largest, isolation).await,
+            Some(largest) => search(partition, largest, isolation).await,
             None => Ok(None),
         },
-        time => search(context, partition, WallMillis(time), isolation).await,
+        time => search(partition, WallMillis(time), isolation).await,
     }
 }
 
 async fn search(
-    context: &RequestContext,
     partition: &Partition,
     time: WallMillis,
     isolation: Isolation,
 ) -> Result<Option<TimestampMatch>, PartitionError> {
     let (search, end) = partition.search_timestamp(time, isolation)?;
-    let found = context.listener_context().cold_reads.call(move || search.run()).await?;
+    let found = partition.run_search(search).await?;
     Ok(found.filter(|found| found.offset < end)) // offsets from `end` on are not visible at this isolation level
 }

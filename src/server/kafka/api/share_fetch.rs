@@ -172,7 +172,7 @@ async fn acquire(
     for key in keys {
         let size = (max_bytes.saturating_sub(bytes), bytes == 0);
         let outcome = match view.topic(TopicRef::Id(key.0)).and_then(|it| partitions::partition(context, it, key.1)) {
-            Ok(replica) => session.acquire(&replica, demand, size, &*listener.cold_reads).await,
+            Ok(replica) => session.acquire(&replica, demand, size).await,
             Err(error) => Err(error),
         };
         if let Ok(Some(Acquisition { records, ranges, .. })) = &outcome {

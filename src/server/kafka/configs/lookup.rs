@@ -11,7 +11,8 @@ use crate::base::ids::{NodeId, TopicId};
 use crate::config::key::{Key, Scope, Value};
 use crate::config::problem::Origin;
 use crate::config::{CLUSTER_SETTING_KEYS, ResolvedConfig, table};
-use crate::metadata::configs::{ConfigScope, Configs};
+use crate::metadata::configs::{ConfigScope, Configs, MIN_INSYNC_REPLICAS};
+use crate::metadata::partitions::effective_min_isr;
 
 /// The source of a configuration value. The discriminants are the codes used by DescribeConfigs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -45,9 +46,17 @@ pub(crate) struct ConfigLookup<'a> {
 
 impl ConfigLookup<'_> {
     /// Returns a topic setting's value from each source that sets it, in order of precedence. The default is last.
-    pub fn for_topic(&self, topic: Option<TopicId>, key: &'static Key) -> Vec<SourcedValue> {
+    ///
+    /// `replicas` is the topic's replication factor, on which the default of `min.insync.replicas` depends.
+    pub fn for_topic(&self, topic: Option<TopicId>, replicas: usize, key: &'static Key) -> Vec<SourcedValue> {
         let own = topic.and_then(|topic| self.dynamic(&ConfigScope::Topic(topic), key, key.name, ConfigSource::Topic));
-        self.with_inherited(own, key)
+        let mut values = self.with_inherited(own, key);
+        if key.name == MIN_INSYNC_REPLICAS
+            && let Some(default) = values.last_mut()
+        {
+            default.value = Value::Integer(effective_min_isr(None, replicas) as i64);
+        }
+        values
     }
 
     /// Returns a group setting's value from each source that sets it, in order of precedence.
@@ -75,9 +84,9 @@ impl ConfigLookup<'_> {
         own.into_iter().chain(dynamic).chain(static_entry).chain([default]).collect()
     }
 
-    /// Returns the effective value and its source for a topic that does not override the key.
-    pub fn topic_default(&self, key: &'static Key) -> (Value, ConfigSource) {
-        let first = self.for_topic(None, key).swap_remove(0);
+    /// Returns the effective value and its source for a topic with `replicas` replicas that does not set the key.
+    pub fn topic_default(&self, replicas: usize, key: &'static Key) -> (Value, ConfigSource) {
+        let first = self.for_topic(None, replicas, key).swap_remove(0);
         (first.value, first.source)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::session::{FetchSession, PartitionRequest, SessionPartition};
+use crate::base::ids::Offset;
 use crate::log::ReadLocation;
 use crate::metadata::nodes::Node;
 use crate::partition::{FetchResult, FetchSpec, Isolation, Partition, PartitionError, Watch};
@@ -12,6 +13,10 @@ use crate::server::kafka::auth::MetadataView;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::partitions;
 use crate::wire::Text;
+
+/// The maximum number of zero-copy results in one pass, and also of results that wait for the disk. Each keeps files
+/// open, and the disk's file cache cannot close those.
+const MAX_OPEN_RESULTS: usize = 64;
 
 /// The parameters of a fetch request that apply to all its partitions.
 pub(crate) struct FetchParams {
@@ -53,7 +58,8 @@ pub(crate) struct FetchPass {
     /// Each partition's index in the session and its read result, in response order. Omits unchanged partitions.
     pub outcomes: Vec<(u32, Result<FetchResult, PartitionError>)>,
     pub bytes: usize,
-    /// Whether there is an error, a diverging epoch or a redirect, which is returned without waiting for more data.
+    /// Whether to respond without waiting for more data, because there is an error, a diverging epoch or a redirect, or
+    /// because the pass has left out records.
     pub is_urgent: bool,
     /// Whether reading any partition failed with OFFSET_OUT_OF_RANGE.
     pub has_out_of_range: bool,
@@ -63,6 +69,10 @@ pub(crate) struct FetchPass {
     pub is_incomplete: bool,
     /// Whether a NOT_LEADER_OR_FOLLOWER error is being withheld while its partition waits for a new leader.
     pub has_held_errors: bool,
+    /// The number of results that are sent straight from a segment file.
+    zero_copy_results: usize,
+    /// The number of other results that hold a file, because they need disk I/O.
+    disk_results: usize,
 }
 
 impl FetchSession {
@@ -92,17 +102,21 @@ impl FetchSession {
             let topic_ref = entry.key.topic_ref(self.uses_ids);
             let found = view.topic(topic_ref);
             let partition = found.and_then(|topic| partitions::partition(context, topic, entry.key.index));
-            let outcome = match &partition {
+            let mut outcome = match &partition {
                 Ok(partition) => read(context, &view, partition, &from, entry.watch.as_ref(), &params.replicas),
                 Err(error) => Err(error.clone()),
             };
+            if let Ok(fetched) = &mut outcome {
+                pass.limit_open_files(fetched, from.offset);
+            }
             if should_hold_error(&partition, &outcome, params) {
                 pass.has_held_errors = true;
             } else {
                 pass.record(&outcome, from.max_bytes);
             }
             if watch && let Some(fetched) = entry.unchanged(&outcome, params.isolation) {
-                // stays due if its records did not fit in the response
+                // If its records did not fit in the response, it stays due and comes first in the next one.
+                entry.was_served = false;
                 entry.is_due = entry.request.offset < fetched.readable_end(params.isolation);
                 return entry.is_due;
             }
@@ -157,6 +171,33 @@ impl SessionPartition {
 }
 
 impl FetchPass {
+    /// Counts the files of `fetched`, or releases them if the pass already holds too many.
+    ///
+    /// The two kinds of results have separate limits, so that busy partitions cannot starve those that need the disk.
+    fn limit_open_files(&mut self, fetched: &mut FetchResult, offset: Offset) {
+        if !fetched.is_incomplete() {
+            if matches!(fetched.records, ReadLocation::Memory(_)) {
+                return;
+            }
+            if self.zero_copy_results < MAX_OPEN_RESULTS {
+                self.zero_copy_results += 1;
+                return;
+            }
+            // Records that are in the page cache are copied instead.
+            if fetched.try_load() {
+                return;
+            }
+        }
+        if self.disk_results < MAX_OPEN_RESULTS {
+            self.disk_results += 1;
+            return;
+        }
+
+        // A later fetch returns these records, as it does when they exceed the byte limit.
+        fetched.clear_records(offset);
+        self.is_urgent = true;
+    }
+
     fn record(&mut self, outcome: &Result<FetchResult, PartitionError>, max_bytes: usize) {
         match outcome {
             Err(error) => {

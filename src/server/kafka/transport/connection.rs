@@ -19,7 +19,6 @@ use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -33,7 +32,6 @@ use super::read_buffer::ReadBuffer;
 use super::response_queue::{CompletedRequest, ResponseQueue};
 use super::timeouts::{ConnectionState, ConnectionTimeouts, LastUse};
 use super::write_buffer::WriteBuffer;
-use crate::base::executor::Worker;
 use crate::base::limits::{MAX_IN_FLIGHT_BYTES, MAX_IN_FLIGHT_REQUESTS};
 use crate::base::network::Connection;
 
@@ -100,17 +98,15 @@ pub(crate) struct ConnectionConfig {
     pub max_idle: Option<Duration>,
 }
 
-/// Serves a connection until it closes, and returns the reason. `loader` reads uncached file data into the page cache
-/// before it is sent.
+/// Serves a connection until it closes, and returns the reason.
 pub(crate) async fn serve(
     stream: Connection,
     handler: impl RequestHandler,
     memory: MemoryReservation,
     config: ConnectionConfig,
     last_use: LastUse,
-    loader: Arc<dyn Worker>,
 ) -> DisconnectReason {
-    let mut connection = ClientConnection::new(stream, handler, memory, config, last_use, loader);
+    let mut connection = ClientConnection::new(stream, handler, memory, config, last_use);
     match poll_fn(|cx| connection.poll(cx)).await {
         Ok(never) => match never {},
         Err(reason) => reason,
@@ -146,7 +142,6 @@ impl<A: RequestHandler> ClientConnection<A> {
         memory: MemoryReservation,
         config: ConnectionConfig,
         last_use: LastUse,
-        loader: Arc<dyn Worker>,
     ) -> Self {
         Self {
             stream,
@@ -156,7 +151,7 @@ impl<A: RequestHandler> ClientConnection<A> {
             config,
             read_buffer: ReadBuffer::default(),
             responses: ResponseQueue::default(),
-            write_buffer: WriteBuffer::new(loader),
+            write_buffer: WriteBuffer::default(),
         }
     }
 

@@ -3,13 +3,13 @@
 //! - A reactor never waits for the disk. A file range is sent only if it appears to be in the page cache. Otherwise a
 //!   worker loads it first, one chunk at a time, and only this connection waits.
 //! - If a file is truncated within a range that is being sent, the connection closes rather than padding the response.
+//! - If a file cannot be read, the connection closes too, and the file's owner is notified.
 //!
 //! TCP_CORK and MSG_MORE are not used, because consecutive in-memory segments already share one vectored write.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf;
@@ -17,8 +17,8 @@ use futures_util::future::LocalBoxFuture;
 use tokio::io::AsyncWrite;
 
 use crate::base::disk::FileRange;
-use crate::base::executor::Worker;
 use crate::base::network::Connection;
+use crate::base::read_origin::ReadOrigin;
 use crate::wire::{Frame, Records};
 
 /// The maximum number of segments written by one system call.
@@ -33,6 +33,7 @@ const MAX_BATCHED_RESPONSES: usize = 16;
 const MAX_BATCHED_BYTES: usize = 64 * 1024;
 
 /// The queue of response segments to write to one connection.
+#[derive(Default)]
 pub(crate) struct WriteBuffer {
     segments: VecDeque<Records>,
     /// The total size of all segments, whether in memory or in files.
@@ -43,7 +44,6 @@ pub(crate) struct WriteBuffer {
     unflushed: bool,
     /// An upper bound for the written bytes that the stream still holds. Only TLS streams hold any.
     pub held_by_stream: usize,
-    loader: Arc<dyn Worker>,
     /// Set while a worker loads the next chunk of a file into the page cache.
     loading: Option<LocalBoxFuture<'static, io::Result<()>>>,
     /// The number of unsent bytes that a worker has just loaded into the page cache. They are assumed to be still
@@ -52,22 +52,6 @@ pub(crate) struct WriteBuffer {
 }
 
 impl WriteBuffer {
-    pub fn new(loader: Arc<dyn Worker>) -> Self {
-        let segments = VecDeque::new();
-        let (bytes, memory, held_by_stream) = (0, 0, 0);
-        Self {
-            segments,
-            bytes,
-            memory,
-            responses: 0,
-            unflushed: false,
-            held_by_stream,
-            loader,
-            loading: None,
-            loaded: 0,
-        }
-    }
-
     pub fn push(&mut self, frame: &Frame) {
         self.segments.extend(frame.segments());
         self.bytes += frame.size();
@@ -87,9 +71,10 @@ impl WriteBuffer {
         while let Some(first) = self.segments.front() {
             let written = match first {
                 Records::Memory(_) => self.poll_write_memory(stream, cx),
-                Records::Stored(range) => {
+                Records::Stored(range, origin) => {
                     let chunk = range.prefix(if self.loaded > 0 { self.loaded } else { MAX_CHUNK_BYTES });
-                    self.poll_send_file(stream, &chunk, cx)
+                    let origin = origin.clone();
+                    self.poll_send_file(stream, &chunk, &origin, cx)
                 }
             };
             match written {
@@ -125,11 +110,14 @@ impl WriteBuffer {
         &mut self,
         stream: &mut Connection,
         chunk: &FileRange,
+        origin: &ReadOrigin,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        if self.loaded == 0 && self.loading.is_none() && !chunk.is_cached()? {
-            let (loader, chunk) = (Arc::clone(&self.loader), chunk.clone());
-            self.loading = Some(Box::pin(async move { loader.call(move || chunk.load()).await }));
+        // If the check of the page cache fails, the worker's read decides whether the file is unreadable.
+        if self.loaded == 0 && self.loading.is_none() && !chunk.is_cached().unwrap_or(false) {
+            let loader = origin.owner.loader();
+            let load = load_job(chunk, origin);
+            self.loading = Some(Box::pin(async move { loader.call(load).await }));
         }
         if let Some(loading) = &mut self.loading {
             let loaded = ready!(loading.as_mut().poll(cx));
@@ -137,7 +125,14 @@ impl WriteBuffer {
             loaded?;
             self.loaded = chunk.length;
         }
-        Pin::new(&mut **stream).poll_send_file(cx, chunk)
+        let sent = ready!(Pin::new(&mut **stream).poll_send_file(cx, chunk));
+        if sent.is_err() {
+            // The error may come from the socket or from the file. Only a read of the file alone can tell. If the
+            // worker is too busy for that, the client's next attempt leads here again.
+            let load = load_job(chunk, origin);
+            origin.owner.loader().try_submit(Box::new(move || drop(load())));
+        }
+        Poll::Ready(sent)
     }
 
     fn advance(&mut self, mut written: usize) {
@@ -151,7 +146,7 @@ impl WriteBuffer {
                     self.memory -= consumed;
                     bytes.advance(consumed);
                 }
-                Records::Stored(range) => range.advance(consumed),
+                Records::Stored(range, _) => range.advance(consumed),
             }
             if consumed < length {
                 return;
@@ -160,6 +155,13 @@ impl WriteBuffer {
             self.segments.pop_front();
         }
     }
+}
+
+/// Returns a job that loads `chunk` into the page cache, and notifies the file's owner if that fails.
+fn load_job(chunk: &FileRange, origin: &ReadOrigin) -> impl FnOnce() -> io::Result<()> + Send + use<> {
+    let chunk = chunk.clone();
+    let origin = origin.clone();
+    move || origin.load(&chunk)
 }
 
 #[cfg(test)]

@@ -84,6 +84,7 @@ impl Inputs {
             Cause::DiskFull(node) => format!("a disk of node {node} was full"),
             Cause::Removed(node) => format!("node {node} was removed{by}"),
             Cause::ReplicaFailed(node) => format!("the replica on node {node} went offline"),
+            Cause::ReplicaImpaired(node) => format!("node {node} reported a stalled disk or a damaged log"),
             Cause::LogsCompared => "the controller compared the replicas' logs".to_owned(),
             Cause::Reassigned => format!("the partition was reassigned{by}"),
             Cause::PreferredElection => format!("the preferred leader was elected{by}"),
@@ -153,6 +154,7 @@ pub(super) fn describe_boot(boot: BootKind) -> &'static str {
         BootKind::Clean => "",
         BootKind::ProcessCrash => " after a crash of its process",
         BootKind::MachineCrash => " without a record of a clean shutdown",
+        BootKind::Outdated => " with a data directory that is new or an older copy",
     }
 }
 

@@ -5,57 +5,15 @@ use std::collections::BTreeMap;
 
 use super::inputs::{CRITICAL, INFO, Inputs, WARNING, count, list_nodes, verb_before};
 use super::timeline::Watch;
-use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::ids::NodeId;
 use crate::base::limits::MAX_EXPLAINED_CAUSES;
-use crate::controller::awaited_brokers;
+use crate::controller::WaitReason;
 use crate::metadata::Image;
-use crate::metadata::partitions::Partition;
-use crate::metadata::topics::Topic;
 use crate::rpc::admin::Finding;
+use crate::server::grpc::admin::election_wait::{self, Located, reported_state, suggest_inspection};
 
-pub(super) type Located<'a> = (&'a Topic, PartitionIndex, &'a Partition);
-
-const NEEDS_UNCLEAN_ELECTION: &str =
-    "no replica is known to have all committed records, so an unclean election is needed";
-
-/// Returns what a partition without a leader waits for. This follows the rules in `controller/elections.rs`.
-fn describe_wait(image: &Image, (topic, index, partition): Located<'_>) -> (String, Vec<NodeId>) {
-    let (state, nodes) = (&partition.state, |set| partition.members(set).collect::<Vec<_>>());
-    let is_usable = |id: &NodeId| image.nodes().is_active(*id) && partition.only(*id).and(state.offline).is_empty();
-    let has_reported = |id: &NodeId| {
-        let report = image.nodes().get(*id).and_then(|node| node.log_ends.get(&(topic.id, index)));
-        report.is_some_and(|(epoch, _)| *epoch == state.leader_epoch)
-    };
-    // The first leader of a restored partition comes from its ELR, if it has one.
-    let candidates = if partition.awaits_restore() && !state.elr.is_empty() { state.elr } else { partition.all() };
-    let (usable, missing): (Vec<NodeId>, Vec<NodeId>) = partition.members(candidates).partition(is_usable);
-    let silent: Vec<NodeId> = usable.iter().copied().filter(|id| !has_reported(id)).collect();
-    let is_unclean = image.configs().unclean_leader_election(topic.id);
-    let (reason, awaited): (&str, Vec<NodeId>) = match state.last_known_leader {
-        _ if partition.awaits_recovery() => (
-            "after a metadata recovery, all brokers must be active, and one must have a complete log",
-            awaited_brokers(image).collect(),
-        ),
-        None if partition.awaits_restore() && state.elr.is_empty() => (NEEDS_UNCLEAN_ELECTION, Vec::new()),
-        _ if partition.awaits_restore() => match (silent.is_empty(), missing.is_empty()) {
-            (false, _) => ("the topic was restored, and its replicas must first report their logs", silent),
-            (_, false) => {
-                ("the topic was restored, and no available replica is known to have all its records", missing)
-            }
-            _ => ("the topic was restored, but its complete logs are gone, so an unclean election is needed", missing),
-        },
-        _ if partition.replicas.len() == 1 => ("the only replica is unavailable", missing),
-        _ if !state.isr.is_empty() => ("no member of the ISR is available", nodes(state.isr)),
-        _ if is_unclean && usable.is_empty() => ("no replica is available", missing),
-        _ if is_unclean => ("the controller must first compare the replicas' logs", silent),
-        _ if !state.elr.is_empty() => ("no replica that has all committed records is available", nodes(state.elr)),
-        None => (NEEDS_UNCLEAN_ELECTION, Vec::new()),
-        Some(_) if missing.is_empty() => ("the controller must first compare the replicas' logs", silent),
-        Some(_) => ("no replica is known to be complete, so the logs of all replicas must be compared", missing),
-    };
-    let waits = if awaited.is_empty() { String::new() } else { format!(" (waiting for {})", list_nodes(&awaited)) };
-    (format!("{reason}{waits}"), awaited)
-}
+/// What is wrong with the node of an impaired replica. The metadata does not say which of the two it is.
+const IMPAIRMENT: &str = "has a stalled disk or a damaged log";
 
 fn is_under_min_isr(image: &Image, (topic, _, partition): Located<'_>) -> bool {
     partition.state.isr.len() < partition.effective_min_isr(image.configs().min_insync_replicas(topic.id))
@@ -86,18 +44,14 @@ pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
     } else {
         let sentence = format!("{name} {} without a leader{since}.", verb_before(&since));
         findings.push(inputs.finding(CRITICAL, "no_leader", sentence).with_event(event));
-        let (wait, nodes) = describe_wait(&inputs.image, located);
-        let command = "kafka-leader-election --bootstrap-server HOST:PORT --election-type unclean";
-        let hint = format!("to accept a loss of records, run `{command} --topic {} --partition {index}`", topic.name);
-        let finding = inputs.finding(CRITICAL, "election_blocked", format!("No leader can be elected yet: {wait}."));
-        findings.push(match nodes.first() {
-            Some(node) if inputs.sees_cluster => {
-                finding.with_nodes(&nodes).with_hint(hint_for_replica(partition, *node))
-            }
-            None if partition.awaits_recovery() => finding.with_hint("see docs/recovery.md".to_owned()),
-            None => finding.with_hint(hint),
-            Some(_) => finding.with_nodes(&nodes),
-        });
+        findings.push(explain_wait(inputs, located));
+    }
+    for id in partition.members(state.isr.and(state.impaired)) {
+        let sentence =
+            format!("Node {id} {IMPAIRMENT}. It stays in the ISR, because too few other replicas are in sync.");
+        let finding = inputs.finding(WARNING, "replica_impaired", sentence).with_nodes(&[id]);
+        let hint = inputs.sees_cluster.then(|| suggest_inspection(&inputs.image, located, id));
+        findings.push(Finding { hint, ..finding });
     }
     if partition.is_reassigning() {
         let target: Vec<NodeId> = partition.members(partition.all().without(state.removing)).collect();
@@ -109,16 +63,31 @@ pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
     findings
 }
 
+/// Explains what the election of a partition without a leader waits for.
+fn explain_wait(inputs: &Inputs, located: Located<'_>) -> Finding {
+    let wait = election_wait::explain(&inputs.image, located);
+    let sentence = format!("No leader can be elected yet: {}.", wait.description);
+    let finding = inputs.finding(CRITICAL, "election_blocked", sentence).with_nodes(&wait.nodes);
+    // The other remedies name commands that need permission to describe the cluster.
+    let hint = wait.remedy.filter(|_| inputs.sees_cluster || wait.reason == Some(WaitReason::LogsMissing));
+    Finding { hint, ..finding }
+}
+
 /// Explains why the replica on node `id` is not in the ISR.
-fn explain_replica(inputs: &Inputs, (topic, index, partition): Located<'_>, id: NodeId) -> Finding {
+fn explain_replica(inputs: &Inputs, located: Located<'_>, id: NodeId) -> Finding {
+    let (topic, index, partition) = located;
     let watch = Watch::OutOfSync(topic.id, index, id);
     let (severity, place) = match partition.is_copying_to(id) {
         true => (INFO, "copying the partition"),
         false => (WARNING, "out of the ISR"),
     };
-    let is_offline = !partition.only(id).and(partition.state.offline).is_empty();
-    let state = if is_offline {
+    let is_active = inputs.image.nodes().is_active(id);
+    let state = if partition.is_in(id, partition.state.offline) {
         "has a failed disk or a corrupt log".to_owned()
+    } else if is_active && partition.is_in(id, partition.state.impaired) {
+        IMPAIRMENT.to_owned()
+    } else if let Some(log) = reported_state(&inputs.image, located, id).filter(|_| is_active) {
+        format!("is active, and its log is {}", log.name())
     } else {
         format!("is {}", inputs.state_of(id))
     };
@@ -142,13 +111,8 @@ fn explain_replica(inputs: &Inputs, (topic, index, partition): Located<'_>, id: 
     let since = inputs.since_because(&watch);
     let sentence = format!("Node {id} {} {place}{since}. It {state}{behind}.", verb_before(&since));
     let finding = inputs.finding(severity, "out_of_sync", sentence).with_event(inputs.events(&watch).first());
-    let hint = (inputs.sees_cluster && severity == WARNING).then(|| hint_for_replica(partition, id));
+    let hint = (inputs.sees_cluster && severity == WARNING).then(|| suggest_inspection(&inputs.image, located, id));
     Finding { count: lag, hint, ..finding.with_nodes(&[id]) }
-}
-
-fn hint_for_replica(partition: &Partition, node: NodeId) -> String {
-    let is_offline = !partition.only(node).and(partition.state.offline).is_empty();
-    format!("run `dohle {} {node}`", if is_offline { "node disks" } else { "explain node" })
 }
 
 /// A cause that unhealthy partitions can share.
@@ -157,6 +121,7 @@ pub(super) enum Problem {
     NoLeader(String, Vec<NodeId>),
     NodeDown(NodeId),
     ReplicaOffline(NodeId),
+    ReplicaImpaired(NodeId),
     Behind(NodeId),
 }
 
@@ -180,14 +145,17 @@ pub(super) fn group<'a>(image: &Image, partitions: impl Iterator<Item = Located<
         };
         let state = &partition.state;
         if state.leader.is_none() {
-            let (wait, nodes) = describe_wait(image, located);
-            add(Problem::NoLeader(wait, nodes));
+            let wait = election_wait::explain(image, located);
+            add(Problem::NoLeader(wait.description, wait.nodes));
             continue;
         }
-        for id in partition.members(partition.all().without(state.isr).without(state.adding)) {
+        // An impaired replica is a problem even while it is in the ISR.
+        let out_of_sync = partition.all().without(state.isr).without(state.adding);
+        for id in partition.members(out_of_sync.with(state.impaired)) {
             add(match image.nodes().is_active(id) {
                 false => Problem::NodeDown(id),
                 true if partition.only(id).is_subset_of(state.offline) => Problem::ReplicaOffline(id),
+                true if partition.is_in(id, state.impaired) => Problem::ReplicaImpaired(id),
                 true => Problem::Behind(id),
             });
         }
@@ -208,14 +176,16 @@ pub(super) fn explain_groups(inputs: &Inputs, groups: &[(Problem, Affected)]) ->
             Problem::ReplicaOffline(id) => {
                 ("replica_offline", format!("node {id} has a failed disk or a corrupt log"), vec![*id])
             }
+            Problem::ReplicaImpaired(id) => ("replica_impaired", format!("node {id} {IMPAIRMENT}"), vec![*id]),
             Problem::Behind(id) => ("behind", format!("node {id} has not caught up"), vec![*id]),
         };
         let (number, verb) = (count(*partitions, "partition"), if *partitions == 1 { "is" } else { "are" });
+        let condition = if matches!(problem, Problem::ReplicaImpaired(_)) { "impaired" } else { "under-replicated" };
         let sentence = match (problem, *under_min_isr) {
             (Problem::NoLeader(..), _) => format!("{number} {verb} without a leader: {cause}."),
-            (_, 0) => format!("{number} {verb} under-replicated, because {cause}."),
+            (_, 0) => format!("{number} {verb} {condition}, because {cause}."),
             (_, rejecting) => format!(
-                "{number} {verb} under-replicated, because {cause}. Writes with acks=all fail for {rejecting} of them."
+                "{number} {verb} {condition}, because {cause}. Writes with acks=all fail for {rejecting} of them."
             ),
         };
         let finding = inputs.finding(if *under_min_isr > 0 { CRITICAL } else { WARNING }, kind, sentence);

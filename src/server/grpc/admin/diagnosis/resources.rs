@@ -122,7 +122,10 @@ pub(super) fn explain_node(inputs: &Inputs, id: NodeId) -> Vec<Finding> {
     let mut groups = group(image, image.topics().hosted_by(id));
     groups.retain(|(problem, _)| match problem {
         Problem::NoLeader(..) => true,
-        Problem::NodeDown(node) | Problem::ReplicaOffline(node) | Problem::Behind(node) => *node == id,
+        Problem::NodeDown(node)
+        | Problem::ReplicaOffline(node)
+        | Problem::ReplicaImpaired(node)
+        | Problem::Behind(node) => *node == id,
     });
     findings.extend(explain_groups(inputs, &groups));
     if quorum.leader.is_some() && (image.nodes().is_active(id) || image.nodes().last_registration(id).is_none()) {
@@ -207,12 +210,14 @@ pub(super) fn explain_topic(inputs: &Inputs, name: &str) -> Vec<Finding> {
 
 fn explain_risks(inputs: &Inputs, topic: &Topic) -> Vec<Finding> {
     let factor = topic.partitions().map(|(_, it)| it.original_replicas().count()).min().unwrap_or_default();
-    let (min_isr, mut findings) = (inputs.image.configs().min_insync_replicas(topic.id), Vec::new());
+    let mut findings = Vec::new();
     if factor == 1 {
         let sentence = "It has a partition with one replica, so the loss of one disk can lose records.";
         findings.push(inputs.finding(WARNING, "one_replica", sentence.to_owned()));
     }
-    if inputs.sees_settings && min_isr > factor {
+    // Only a configured value can be capped, because the default follows the replication factor.
+    let configured = inputs.image.configs().min_insync_replicas(topic.id);
+    if let Some(min_isr) = configured.filter(|min_isr| inputs.sees_settings && *min_isr > factor) {
         let sentence =
             format!("min.insync.replicas is {min_isr}, but it is capped at the replication factor, {factor}.");
         let hint = format!("run `dohle config explain min.insync.replicas --topic {}`", topic.name);

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use super::Subject;
 use super::inputs::{Inputs, count};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
-use crate::metadata::nodes::Registration;
-use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
+use crate::base::ids::{
+    BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, PartitionIndex, TopicId,
+    Uuid,
+};
+use crate::metadata::nodes::{LogReport, LogReports, Registration};
+use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::{FeatureLevel, RecordOrigin};
 use crate::metadata::{Image, MetadataRecord};
 use crate::rpc::peer::FollowersReply;
@@ -83,32 +86,69 @@ fn a_failover_is_explained_with_its_time_cause_and_lag() {
     }
 }
 
+/// Builds a cluster in which node 1 is down and `orders-0` has no leader. Node 2 reports the state `log`, if any.
+fn build_leaderless(elr: u32, log: Option<LogState>) -> Arc<Image> {
+    let state = PartitionState { elr: ReplicaSet(elr), ..Default::default() };
+    let mut image = build_image(&[1], state);
+    if let Some(log) = log {
+        let end = (log > LogState::Missing).then_some(LogEnd::EMPTY);
+        let report = LogReport { leader_epoch: state.leader_epoch, state: log, end };
+        let log_reports = Arc::new(LogReports::from([((ORDERS, PartitionIndex(0)), report)]));
+        let record = MetadataRecord::NodeLogReports { node: NodeId(2), log_reports };
+        Arc::make_mut(&mut image).apply(MetadataIndex(2), &record);
+    }
+    image
+}
+
 #[test]
 fn a_partition_without_a_leader_names_what_it_waits_for() {
     let cases = [
-        (0b01, Some(NodeId(1)), "all committed records is available (waiting for node 1)."),
-        (0, Some(NodeId(2)), "must be compared (waiting for node 1)."),
-        (0, None, "an unclean election is needed."),
+        (None, "compare the replicas' logs (waiting for node 2, which has not reported its log)."),
+        (Some(LogState::Truncated), "all committed records (waiting for node 1, which is unavailable)."),
+        (Some(LogState::Truncated), "It is active, and its log is truncated."),
+        (Some(LogState::Unreadable), "node 1, which is unavailable, and node 2, whose log is unreadable)."),
     ];
-    for (elr, last_known_leader, expected) in cases {
-        let state = PartitionState { elr: ReplicaSet(elr), last_known_leader, ..Default::default() };
-        let text = explain(&partition(), Inputs { image: build_image(&[1], state), ..Default::default() }, None);
+    for (log, expected) in cases {
+        let text = explain(&partition(), Inputs { image: build_leaderless(0b11, log), ..Default::default() }, None);
         assert!(text.starts_with("orders-0 is without a leader.\n") && text.contains(expected), "{text}");
     }
 }
 
 #[test]
-fn a_restored_partition_waits_for_the_logs_of_its_complete_replicas() {
-    let cases = [
-        (0b11, Some(NodeId(1)), "must first report their logs (waiting for node 2)."),
-        (0b01, Some(NodeId(1)), "no available replica is known to have all its records (waiting for node 1)."),
-        (0, None, "an unclean election is needed."),
-    ];
-    for (elr, last_known_leader, expected) in cases {
-        let mut state = PartitionState { elr: ReplicaSet(elr), last_known_leader, ..Default::default() };
-        state.restored_epoch = Some(state.leader_epoch);
-        let text = explain(&partition(), Inputs { image: build_image(&[1], state), ..Default::default() }, None);
-        assert!(text.contains(expected), "{text}");
+fn missing_logs_are_explained_with_both_remedies() {
+    let mut image = build_leaderless(0b10, Some(LogState::Missing));
+    let removal = MetadataRecord::NodeRemoved { node: NodeId(1) };
+    Arc::make_mut(&mut image).apply(MetadataIndex(3), &removal);
+    let findings = partition().explain(&Inputs { image, ..Default::default() }).unwrap();
+    let blocked = findings.iter().find(|finding| finding.kind == "election_blocked").unwrap();
+    assert!(blocked.sentence.ends_with("(waiting for node 2, whose log is missing)."), "{blocked:?}");
+    assert!(blocked.hint().contains("bring back a volume") && blocked.hint().contains("unclean"), "{blocked:?}");
+}
+
+#[test]
+fn an_impaired_replica_in_the_isr_makes_the_cluster_unhealthy() {
+    let image = build_image(&[], PartitionState { impaired: ReplicaSet(0b01), ..led_by(2, 0b11) });
+    for subject in [Subject::Cluster, Subject::Topic("orders".into()), Subject::Node(NodeId(1)), partition()] {
+        let text = explain(&subject, Inputs { image: Arc::clone(&image), ..Default::default() }, None);
+        assert!(text.contains("1 has a stalled disk or a damaged log") && !text.contains("is healthy"), "{text}");
+    }
+}
+
+#[test]
+fn an_election_that_compared_logs_is_not_called_unclean() {
+    for (recovery, is_unclean) in [(LeaderRecovery::Recovered, false), (LeaderRecovery::Recovering, true)] {
+        let elected = PartitionState { unclean_epoch: Some(LeaderEpoch(0)), recovery, ..led_by(2, 0b10) };
+        let change = Change {
+            index: MetadataIndex(5),
+            time: WallMillis(1_000),
+            origin: RecordOrigin::default(),
+            records: Vec::new(),
+            before: build_leaderless(0b11, None),
+            after: build_image(&[1], elected),
+        };
+        let inputs = Inputs { image: Arc::clone(&change.after), ..Default::default() };
+        let text = explain(&partition(), inputs, Some(&change));
+        assert_eq!(text.contains("That election was unclean"), is_unclean, "{text}");
     }
 }
 

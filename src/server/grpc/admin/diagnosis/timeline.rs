@@ -8,7 +8,7 @@ use crate::base::limits::MAX_EXPLAINED_CHANGES;
 use crate::config::{ValueType, table};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{BootKind, Node, NodeState};
-use crate::metadata::partitions::Partition;
+use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Image, MetadataRecord};
 use crate::rpc::admin::ChangeOrigin;
 use crate::server::grpc::admin::history::replay::Change;
@@ -96,6 +96,7 @@ pub(super) enum Cause {
     DiskFull(NodeId),
     Removed(NodeId),
     ReplicaFailed(NodeId),
+    ReplicaImpaired(NodeId),
     LogsCompared,
     Reassigned,
     PreferredElection,
@@ -165,7 +166,9 @@ fn classify(watch: &Watch, change: &Change) -> (Cause, bool) {
 }
 
 fn is_unclean_election(old: &Partition, new: &Partition) -> bool {
-    new.state.leader.is_some() && new.state.unclean_epoch != old.state.unclean_epoch
+    // A safe election that compared logs also sets `unclean_epoch`, but only an unclean one starts a leader recovery.
+    let is_elected = new.state.leader.is_some() && new.state.unclean_epoch != old.state.unclean_epoch;
+    is_elected && new.state.recovery == LeaderRecovery::Recovering
 }
 
 fn cause_in_records(watch: &Watch, change: &Change) -> Option<Cause> {
@@ -191,7 +194,7 @@ fn cause_in_records(watch: &Watch, change: &Change) -> Option<Cause> {
         MetadataRecord::NodeUnfenced { node, .. } => Some(Cause::Unfenced(*node)),
         MetadataRecord::NodeDraining { node, .. } => Some(Cause::Drained(*node)),
         MetadataRecord::NodeRemoved { node } => Some(Cause::Removed(*node)),
-        MetadataRecord::NodeLogEnds { .. } => Some(Cause::LogsCompared),
+        MetadataRecord::NodeLogReports { .. } => Some(Cause::LogsCompared),
         MetadataRecord::TopicRestored { .. } => Some(Cause::Restored),
         MetadataRecord::ConfigSet { .. } | MetadataRecord::ConfigUnset { .. }
             if matches!(watch, Watch::Leader(..) | Watch::OutOfSync(..)) =>
@@ -209,6 +212,14 @@ fn cause_in_partition(watch: &Watch, change: &Change, old: &Partition, new: &Par
     }
     if let Some(node) = new.members(new.state.offline.without(old.state.offline)).next() {
         return Cause::ReplicaFailed(node);
+    }
+    if let Some(node) = new.members(new.state.impaired.without(old.state.impaired)).next() {
+        return Cause::ReplicaImpaired(node);
+    }
+    // An impaired replica keeps its leadership and its place in the ISR until a later change lets others take over.
+    let displaced = if let Watch::OutOfSync(_, _, id) = watch { Some(*id) } else { old.state.leader };
+    if let Some(node) = displaced.filter(|node| new.is_in(*node, new.state.impaired)) {
+        return Cause::ReplicaImpaired(node);
     }
     let leader: Option<&Node> = old.state.leader.and_then(|id| change.after.nodes().get(id));
     let is_own = |node: &Node| !matches!(watch, Watch::OutOfSync(_, _, id) if *id != node.id);

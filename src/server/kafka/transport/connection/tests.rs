@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::io::{AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
@@ -9,7 +10,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, advance, timeout};
 
 use super::*;
-use crate::base::executor::{BoxFuture, Job};
 use crate::base::limits::{
     KAFKA_FRAME_TIMEOUT, MAX_KAFKA_MESSAGE_BYTES, MAX_RESPONSE_MEMORY_BYTES, REQUEST_ALLOWANCE_BYTES,
     REQUEST_MEMORY_TIMEOUT, RESPONSE_ALLOWANCE_BYTES,
@@ -104,16 +104,6 @@ impl ByteStream for CountingPipe {
 
     fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
         Box::new(self.0).detach()
-    }
-}
-
-/// A worker that runs its jobs immediately.
-struct InlineWorker;
-
-impl Worker for InlineWorker {
-    fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
-        job();
-        Box::pin(std::future::ready(()))
     }
 }
 
@@ -220,7 +210,7 @@ fn connect(
 ) -> (DuplexStream, impl Future<Output = DisconnectReason> + use<>) {
     let (client, server) = duplex(1 << 20);
     let stream = Box::new(Pipe(server));
-    (client, serve(stream, handler, memory.reservation(), config, LastUse::now(), Arc::new(InlineWorker)))
+    (client, serve(stream, handler, memory.reservation(), config, LastUse::now()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -237,7 +227,7 @@ async fn pipelined_responses_share_one_write_even_after_client_shutdown() {
     let writes = Arc::new(AtomicUsize::new(0));
     let stream = Box::new(CountingPipe(Pipe(server), writes.clone()));
     let share = MemoryBudget::new(1 << 20).reservation();
-    let reason = serve(stream, DelayedHandler::default(), share, CONFIG, LastUse::now(), Arc::new(InlineWorker)).await;
+    let reason = serve(stream, DelayedHandler::default(), share, CONFIG, LastUse::now()).await;
     assert!(matches!(reason, DisconnectReason::ClosedByClient), "{reason}");
     assert_eq!(writes.load(Ordering::Relaxed), 1);
     for number in 0..REQUESTS {
@@ -271,7 +261,7 @@ async fn busy_handler_receives_no_requests() {
     let (mut client, server) = duplex(1 << 20);
     let share = MemoryBudget::new(1 << 20).reservation();
     let busy = BusyHandler(None, Some(released));
-    let serving = serve(Box::new(Pipe(server)), busy, share, CONFIG, LastUse::now(), Arc::new(InlineWorker));
+    let serving = serve(Box::new(Pipe(server)), busy, share, CONFIG, LastUse::now());
     let client_task = async {
         client.write_all(&[request(1), request(2), request(3)].concat()).await.unwrap();
         assert!(is_silent_for(&mut client, 60).await, "the first request is still executing");
@@ -293,7 +283,7 @@ async fn closing_port_disconnects_after_the_last_response() {
     client.write_all(&request(1)).await.unwrap();
     let (closing, share) =
         (ClosingHandler(DelayedHandler([released].into())), MemoryBudget::new(1 << 20).reservation());
-    let serving = serve(Box::new(Pipe(server)), closing, share, CONFIG, LastUse::now(), Arc::new(InlineWorker));
+    let serving = serve(Box::new(Pipe(server)), closing, share, CONFIG, LastUse::now());
     let client_task = async {
         assert!(is_silent_for(&mut client, 1).await, "the response is still pending");
         client.write_all(&request(2)).await.unwrap();
@@ -405,7 +395,7 @@ async fn reading_stops_at_the_in_flight_limit() {
         }
         let share = MemoryBudget::new(1 << 20).reservation();
         let (stream, handler) = (Box::new(Pipe(server)), DelayedHandler(released));
-        ClientConnection::new(stream, handler, share, CONFIG, LastUse::now(), Arc::new(InlineWorker))
+        ClientConnection::new(stream, handler, share, CONFIG, LastUse::now())
     };
     tokio::task::yield_now().await; // reset tokio's cooperative budget, which the writes used up
     assert!(poll_fn(|cx| Poll::Ready(connection.poll(cx))).await.is_pending());
@@ -421,8 +411,8 @@ async fn a_large_unread_response_closes_its_connection_only_far_above_the_budget
         others.set_response_bytes(held_by_others);
         let (_client, server) = duplex(1_000);
         let (stream, handler) = (Box::new(Pipe(server)), DelayedHandler::default());
-        let (share, worker) = (memory.reservation(), Arc::new(InlineWorker));
-        let mut connection = ClientConnection::new(stream, handler, share, CONFIG, LastUse::now(), worker);
+        let share = memory.reservation();
+        let mut connection = ClientConnection::new(stream, handler, share, CONFIG, LastUse::now());
         let api_keys = vec![Default::default(); RESPONSE_ALLOWANCE_BYTES / 4];
         let response = response_frame(1, &ApiVersionsResponse { api_keys, ..Default::default() });
         connection.responses.add_request(0, 0, Instant::now());

@@ -2,15 +2,16 @@
 
 use std::future::poll_fn;
 use std::io::IoSlice;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 
 use super::*;
 use crate::base::disk::File;
-use crate::base::executor::{BoxFuture, Job};
+use crate::base::executor::{BoxFuture, Job, Worker};
+use crate::base::read_origin::FileOwner;
 use crate::server::kafka::transport::connection::tests::Pipe;
 use crate::wire::messages::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 use crate::wire::{ApiKey, RequestHeader, Writer};
@@ -78,6 +79,28 @@ impl Worker for Loader {
         job();
         Box::pin(std::future::ready(()))
     }
+
+    fn try_submit(&self, job: Job) -> bool {
+        job();
+        true
+    }
+}
+
+/// A file owner that records whether it was notified of a read error.
+#[derive(Default)]
+struct Owner {
+    loader: Arc<Loader>,
+    has_read_error: AtomicBool,
+}
+
+impl FileOwner for Owner {
+    fn loader(&self) -> Arc<dyn Worker> {
+        self.loader.clone()
+    }
+
+    fn on_read_error(&self, _version: u64, _error: &io::Error) {
+        self.has_read_error.store(true, Ordering::Relaxed);
+    }
 }
 
 /// Returns a fetch response with one partition for each element of `records`.
@@ -96,8 +119,9 @@ fn fetch_response(records: Vec<Records>) -> Frame {
     Frame::response(&mut Writer::new(), &header, &response).unwrap()
 }
 
-fn range(file: &Arc<TestFile>, position: usize, length: usize) -> FileRange {
-    FileRange { file: file.clone(), position: position as u64, length }
+fn stored_records(file: &Arc<TestFile>, owner: &Arc<Owner>, position: usize, length: usize) -> Records {
+    let range = FileRange { file: file.clone(), position: position as u64, length };
+    Records::Stored(range, ReadOrigin { owner: owner.clone(), version: 0 })
 }
 
 /// Writes all buffered responses to the server's end of an in-memory connection.
@@ -121,10 +145,11 @@ async fn send_and_receive(buffer: &mut WriteBuffer) -> (io::Result<()>, Vec<u8>)
 #[tokio::test]
 async fn file_ranges_are_sent_in_order_without_buffering() {
     let file = TestFile::new(700_000);
+    let owner = Arc::new(Owner::default());
     let bytes = Bytes::from(file.bytes.lock().unwrap().clone());
-    let mut buffer = WriteBuffer::new(Arc::new(Loader::default()));
+    let mut buffer = WriteBuffer::default();
     let ranges = [(0, 300_000), (5, 40_000), (650_000, 50_000)];
-    let stored = fetch_response(ranges.map(|(from, length)| Records::Stored(range(&file, from, length))).into());
+    let stored = fetch_response(ranges.map(|(from, length)| stored_records(&file, &owner, from, length)).into());
     buffer.push(&stored);
     buffer.push(&fetch_response(vec![bytes.slice(..10_000).into()]));
     assert!(stored.memory_bytes() < 500 && buffer.memory < 11_000, "{} bytes in memory", buffer.memory);
@@ -139,37 +164,59 @@ async fn file_ranges_are_sent_in_order_without_buffering() {
 
 #[tokio::test]
 async fn uncached_data_is_loaded_by_a_worker() {
-    let (file, loader) = (TestFile::new(MAX_CHUNK_BYTES / 2), Arc::new(Loader::default()));
+    let file = TestFile::new(MAX_CHUNK_BYTES / 2);
+    let owner = Arc::new(Owner::default());
     file.is_cold.store(true, Ordering::Relaxed);
-    let mut buffer = WriteBuffer::new(loader.clone());
-    let stored = fetch_response(vec![Records::Stored(range(&file, 0, MAX_CHUNK_BYTES / 2))]);
+    let mut buffer = WriteBuffer::default();
+    let stored = fetch_response(vec![stored_records(&file, &owner, 0, MAX_CHUNK_BYTES / 2)]);
     buffer.push(&stored);
     let (result, received) = send_and_receive(&mut buffer).await;
     result.unwrap();
-    assert_eq!((received.len(), *loader.0.lock().unwrap()), (stored.size(), 1));
+    assert_eq!((received.len(), *owner.loader.0.lock().unwrap()), (stored.size(), 1));
 }
 
 #[tokio::test]
 async fn data_with_unknown_cache_state_is_loaded_once() {
     const CHUNKS: usize = 3;
-    let (file, loader) = (TestFile::new(CHUNKS * MAX_CHUNK_BYTES), Arc::new(Loader::default()));
+    let file = TestFile::new(CHUNKS * MAX_CHUNK_BYTES);
+    let owner = Arc::new(Owner::default());
     file.reports_cached.store(false, Ordering::Relaxed);
-    let mut buffer = WriteBuffer::new(loader.clone());
-    let stored = fetch_response(vec![Records::Stored(range(&file, 0, CHUNKS * MAX_CHUNK_BYTES))]);
+    let mut buffer = WriteBuffer::default();
+    let stored = fetch_response(vec![stored_records(&file, &owner, 0, CHUNKS * MAX_CHUNK_BYTES)]);
     buffer.push(&stored);
     let (result, received) = send_and_receive(&mut buffer).await;
     result.unwrap();
-    assert_eq!((received.len(), *loader.0.lock().unwrap()), (stored.size(), CHUNKS));
+    assert_eq!((received.len(), *owner.loader.0.lock().unwrap()), (stored.size(), CHUNKS));
 }
 
 #[tokio::test]
 async fn truncated_file_closes_the_connection() {
-    let (file, loader) = (TestFile::new(100_000), Arc::new(Loader::default()));
-    let mut buffer = WriteBuffer::new(loader);
-    let stored = fetch_response(vec![Records::Stored(range(&file, 0, 100_000))]);
+    let file = TestFile::new(100_000);
+    let owner = Arc::new(Owner::default());
+    let mut buffer = WriteBuffer::default();
+    let stored = fetch_response(vec![stored_records(&file, &owner, 0, 100_000)]);
     buffer.push(&stored);
     file.set_len(90_000).unwrap();
     let (result, received) = send_and_receive(&mut buffer).await;
     assert_eq!(result.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     assert!(received.len() < stored.size(), "the missing bytes are not padded");
+    assert!(owner.has_read_error.load(Ordering::Relaxed));
+}
+
+#[tokio::test]
+async fn network_error_is_not_reported_to_the_owner() {
+    let file = TestFile::new(100_000);
+    let owner = Arc::new(Owner::default());
+    let mut buffer = WriteBuffer::default();
+    buffer.push(&fetch_response(vec![stored_records(&file, &owner, 0, 100_000)]));
+
+    // The client disconnects in the middle of the file range.
+    let (mut client, server) = duplex(1000);
+    let disconnect = async move {
+        let mut start = vec![0; 5000];
+        client.read_exact(&mut start).await.unwrap();
+    };
+    let (result, ()) = tokio::join!(send(&mut buffer, server), disconnect);
+    assert!(result.is_err());
+    assert!(!owner.has_read_error.load(Ordering::Relaxed));
 }

@@ -1,0 +1,169 @@
+//! Decides what each copy of a log on this broker's disks is.
+//!
+//! A broker normally has one copy of each of its replicas. Moves, rebuilds, deleted topics, repaired disks and restored
+//! metadata can all leave it with several, or with a copy that it should not have. [`classify`] is the only place that
+//! decides between them. It is a pure function of the copies of one partition and the metadata.
+//!
+//! A copy is garbage only on a positive order: its topic was purged, its replica was assigned to another broker, or a
+//! move has replaced it with a copy that has everything it has. Any other copy may hold the only copy of some records.
+
+use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, RecoveryId, TopicId};
+use crate::base::mutants::Mutant;
+use crate::log::Generation;
+use crate::metadata::Image;
+use crate::metadata::partitions::Partition;
+
+pub(crate) type PartitionKey = (TopicId, PartitionIndex);
+
+/// The state of a partition in the metadata, from the view of one broker.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Assignment<'a> {
+    /// The broker has a replica. `is_being_added` is set until a replica that a reassignment adds has caught up.
+    Here { partition: &'a Partition, is_being_added: bool },
+    /// The partition exists or can be restored, and the broker has no replica of it.
+    Elsewhere(&'a Partition),
+    /// The broker has a replica, but the topic is deleted. It can still be restored.
+    Deleted,
+    /// The topic has a tombstone.
+    Purged,
+    /// The metadata does not know the partition, perhaps because the controllers have lost their data.
+    Unknown,
+}
+
+impl<'a> Assignment<'a> {
+    pub(crate) fn of(image: &'a Image, (topic, index): PartitionKey, me: NodeId) -> Self {
+        let deleted = image.restorable().get(topic).map(|it| &*it.topic);
+        match image.topics().get(topic).or(deleted).and_then(|topic| topic.partition(index)) {
+            Some(partition) if partition.position(me).is_none() => Self::Elsewhere(partition),
+            Some(_) if deleted.is_some() => Self::Deleted,
+            Some(partition) => Self::Here { partition, is_being_added: partition.is_copying_to(me) },
+            None if image.topics().was_deleted(topic) => Self::Purged,
+            None => Self::Unknown,
+        }
+    }
+}
+
+/// Whether the files of a copy can be used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Access {
+    Open,
+    Closed,
+    /// The copy's disk has failed.
+    Unreadable,
+    /// The directory is gone. Only the checkpoint remembers it, which is evidence of a loss.
+    Gone,
+}
+
+/// Everything that [`classify`] knows about one copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct CopyInfo {
+    pub generation: Generation,
+    /// The partition's leader epoch when the copy was created.
+    pub created_in: LeaderEpoch,
+    pub access: Access,
+    /// Whether the copy was set aside or comes from another cluster. The metadata may then describe another history.
+    pub is_detached: bool,
+    /// Whether the copy is the source of a move whose target has been flushed.
+    pub is_superseded: bool,
+    pub state: LogState,
+    /// The end of the log, if it has been read.
+    pub end: Option<LogEnd>,
+}
+
+/// The decision about one copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Disposition {
+    /// The copy is the replica's log. It deserves no more trust than `at_most`.
+    Live {
+        at_most: LogState,
+    },
+    /// The copy is kept under `stray/`, from where a restore or an adoption can bring it back.
+    Kept,
+    /// The copy is kept under `truncated/` for an operator, because the replica has a better one.
+    Replaced,
+    Garbage,
+}
+
+/// Returns the disposition of each of a partition's copies. At most one is live.
+pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery: RecoveryId) -> Vec<Disposition> {
+    let keep_if = |condition: bool| if condition { Disposition::Kept } else { Disposition::Garbage };
+    // A copy that has no usable files is only an entry in memory or in a checkpoint, so dropping it deletes nothing.
+    let has_files = |copy: &CopyInfo| matches!(copy.access, Access::Open | Access::Closed);
+    let disposition = |copy: &CopyInfo| match assignment {
+        Assignment::Here { .. } | Assignment::Deleted => Disposition::Kept,
+        Assignment::Purged => Disposition::Garbage,
+        Assignment::Unknown => keep_if(has_files(copy) && !Mutant::UnknownTopicDeleted.is_enabled()),
+        Assignment::Elsewhere(partition) => {
+            let is_needed = copy.is_detached || may_have_other_records(copy, partition, recovery);
+            keep_if(has_files(copy) && is_needed && !Mutant::RolledBackMoveDeleted.is_enabled())
+        }
+    };
+    let mut dispositions: Vec<Disposition> = copies.iter().map(disposition).collect();
+    let Assignment::Here { partition, is_being_added } = assignment else { return dispositions };
+
+    let is_candidate = |copy: &CopyInfo| has_files(copy) && may_use(copy, partition, is_being_added, recovery);
+    // A copy that may not be used is from another history, so its generation says nothing about this one.
+    let generations = || copies.iter().filter(|it| !has_files(it) || is_candidate(it)).map(|copy| copy.generation);
+    let newest = generations().max();
+    let is_newest_unique = generations().filter(|generation| Some(*generation) == newest).count() == 1;
+    // An intact copy that is newer than all others has every record that this replica has acknowledged. Without one,
+    // the most complete copy is the best, for the same reason as in an election.
+    let rank = |copy: &CopyInfo| {
+        let is_certain = is_newest_unique && Some(copy.generation) == newest && copy.state == LogState::Intact;
+        let planted_bug = Mutant::OldestCopyChosen.is_enabled().then_some(std::cmp::Reverse(copy.generation));
+        (copy.access == Access::Open, planted_bug, is_certain, copy.end, copy.generation, copy.state)
+    };
+    let candidates = copies.iter().enumerate().filter(|(_, copy)| is_candidate(copy));
+    let Some((position, live)) = candidates.max_by_key(|(_, copy)| rank(copy)) else { return dispositions };
+
+    for (copy, disposition) in copies.iter().zip(&mut dispositions) {
+        *disposition = match copy.access {
+            Access::Gone => Disposition::Garbage,
+            _ if !is_candidate(copy) => Disposition::Kept,
+            _ if is_left_by_move(copy, live) => Disposition::Garbage,
+            _ => Disposition::Replaced,
+        };
+    }
+    // A later copy may have acknowledged records that the live one lacks, and so may an unread copy of the same log.
+    let is_unread = |copy: &CopyInfo| copy.end.is_none() && copy.access != Access::Gone;
+    let mut others = copies.iter().enumerate().filter(|(other, _)| *other != position);
+    let has_unread_twin = others.any(|(_, copy)| copy.generation == live.generation && is_unread(copy));
+    let is_current = live.access == Access::Open || Some(live.generation) == newest && !has_unread_twin;
+    dispositions[position] =
+        Disposition::Live { at_most: if is_current { LogState::Intact } else { LogState::Truncated } };
+    dispositions
+}
+
+/// Returns whether a move has made `copy` and `live` from one log, and `live` has everything that `copy` has.
+fn is_left_by_move(copy: &CopyInfo, live: &CopyInfo) -> bool {
+    let is_same_log = copy.generation == live.generation && copy.generation != Generation::UNKNOWN;
+    // Two logs that end in different epochs may have diverged, if one of them was unreadable for a while.
+    let is_prefix = copy.end.zip(live.end).is_some_and(|(own, other)| own.epoch == other.epoch && own <= other);
+    is_same_log && (copy.is_superseded || is_prefix)
+}
+
+/// Returns whether a copy may become the replica's log, which replication then truncates to match the leader's.
+fn may_use(copy: &CopyInfo, partition: &Partition, is_being_added: bool, recovery: RecoveryId) -> bool {
+    if !copy.is_detached || copy.access == Access::Open {
+        return true;
+    }
+    // A detached log cannot have seen the current epoch, unless the metadata has gone back and used it a second time.
+    let is_older = copy.end.is_some_and(|end| end.epoch < partition.state.leader_epoch);
+    // A new replica can start empty, so it has no reason to use up a copy that an operator may still need.
+    let is_reserved = is_being_added && may_have_other_records(copy, partition, recovery);
+    is_older && !is_reserved
+}
+
+/// Returns whether a copy may have committed records that the partition's current replicas lack.
+fn may_have_other_records(copy: &CopyInfo, partition: &Partition, recovery: RecoveryId) -> bool {
+    let state = &partition.state;
+    let Some(end) = copy.end else { return true };
+    // A copy that is still catching up ends in an old epoch, but it has only seen the history since its creation.
+    let last_seen = end.epoch.max(copy.created_in);
+    let missed_recovery = recovery.separates(last_seen, state.leader_epoch);
+    let missed_election = state.unclean_epoch > Some(last_seen);
+    end.epoch > state.leader_epoch || end.offset > Offset(0) && (missed_recovery || missed_election)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,63 @@
+//! The workers of one disk. No job of another disk runs on them, so a hung disk blocks only its own work.
+//!
+//! A worker is only a queue. It borrows a thread while it has a job, so idle workers cost almost nothing.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::Notify;
+
+use crate::base::executor::{Executor, Worker};
+use crate::partition::Partition;
+
+/// The number of flushes that can run on one disk at once. With `durability=fsync`, producers wait for them, and
+/// concurrent flushes share one write of the file system's journal.
+const FLUSH_WORKERS: usize = 32;
+
+pub(crate) struct DiskWorkers {
+    flush: Vec<Arc<dyn Worker>>,
+    pub checkpoint: Arc<dyn Worker>,
+    /// Checks that the disk responds. It shares its threads with the checkpoint worker, but not its queue.
+    pub probe: Arc<dyn Worker>,
+    /// Takes replicas offline. Its jobs do not wait for the disk.
+    pub failures: Arc<dyn Worker>,
+    /// Closes, moves and opens logs (`directory_queue.rs`).
+    pub directories: Arc<dyn Worker>,
+    /// Deletes the files of removed replicas, which can be slow.
+    pub remover: Arc<dyn Worker>,
+    /// The partitions that have requested maintenance, until the disk's task schedules them.
+    maintenance: Mutex<Vec<Arc<Partition>>>,
+    maintenance_requested: Notify,
+}
+
+impl DiskWorkers {
+    pub fn new(executor: &dyn Executor, dir: &Path) -> Self {
+        Self {
+            flush: (0..FLUSH_WORKERS).map(|_| executor.disk_worker("log-flush", dir)).collect(),
+            checkpoint: executor.disk_worker("log-checkpoint", dir),
+            probe: executor.disk_worker("log-checkpoint", dir),
+            failures: executor.worker("log-checkpoint"),
+            directories: executor.disk_worker("log-directories", dir),
+            remover: executor.disk_worker("log-remove", dir),
+            maintenance: Mutex::default(),
+            maintenance_requested: Notify::new(),
+        }
+    }
+
+    /// Returns the worker for a partition's flushes and truncations.
+    pub fn flusher(&self, partition: &Partition) -> &Arc<dyn Worker> {
+        let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
+        &self.flush[hash % self.flush.len()]
+    }
+
+    pub fn request_maintenance(&self, partition: Arc<Partition>) {
+        self.maintenance.lock().unwrap_or_else(PoisonError::into_inner).push(partition);
+        self.maintenance_requested.notify_one();
+    }
+
+    /// Waits until a partition may have requested maintenance, and returns all that have.
+    pub async fn next_maintenance(&self) -> Vec<Arc<Partition>> {
+        self.maintenance_requested.notified().await;
+        std::mem::take(&mut self.maintenance.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

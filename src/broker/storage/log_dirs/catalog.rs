@@ -1,0 +1,205 @@
+//! The catalog: one entry for every copy of a log on this broker's disks.
+//!
+//! One scan fills it at startup (`scan.rs`), and each disk's checkpoint stores that disk's entries (`checkpoint.rs`).
+//! Its lock is never held during a disk call or while a partition is locked, so a hung disk cannot block it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::ids::{BootstrapId, LogEnd, LogState, Offset, TopicId};
+use crate::broker::storage::copies::PartitionKey;
+use crate::log::{LastShutdown, Manifest};
+use crate::partition::Partition;
+
+/// The position of a log directory in `log.dirs`.
+pub type DiskIndex = usize;
+
+/// Identifies an entry for as long as the process runs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct CopyId(pub PartitionKey, u64);
+
+/// One copy of a log.
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub manifest: Manifest,
+    /// The topic name in the name of the copy's directory.
+    pub name: Arc<str>,
+    pub disk: DiskIndex,
+    pub place: Place,
+    pub user: User,
+    pub offsets: SavedOffsets,
+    pub state: LogState,
+    /// The kind of recovery that the log needs when it is next opened.
+    pub shutdown: LastShutdown,
+    /// Whether the checkpoint must say that the log is open. That must be durable before a closed log is written to.
+    pub may_be_open: bool,
+    /// Whether the log failed to open or met a read error in this process.
+    pub is_damaged: bool,
+    /// Whether this is the source of a move whose target has been flushed.
+    pub is_superseded: bool,
+    /// The cluster that wrote the log, if its disk has joined another one since.
+    pub origin: Option<BootstrapId>,
+    /// The end and the size of a log that is not open, if they are known.
+    pub end: Option<LogEnd>,
+    pub bytes: Option<u64>,
+}
+
+/// The location of a copy's directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Place {
+    /// Directly in the log directory, where Kafka's tools expect a replica.
+    Top,
+    Stray,
+    Gone,
+}
+
+/// The owner of a copy's files. Nothing else may move or delete them.
+#[derive(Clone)]
+pub(super) enum User {
+    None,
+    /// The log is being opened.
+    Opener,
+    Replica(Arc<Partition>),
+    /// The copy is the target of a move, or the source until the target is flushed.
+    Mover,
+}
+
+/// The offsets that are needed to recover a log.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) struct SavedOffsets {
+    pub log_start: Offset,
+    pub recovery_point: Offset,
+    pub high_watermark: Offset,
+    pub cleaned_to: Offset,
+}
+
+impl SavedOffsets {
+    /// Returns the current offsets of an open replica. Takes the partition lock.
+    pub fn of(partition: &Partition) -> Self {
+        let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
+        Self { log_start, recovery_point, high_watermark, cleaned_to }
+    }
+}
+
+impl Entry {
+    /// Returns the entry of an empty log that is not known to be durable.
+    pub fn new(manifest: Manifest, name: Arc<str>, disk: DiskIndex, place: Place) -> Self {
+        Self {
+            manifest,
+            name,
+            disk,
+            place,
+            user: User::None,
+            offsets: SavedOffsets::default(),
+            state: manifest.state,
+            shutdown: LastShutdown::Crash,
+            may_be_open: false,
+            is_damaged: false,
+            is_superseded: false,
+            origin: None,
+            end: None,
+            bytes: None,
+        }
+    }
+
+    pub fn key(&self) -> PartitionKey {
+        (self.manifest.topic, self.manifest.partition)
+    }
+
+    pub fn is_free(&self) -> bool {
+        matches!(self.user, User::None)
+    }
+
+    pub fn replica(&self) -> Option<&Arc<Partition>> {
+        if let User::Replica(partition) = &self.user { Some(partition) } else { None }
+    }
+
+    pub fn is_used_by(&self, partition: &Partition) -> bool {
+        self.replica().is_some_and(|user| std::ptr::eq(&**user, partition))
+    }
+
+    /// Lowers the log's state to `ceiling`, unless it is lower already.
+    pub fn distrust(&mut self, ceiling: LogState) {
+        self.state = self.state.min(ceiling);
+    }
+}
+
+/// The entries of all disks.
+pub(super) struct Catalog {
+    entries: BTreeMap<CopyId, Entry>,
+    next_id: u64,
+    /// The number of entries of each disk.
+    counts: Vec<usize>,
+    /// Whether the entries of each disk have changed since its checkpoint was written.
+    dirty: Vec<bool>,
+}
+
+impl Catalog {
+    pub fn new(disks: usize) -> Self {
+        Self { entries: BTreeMap::new(), next_id: 0, counts: vec![0; disks], dirty: vec![false; disks] }
+    }
+
+    pub fn insert(&mut self, entry: Entry) -> CopyId {
+        let id = CopyId(entry.key(), self.next_id);
+        self.next_id += 1;
+        self.counts[entry.disk] += 1;
+        self.dirty[entry.disk] = true;
+        self.entries.insert(id, entry);
+        id
+    }
+
+    pub fn remove(&mut self, id: CopyId) {
+        if let Some(entry) = self.entries.remove(&id) {
+            self.counts[entry.disk] -= 1;
+            self.dirty[entry.disk] = true;
+        }
+    }
+
+    pub fn get(&self, id: CopyId) -> Option<&Entry> {
+        self.entries.get(&id)
+    }
+
+    /// Changes an entry, if it still exists. The change is written with its disk's next checkpoint.
+    pub fn update(&mut self, id: CopyId, change: impl FnOnce(&mut Entry)) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            change(entry);
+            self.dirty[entry.disk] = true;
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (CopyId, &Entry)> {
+        self.entries.iter().map(|(id, entry)| (*id, entry))
+    }
+
+    pub fn on_disk(&self, disk: DiskIndex) -> impl Iterator<Item = (CopyId, &Entry)> {
+        self.iter().filter(move |(_, entry)| entry.disk == disk)
+    }
+
+    pub fn of(&self, key: PartitionKey) -> impl Iterator<Item = (CopyId, &Entry)> {
+        self.entries.range(CopyId(key, 0)..=CopyId(key, u64::MAX)).map(|(id, entry)| (*id, entry))
+    }
+
+    /// Returns the partitions of a topic that have a copy. A partition is repeated for each of its copies.
+    pub fn keys_of(&self, topic: TopicId) -> impl Iterator<Item = PartitionKey> {
+        let from_topic = self.entries.range(CopyId((topic, Default::default()), 0)..);
+        from_topic.map(|(id, _)| id.0).take_while(move |key| key.0 == topic)
+    }
+
+    /// Returns the entry of the copy that an open replica uses.
+    pub fn used_by(&self, partition: &Partition) -> Option<(CopyId, &Entry)> {
+        self.of((partition.topic, partition.index)).find(|(_, entry)| entry.is_used_by(partition))
+    }
+
+    pub fn count(&self, disk: DiskIndex) -> usize {
+        self.counts[disk]
+    }
+
+    pub fn mark_dirty(&mut self, disk: DiskIndex) {
+        self.dirty[disk] = true;
+    }
+
+    /// Returns whether a disk's checkpoint is out of date, and notes that it is about to be written.
+    pub fn take_dirty(&mut self, disk: DiskIndex) -> bool {
+        std::mem::take(&mut self.dirty[disk])
+    }
+}

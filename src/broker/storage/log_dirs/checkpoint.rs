@@ -1,0 +1,156 @@
+//! The format of a log directory's `checkpoint`, which holds all that the broker saves about the logs on that disk.
+//!
+//! ```text
+//! cluster <identity>
+//! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
+//! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
+//!     <high watermark> <cleaned to> <origin> <end epoch>/<end offset>/<bytes>
+//! crc <checksum>
+//! ```
+//!
+//! Each copy of a log has one line. Its last two fields are `-` unless the copy is set aside. The file is replaced as a
+//! whole, so the offsets and states in it always belong together.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
+use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
+use crate::log::{LastShutdown, LogError, Manifest};
+
+const SHUTDOWNS: [(LastShutdown, &str); 3] =
+    [(LastShutdown::CleanStop, "closed"), (LastShutdown::Crash, "open"), (LastShutdown::DiskFailure, "failed")];
+
+/// The run of the broker that wrote a checkpoint.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct RunStamp {
+    /// The cluster's identity without its recovery, as text. Epochs from different clusters cannot be compared.
+    pub cluster: String,
+    pub epoch: BrokerEpoch,
+    pub has_stopped: bool,
+    /// Identifies the last recovery of the metadata. After a newer recovery, `metadata_index` is invalid.
+    pub recovery: u64,
+    /// The latest metadata that the broker had applied. The metadata is outdated if it does not continue from there.
+    pub metadata_index: u64,
+    pub metadata_hash: u64,
+}
+
+pub(super) fn encode<'a>(run: &RunStamp, entries: impl Iterator<Item = &'a Entry>) -> String {
+    let RunStamp { cluster, epoch, has_stopped, recovery, metadata_index, metadata_hash } = run;
+    let status = if *has_stopped { "stopped" } else { "running" };
+    let mut text = format!("cluster {cluster}\nrun {epoch} {status} {recovery} {metadata_index} {metadata_hash}\n");
+    for entry in entries {
+        encode_entry(&mut text, entry).expect("writing to a String cannot fail");
+    }
+    let crc = crc32c::crc32c(text.as_bytes());
+    text + &format!("crc {crc:08x}\n")
+}
+
+fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
+    let Manifest { topic, partition, generation, .. } = entry.manifest;
+    let is_reopened = entry.may_be_open && entry.shutdown == LastShutdown::CleanStop;
+    let shutdown = if is_reopened { LastShutdown::Crash } else { entry.shutdown };
+    let shutdown = SHUTDOWNS.iter().find(|(kind, _)| *kind == shutdown).map_or("", |(_, name)| name);
+    // Only a directory that an operator has named can contain white space, and its name is read from the disk again.
+    let name = if entry.name.contains(char::is_whitespace) { "?" } else { &entry.name };
+    write!(text, "{name} {partition} {topic} {generation} {} {shutdown}", entry.state.name())?;
+
+    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to } = entry.offsets;
+    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
+    match entry.origin {
+        Some(origin) => write!(text, " {origin}")?,
+        None => text.push_str(" -"),
+    }
+    // The end of a log that was not closed can change in a crash.
+    match entry.end.zip(entry.bytes).filter(|_| entry.shutdown == LastShutdown::CleanStop && !entry.may_be_open) {
+        Some((end, bytes)) => writeln!(text, " {}/{}/{bytes}", end.epoch, end.offset),
+        None => writeln!(text, " -"),
+    }
+}
+
+/// Parses a checkpoint. Every entry is `Gone` until the scan finds its directory.
+pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<(RunStamp, Vec<Entry>), LogError> {
+    let malformed = |line| {
+        let reason = "the checkpoint is damaged. Delete it to recover the logs on this disk from their segments";
+        LogError::Malformed { path: path.into(), line, reason }
+    };
+    let text = String::from_utf8_lossy(bytes);
+    let last_line = text.lines().count().max(1);
+    let (body, crc) = text.rsplit_once("crc ").ok_or_else(|| malformed(last_line))?;
+    if crc != format!("{:08x}\n", crc32c::crc32c(body.as_bytes())) {
+        return Err(malformed(last_line));
+    }
+    let mut lines = body.lines();
+    let run = parse_run(&mut lines).ok_or_else(|| malformed(1))?;
+    let entries = (3..).zip(lines).map(|(number, line)| parse_entry(line, disk).ok_or_else(|| malformed(number)));
+    Ok((run, entries.collect::<Result<_, _>>()?))
+}
+
+fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> {
+    let cluster = lines.next()?.strip_prefix("cluster ")?.to_owned();
+    let mut fields = lines.next()?.strip_prefix("run ")?.split(' ');
+    Some(RunStamp {
+        cluster,
+        epoch: BrokerEpoch(fields.next()?.parse().ok()?),
+        has_stopped: fields.next()? == "stopped",
+        recovery: fields.next()?.parse().ok()?,
+        metadata_index: fields.next()?.parse().ok()?,
+        metadata_hash: fields.next()?.parse().ok()?,
+    })
+}
+
+fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
+    let fields: Vec<&str> = line.split(' ').collect();
+    let [name, partition, topic, generation, state, shutdown, offsets @ .., origin, end] = &fields[..] else {
+        return None;
+    };
+    let manifest = Manifest::unknown(topic.parse().ok()?, PartitionIndex(partition.parse().ok()?));
+    let manifest = Manifest { generation: generation.parse().ok()?, ..manifest };
+    let mut entry = Entry::new(manifest, (*name).into(), disk, Place::Gone);
+    entry.state = LogState::named(state)?;
+    entry.shutdown = SHUTDOWNS.iter().find(|(_, name)| name == shutdown)?.0;
+
+    let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
+    let [log_start, recovery_point, high_watermark, cleaned_to] = offsets[..] else { return None };
+    entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to };
+    if *origin != "-" {
+        entry.origin = Some(origin.parse().ok()?);
+    }
+    if let [epoch, offset, bytes] = end.split('/').collect::<Vec<_>>()[..] {
+        entry.end = Some(LogEnd { epoch: LeaderEpoch(epoch.parse().ok()?), offset: Offset(offset.parse().ok()?) });
+        entry.bytes = Some(bytes.parse().ok()?);
+    }
+    Some(entry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{BootstrapId, TopicId, Uuid};
+
+    #[test]
+    fn checkpoint_round_trips_and_detects_any_damage() {
+        let run = RunStamp { cluster: "lab".into(), epoch: BrokerEpoch(9), metadata_index: 12, ..RunStamp::default() };
+        let manifest = Manifest::unknown(TopicId(Uuid([7; 16])), PartitionIndex(3));
+        let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
+        let kept = Entry {
+            offsets: SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() },
+            shutdown: LastShutdown::CleanStop,
+            origin: Some(BootstrapId(Uuid([1; 16]))),
+            end: Some(LogEnd { epoch: LeaderEpoch(-1), offset: Offset(8) }),
+            bytes: Some(100),
+            ..open.clone()
+        };
+        let text = encode(&run, [&open, &kept].into_iter());
+        let (parsed_run, entries) = parse(Path::new("f"), text.as_bytes(), 0).unwrap();
+        assert_eq!(encode(&parsed_run, entries.iter()), text);
+        assert_eq!((entries[1].offsets, entries[1].end), (kept.offsets, kept.end));
+
+        for position in 0..text.len() {
+            let mut flipped = text.clone().into_bytes();
+            flipped[position] ^= 1;
+            assert!(parse(Path::new("f"), &flipped, 0).is_err(), "byte {position} was changed");
+            assert!(parse(Path::new("f"), &text.as_bytes()[..position], 0).is_err(), "the file ends at {position}");
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! Opens the live copy of a replica's log, or creates a new copy.
+//!
+//! A new copy that replaces a lost, damaged or unreadable one starts as `Missing`. No election then takes it for the
+//! old log, until it has caught up with a leader and rejoined the ISR.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+
+use tracing::info;
+
+use super::LogDirs;
+use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
+use crate::base::ids::{LogState, Offset, PartitionIndex};
+use crate::broker::storage::copies::{Access, Assignment, Disposition};
+use crate::log::{Generation, LastShutdown, Log, LogError, Manifest, RecoveryParams};
+use crate::metadata::partitions::Partition as Assigned;
+use crate::metadata::topics::Topic;
+use crate::partition::{BrokerContext, FullLogDirs, Partition, ProducerLoader, TopicSettings};
+
+/// The replica to open.
+pub struct OpenRequest<'a> {
+    pub context: &'a Arc<BrokerContext>,
+    pub topic: &'a Topic,
+    pub index: PartitionIndex,
+    pub assigned: &'a Assigned,
+    pub settings: TopicSettings,
+    /// The only disk that the caller may wait for, or `None` for any disk.
+    pub disk: Option<DiskIndex>,
+    /// Whether a damaged or unreadable log may be replaced by an empty one. That is safe only while the metadata shows
+    /// the replica as offline, and another replica leads.
+    pub may_rebuild: bool,
+}
+
+/// The result of [`LogDirs::open_log`].
+pub enum OpenOutcome {
+    Opened(Arc<Partition>),
+    /// The log is gone. A new one is created once the partition has a leader, so that the old one can still return.
+    Missing,
+    /// The log is, or will be, on this other disk.
+    OnDisk(DiskIndex),
+    /// A copy is in use. The partition is settled again when that ends.
+    InUse,
+}
+
+/// The reason why a replica has no open log.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum OpenError {
+    /// Opening may succeed later, for example once the disk has free space.
+    #[error("{0}")]
+    Delayed(String),
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl LogDirs {
+    /// Opens or creates a replica's log. The partition must have been settled. Blocks on disk I/O.
+    pub fn open_log(&self, request: &OpenRequest<'_>) -> Result<OpenOutcome, OpenError> {
+        let key = (request.topic.id, request.index);
+        let is_being_added = request.assigned.is_copying_to(self.me);
+        let mut catalog = self.catalog();
+        if catalog.of(key).any(|(_, entry)| !entry.is_free()) {
+            return Ok(OpenOutcome::InUse);
+        }
+        let dispositions =
+            self.classify(&mut catalog, key, Assignment::Here { partition: request.assigned, is_being_added });
+        let live = dispositions.into_iter().find(|(_, disposition)| matches!(disposition, Disposition::Live { .. }));
+        let Some((id, entry)) = live.and_then(|(id, _)| Some((id, catalog.get(id)?.clone()))) else {
+            return self.create(catalog, request);
+        };
+        if request.disk.is_some_and(|disk| disk != entry.disk) {
+            return Ok(OpenOutcome::OnDisk(entry.disk));
+        }
+        if !entry.is_ready_as(&request.topic.name) {
+            return Err(OpenError::Delayed("the log could not be moved back into its log directory yet".to_owned()));
+        }
+        catalog.update(id, |entry| entry.user = User::Opener);
+        drop(catalog);
+
+        if request.may_rebuild && self.can_replace(&entry) {
+            let archived = self.archive(&entry);
+            self.catalog().update(id, |entry| {
+                entry.user = User::None;
+                if archived.is_ok() {
+                    (entry.place, entry.state) = (Place::Gone, LogState::Missing);
+                }
+            });
+            archived.map_err(|error| self.describe(&entry, request, &error))?;
+            return self.open_log(request);
+        }
+        self.open_existing(id, &entry, request).map(OpenOutcome::Opened)
+    }
+
+    /// Returns whether a copy is damaged and there is room to rebuild it. A copy that is itself an unfinished rebuild
+    /// is not replaced, because a bad disk would otherwise fill up with attempts.
+    fn can_replace(&self, entry: &Entry) -> bool {
+        let has_room = self.usable().any(|(_, dir)| dir.spare_bytes() > entry.bytes.unwrap_or(u64::MAX));
+        entry.is_damaged && entry.state != LogState::Missing && has_room
+    }
+
+    /// Returns whether an open replica is damaged and can be rebuilt.
+    pub(crate) fn can_rebuild(&self, partition: &Partition) -> bool {
+        self.catalog().used_by(partition).is_some_and(|(_, entry)| self.can_replace(entry))
+    }
+
+    fn open_existing(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {
+        let partition = self.recover(entry, request).map_err(|error| {
+            let bytes = self.dirs[entry.disk].files.size_of(&self.locate(entry).path).ok();
+            self.catalog().update(id, |entry| {
+                (entry.user, entry.bytes) = (User::None, bytes.or(Some(0)));
+                entry.is_damaged = !error.is_retriable();
+            });
+            self.describe(entry, request, &error)
+        })?;
+        let ends = partition.log_ends();
+        self.catalog().update(id, |entry| {
+            (entry.user, entry.shutdown) = (User::Replica(Arc::clone(&partition)), LastShutdown::Crash);
+            (entry.is_damaged, entry.is_superseded) = (false, false);
+            (entry.end, entry.bytes) = (None, None);
+            if ends.end < entry.offsets.high_watermark {
+                entry.distrust(LogState::Truncated);
+            }
+        });
+        // Replication would truncate such a log, or reuse its leader epochs.
+        if partition.end_with_epoch().epoch > request.assigned.state.leader_epoch {
+            self.release(&partition);
+            let reason = "the metadata was rolled back to a leader epoch older than the log's; see docs/recovery.md";
+            return Err(OpenError::Unusable(reason.to_owned()));
+        }
+        if ends.log_start > entry.offsets.log_start {
+            let (from, until) = (entry.offsets.log_start, ends.log_start);
+            partition.report_damage(format_args!("the segments with the offsets from {from} to {until} are missing"));
+        }
+        Ok(partition)
+    }
+
+    fn recover(&self, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, LogError> {
+        let (path, offsets) = (self.locate(entry).path, entry.offsets);
+        let params = RecoveryParams {
+            shutdown: entry.shutdown,
+            recovery_point: offsets.recovery_point,
+            log_start: offsets.log_start,
+        };
+        let (disk, now) = (self.dirs[entry.disk].disk(), self.world.clock.now());
+        let mut found = ProducerLoader::new(request.context.moment());
+        let mut opened = Log::open(disk, &path, request.settings.log, params, &mut found, now)?;
+        // The log start offset is checkpointed before any segment is deleted. If a log without its first segments led,
+        // its followers would delete those records too. A single replica has none, and serves the rest.
+        if opened.log.log_start() > offsets.log_start && request.assigned.replicas.len() > 1 {
+            let reason = format!("the segments below offset {} are missing", opened.log.log_start());
+            return Err(LogError::Corrupt { path, position: 0, reason });
+        }
+        opened.log.set_cleaned_to(offsets.cleaned_to);
+        if request.settings.cleanup.compact.is_some() {
+            opened.log.assume_compacted();
+        }
+        if let Some(cut) = &opened.truncated {
+            let (end, bytes, reason) = (cut.end, cut.bytes, &cut.reason);
+            let partition = path.display();
+            info!(event = "log.tail_truncated", %partition, %end, bytes, reason, "truncated an incomplete log tail");
+        }
+        Ok(request.host(opened.log, found, offsets.high_watermark))
+    }
+
+    /// Creates an empty log for a replica that has no live copy, if that is safe.
+    fn create(
+        &self,
+        mut catalog: MutexGuard<'_, Catalog>,
+        request: &OpenRequest<'_>,
+    ) -> Result<OpenOutcome, OpenError> {
+        let key = (request.topic.id, request.index);
+        let Some((state, needed)) = self.check_creation(&catalog, request)? else { return Ok(OpenOutcome::Missing) };
+        let full = &request.context.full_log_dirs;
+        let is_suitable = |disk: &DiskIndex| self.has_room(*disk, needed) && !full.is_full(&self.dirs[*disk].path);
+        let Some(disk) = request.disk.filter(is_suitable).or_else(|| self.choose_in(&catalog, full, needed, |_| 0))
+        else {
+            return Err(OpenError::Delayed("no log directory has room to rebuild the replica".to_owned()));
+        };
+        if request.disk.is_some_and(|allowed| allowed != disk) {
+            return Ok(OpenOutcome::OnDisk(disk));
+        }
+        let sequence = self.created.fetch_add(1, Ordering::Relaxed) + 1;
+        let manifest = Manifest {
+            topic: key.0,
+            partition: key.1,
+            generation: Generation { run: self.stamp().epoch, sequence },
+            node: self.me,
+            leader_epoch: request.assigned.state.leader_epoch,
+            state,
+        };
+        let entry =
+            Entry { user: User::Opener, ..Entry::new(manifest, Arc::clone(&request.topic.name), disk, Place::Top) };
+        let id = catalog.insert(entry.clone());
+        drop(catalog);
+
+        let partition = self.create_files(&entry, request).inspect_err(|_| self.catalog().remove(id))?;
+        self.catalog().update(id, |entry| entry.user = User::Replica(Arc::clone(&partition)));
+        if state == LogState::Missing {
+            self.dirs[disk].promised_bytes.fetch_add(needed, Ordering::Relaxed);
+            info!(event = "partition.rebuilding", topic = &*entry.name, partition = %key.1, "rebuilding a replica");
+        }
+        Ok(OpenOutcome::Opened(partition))
+    }
+
+    /// Returns the state of a new log and the space that it will need, or `None` if it must not be created yet.
+    fn check_creation(
+        &self,
+        catalog: &Catalog,
+        request: &OpenRequest<'_>,
+    ) -> Result<Option<(LogState, u64)>, OpenError> {
+        let assigned = request.assigned;
+        let mut replaced_bytes = None;
+        for (_, entry) in catalog.of((request.topic.id, request.index)) {
+            let dir = &self.dirs[entry.disk];
+            let is_empty = entry.end.is_some_and(|end| end.offset == Offset(0));
+            match self.info_of(entry).access {
+                // The size of a log on a disk that failed before this start is unknown, so it might fill another disk.
+                Access::Unreadable if !request.may_rebuild || entry.bytes.is_none() => {
+                    let (path, reason) = (dir.path.display(), dir.failure_reason().map_or("", |it| it));
+                    return Err(OpenError::Unusable(format!(
+                        "the replica is unavailable because it is in {path}, a log directory that has failed: {reason}"
+                    )));
+                }
+                Access::Unreadable | Access::Gone => replaced_bytes = replaced_bytes.max(entry.bytes.or(Some(0))),
+                _ if is_empty || assigned.is_in(self.me, assigned.state.adding) => {}
+                Access::Open | Access::Closed => {
+                    return Err(OpenError::Unusable(format!(
+                        "the records of this replica were moved to {}, so the broker will not create an empty log. \
+                         See \"A replica is offline because it was set aside\" in docs/recovery.md",
+                        self.locate(entry).path.display()
+                    )));
+                }
+            }
+        }
+        Ok(match replaced_bytes {
+            Some(bytes) => assigned.state.leader.map(|_| (LogState::Missing, bytes)),
+            // Metadata that the recovery lost may have moved or deleted the replica.
+            None if assigned.state.awaits_recovery => None,
+            // The replica has acknowledged all committed records. There may be none, or a crash took the whole log.
+            None if assigned.is_in(self.me, assigned.state.elr) => Some((LogState::Truncated, 0)),
+            None => Some((LogState::Intact, 0)),
+        })
+    }
+
+    fn create_files(&self, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {
+        let (dir, path) = (&self.dirs[entry.disk], self.locate(entry).path);
+        // The watchdog is about to fail a directory that has vanished, unless it is the last one.
+        dir.check_present().map_err(|error| match self.usable().nth(1) {
+            Some(_) => OpenError::Delayed(error.to_string()),
+            None => OpenError::Unusable(error.to_string()),
+        })?;
+        if !dir.files.is_vacant(&path).map_err(|error| self.describe(entry, request, &error))? {
+            return Err(OpenError::Delayed(format!("{} still holds another log", path.display())));
+        }
+        match Log::create(dir.disk(), &path, &entry.manifest, request.settings.log, self.world.clock.now()) {
+            Ok(log) => Ok(request.host(log, ProducerLoader::new(request.context.moment()), Offset(0))),
+            Err(error) => {
+                drop(dir.files.remove_all(&path)); // the next attempt or start removes what is left
+                Err(self.describe(entry, request, &error))
+            }
+        }
+    }
+
+    fn describe(&self, entry: &Entry, request: &OpenRequest<'_>, error: &LogError) -> OpenError {
+        if !error.is_retriable() {
+            return OpenError::Unusable(error.to_string());
+        }
+        request.context.full_log_dirs.mark_full(&self.dirs[entry.disk].path);
+        OpenError::Delayed(error.to_string())
+    }
+
+    /// Chooses the disk for a new log. `queued` returns the number of logs that a disk is about to get.
+    pub(crate) fn choose_disk(&self, full: &FullLogDirs, queued: impl Fn(DiskIndex) -> usize) -> Option<DiskIndex> {
+        self.choose_in(&self.catalog(), full, 0, queued)
+    }
+
+    /// Chooses the disk with the fewest logs, among those that respond and have room for `needed` bytes.
+    fn choose_in(
+        &self,
+        catalog: &Catalog,
+        full: &FullLogDirs,
+        needed: u64,
+        queued: impl Fn(DiskIndex) -> usize,
+    ) -> Option<DiskIndex> {
+        let rank = |disk: &DiskIndex| {
+            let dir = &self.dirs[*disk];
+            let is_slow = dir.is_slow.load(Ordering::Relaxed);
+            (self.is_stalled(*disk), full.is_full(&dir.path), is_slow, catalog.count(*disk) + queued(*disk))
+        };
+        (0..self.dirs.len()).filter(|disk| self.has_room(*disk, needed)).min_by_key(rank)
+    }
+
+    fn has_room(&self, disk: DiskIndex, needed: u64) -> bool {
+        let dir = &self.dirs[disk];
+        dir.is_usable() && (needed == 0 || dir.spare_bytes() > needed)
+    }
+}
+
+impl OpenRequest<'_> {
+    fn host(&self, log: Log, found: ProducerLoader, high_watermark: Offset) -> Arc<Partition> {
+        let identity = (self.topic.id, Arc::clone(&self.topic.name), self.index);
+        Partition::new(Arc::clone(self.context), identity, log, found.producers, high_watermark, self.settings)
+    }
+}

@@ -1,0 +1,235 @@
+//! Finds all copies of logs on all disks, once, at startup.
+//!
+//! A copy consists of a directory with a manifest, and a line in its disk's checkpoint. A crash or an operator can
+//! leave either without the other, so the scan matches them:
+//!
+//! - A line without a directory stays in the catalog if the log ever had records, as evidence that they are lost.
+//! - A directory without a line is new if the last run created it. Otherwise, nothing about it is trusted.
+//! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
+//!   topic id, so that it is kept as a stray and can be adopted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tracing::warn;
+
+use super::catalog::{Catalog, DiskIndex, Entry, Place, SavedOffsets};
+use super::checkpoint::{self, RunStamp};
+use super::dir::Dir;
+use crate::base::ids::{BootstrapId, DirectoryId, LogState, Offset, PartitionIndex, TopicId};
+use crate::base::world::World;
+use crate::log::{DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, PartitionDirEntry};
+
+/// The contents of one disk.
+#[derive(Default)]
+pub(super) struct DiskContents {
+    /// The run that wrote the checkpoint, or `None` if there is no checkpoint.
+    pub run: Option<RunStamp>,
+    pub is_new: bool,
+    /// The cluster that last used the disk, if that is not the node's cluster.
+    pub other_bootstrap: Option<BootstrapId>,
+    saved: Vec<Entry>,
+    found: Vec<FoundLog>,
+}
+
+/// A directory that is named like a partition.
+struct FoundLog {
+    disk: DiskIndex,
+    log: PartitionDirEntry,
+    /// The topic id in the path, if the directory is under `stray/`.
+    stray_topic: Option<TopicId>,
+    manifest: FoundManifest,
+}
+
+/// Reads a log directory that belongs to the node named in `meta`. An unformatted directory is formatted first.
+pub(super) fn read_disk(
+    world: &World,
+    dir: &mut Dir,
+    disk: DiskIndex,
+    meta: &DirMeta,
+) -> Result<DiskContents, LogError> {
+    let files = LogDir::open(dir.disk(), &dir.path)?;
+    let mut contents = DiskContents::default();
+    dir.id = Some(match files.read_meta()? {
+        None => {
+            let directory = DirectoryId(world.entropy.uuid());
+            files.write_meta(&DirMeta { directory, ..meta.clone() })?;
+            contents.is_new = true;
+            directory
+        }
+        Some(found) if found.cluster == meta.cluster && found.node == meta.node => {
+            contents.other_bootstrap = Some(found.bootstrap).filter(|found| *found != meta.bootstrap);
+            found.directory
+        }
+        Some(_) => {
+            let reason =
+                "this log directory belongs to another node or cluster. If metadata was lost, see docs/recovery.md";
+            return Err(LogError::Malformed { path: dir.path.join("meta.properties"), line: 1, reason });
+        }
+    });
+    files.reserve_spare();
+    dir.measure_space();
+    if let Some(bytes) = files.read_checkpoint()? {
+        let (run, saved) = checkpoint::parse(&files.checkpoint_path(), &bytes, disk)?;
+        (contents.run, contents.saved) = (Some(run), saved);
+    }
+    for PartitionDirEntry { topic, partition, .. } in files.delete_futures()? {
+        warn!(event = "log_move.interrupted", topic, %partition, "deleted a copy that a move has left behind");
+    }
+    let top = files.partitions()?.into_iter().map(|log| (None, log));
+    let strays = files.strays()?.into_iter().map(|(topic, log)| (Some(topic), log));
+    for (stray_topic, log) in top.chain(strays) {
+        // One unreadable file must not fail the whole disk. The log reports the error when it is opened.
+        let manifest = match Manifest::read(&*dir.gate, &log.path) {
+            Err(error) if error.is_retriable() => return Err(error),
+            manifest => manifest.unwrap_or(FoundManifest::Unreadable),
+        };
+        contents.found.push(FoundLog { disk, log, stray_topic, manifest });
+    }
+    Ok(contents)
+}
+
+/// Matches the directories of all disks with the lines of all checkpoints.
+pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskContents], meta: &DirMeta) -> Catalog {
+    let mut saved: BTreeMap<(PartitionIndex, Arc<str>), Vec<Entry>> = BTreeMap::new();
+    for entry in disks.iter_mut().flat_map(|contents| std::mem::take(&mut contents.saved)) {
+        saved.entry((entry.manifest.partition, Arc::clone(&entry.name))).or_default().push(entry);
+    }
+    let mut scan = Scan { world, dirs, saved, catalog: Catalog::new(dirs.len()) };
+    let mut unmatched: Vec<FoundLog> = disks.iter_mut().flat_map(|it| std::mem::take(&mut it.found)).collect();
+
+    // Certain matches come first, so that a less certain one cannot take another directory's line.
+    unmatched.retain(|found| !scan.claim(found, |entry| entry.disk == found.disk && found.has_identity_of(entry)));
+    unmatched.retain(|found| !scan.claim_renamed(found));
+    unmatched.retain(|found| !scan.claim(found, |entry| entry.disk == found.disk && found.may_be(entry)));
+    for found in unmatched {
+        let last_run = disks[found.disk].run.as_ref();
+        if let Err(error) = scan.add_unlisted(&found, last_run, meta) {
+            let path = found.log.path.display();
+            warn!(event = "partition.unreadable", %path, %error, "failed to read a directory; it is left as it is");
+        }
+    }
+
+    let Scan { saved, mut catalog, .. } = scan;
+    for entry in saved.into_values().flatten() {
+        let had_records = entry.offsets.recovery_point.max(entry.offsets.high_watermark) > Offset(0);
+        if had_records || entry.state == LogState::Missing {
+            catalog.insert(Entry { end: None, bytes: None, ..entry });
+        }
+    }
+    catalog
+}
+
+impl FoundLog {
+    fn place(&self) -> Place {
+        if self.stray_topic.is_some() { Place::Stray } else { Place::Top }
+    }
+
+    /// Returns the manifest, unless it is unreadable or the directory has the name of another partition.
+    fn valid_manifest(&self) -> Option<Manifest> {
+        let FoundManifest::Valid(manifest) = self.manifest else { return None };
+        let is_in_place = self.stray_topic.is_none_or(|topic| topic == manifest.topic);
+        (manifest.partition == self.log.partition && is_in_place).then_some(manifest)
+    }
+
+    /// Returns the topic id of a directory that has no valid manifest, if its path or Kafka's two lines give it.
+    fn topic_hint(&self) -> Option<TopicId> {
+        match self.manifest {
+            FoundManifest::TopicOnly(topic) => self.stray_topic.or(Some(topic)),
+            FoundManifest::Valid(_) | FoundManifest::Unreadable => self.stray_topic,
+        }
+    }
+
+    fn has_identity_of(&self, entry: &Entry) -> bool {
+        let identity = |manifest: Manifest| (manifest.topic, manifest.partition, manifest.generation);
+        self.valid_manifest().map(identity) == Some(identity(entry.manifest))
+    }
+
+    /// Returns whether a line with this directory's name may describe it, although the manifest does not say so.
+    fn may_be(&self, entry: &Entry) -> bool {
+        let has_manifest = matches!(self.manifest, FoundManifest::Valid(_));
+        !has_manifest && self.topic_hint().is_none_or(|topic| topic == entry.manifest.topic)
+    }
+}
+
+struct Scan<'a> {
+    world: &'a World,
+    dirs: &'a [Dir],
+    /// The lines that no directory has claimed yet, by partition index and topic name.
+    saved: BTreeMap<(PartitionIndex, Arc<str>), Vec<Entry>>,
+    catalog: Catalog,
+}
+
+impl Scan<'_> {
+    /// Gives a directory the newest line with its name that `matches`. Returns false if there is none.
+    fn claim(&mut self, found: &FoundLog, matches: impl Fn(&Entry) -> bool) -> bool {
+        let Some(lines) = self.saved.get_mut(&(found.log.partition, found.log.topic.as_str().into())) else {
+            return false;
+        };
+        let matching = lines.iter().enumerate().filter(|(_, entry)| matches(entry));
+        let Some((position, _)) = matching.max_by_key(|(_, entry)| entry.manifest.generation) else { return false };
+        let entry = lines.swap_remove(position);
+        self.add(found, entry);
+        true
+    }
+
+    /// Finds the line of a directory that was renamed, or that an operator has moved to another disk.
+    fn claim_renamed(&mut self, found: &FoundLog) -> bool {
+        let same_index = self.saved.range_mut((found.log.partition, Arc::from(""))..);
+        let mut same_index = same_index.take_while(|((index, _), _)| *index == found.log.partition);
+        let entry = same_index.find_map(|(_, lines)| {
+            let position = lines.iter().position(|entry| found.has_identity_of(entry))?;
+            Some(lines.swap_remove(position))
+        });
+        entry.map(|entry| self.add(found, entry)).is_some()
+    }
+
+    /// Adds a directory that no checkpoint lists.
+    fn add_unlisted(&mut self, found: &FoundLog, last_run: Option<&RunStamp>, meta: &DirMeta) -> Result<(), LogError> {
+        let (files, path) = (&self.dirs[found.disk].files, &found.log.path);
+        if files.is_vacant(path)? {
+            return files.remove_all(path); // a crash interrupted its creation
+        }
+        let topic = found.valid_manifest().map(|it| it.topic).or(found.topic_hint());
+        let topic = topic.unwrap_or_else(|| TopicId(self.world.entropy.uuid()));
+        // A second directory with the same manifest is an operator's copy. It must not pass for the rest of a move.
+        let mut siblings = self.catalog.of((topic, found.log.partition));
+        let is_duplicate = siblings.any(|(_, entry)| found.has_identity_of(entry));
+        drop(siblings);
+        let manifest = found.valid_manifest().filter(|_| !is_duplicate);
+        let manifest = manifest.unwrap_or_else(|| Manifest::unknown(topic, found.log.partition));
+
+        let mut entry = Entry::new(manifest, "".into(), found.disk, found.place());
+        let is_from_last_run = manifest.node == meta.node
+            && manifest.generation != Generation::UNKNOWN
+            && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
+        if !is_from_last_run {
+            // Without the offsets, recovery would take deleted segments for the losses of a crash.
+            let (log_start, recovery_point) = files.segment_range(path)?.unwrap_or_default();
+            let (high_watermark, cleaned_to) = (log_start, log_start);
+            entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to };
+            entry.distrust(LogState::Truncated);
+        }
+        self.add(found, entry);
+        Ok(())
+    }
+
+    /// Adds a directory to the catalog, and repairs its manifest if that differs from `entry`.
+    fn add(&mut self, found: &FoundLog, mut entry: Entry) {
+        (entry.name, entry.disk, entry.place) = (found.log.topic.as_str().into(), found.disk, found.place());
+        if entry.place == Place::Top || entry.shutdown != LastShutdown::CleanStop {
+            (entry.end, entry.bytes) = (None, None);
+        }
+        match found.valid_manifest().filter(|_| found.has_identity_of(&entry)) {
+            Some(manifest) => entry.manifest = manifest,
+            None => {
+                let (path, topic_id) = (found.log.path.display(), entry.manifest.topic);
+                // After a failure, the next start matches the directory by its name again.
+                let error = entry.manifest.write(&*self.dirs[found.disk].gate, &found.log.path).err();
+                let error = error.map(|error| error.to_string());
+                warn!(event = "partition.manifest_replaced", %path, %topic_id, error, "replaced a log's manifest");
+            }
+        }
+        self.catalog.insert(entry);
+    }
+}

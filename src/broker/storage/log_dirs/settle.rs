@@ -1,0 +1,389 @@
+//! Puts each copy of a log where it belongs: into place, under `stray/` or `truncated/`, or up for deletion.
+//!
+//! The work is done for many partitions at once, so that a large topic needs only a few syncs. Every step can be
+//! repeated, because the next start finds each copy wherever a crash has left it, and classifies it again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::LogDirs;
+use super::catalog::{CopyId, DiskIndex, Entry, Place, User};
+use crate::base::ids::{LogEnd, TopicId};
+use crate::broker::storage::copies::{Access, Assignment, Disposition, PartitionKey};
+use crate::log::{LastShutdown, LogDir, LogError, PartitionDirEntry};
+use crate::metadata::Image;
+use crate::metadata::nodes::Strays;
+
+/// The size in bytes of each deleted topic's copies in each log directory.
+pub(crate) type KeptSizes = BTreeMap<(PathBuf, TopicId), u64>;
+
+/// A summary of the copies that are not open, as of the last review.
+#[derive(Default)]
+pub(super) struct Kept {
+    sizes: KeptSizes,
+    /// The last known state of the topics of those copies. The broker gets no event when such a topic is purged.
+    topics: BTreeMap<TopicId, TopicStatus>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TopicStatus {
+    Exists,
+    Deleted,
+    Purged,
+    Unknown,
+}
+
+impl TopicStatus {
+    fn of(image: &Image, topic: TopicId) -> Self {
+        if image.topics().get(topic).is_some() {
+            Self::Exists
+        } else if image.restorable().get(topic).is_some() {
+            Self::Deleted
+        } else if image.topics().was_deleted(topic) {
+            Self::Purged
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
+/// The outcome of [`LogDirs::settle`].
+#[derive(Default)]
+pub struct Settled {
+    /// The partitions that must be settled again later, because the disk is full or too many files are open.
+    pub delayed: Vec<PartitionKey>,
+    /// Whether there are files for `remove_discarded` to delete.
+    pub has_discarded: bool,
+    /// The error of a write or a sync, after which the disk must be marked as failed.
+    pub failure: Option<LogError>,
+}
+
+/// A change to the place of one copy. The variants are in the order in which they run, so that names become free first.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Discard,
+    Archive,
+    SetAside,
+    /// Gives the copy the name of its topic, in the log directory itself, and prepares it for being opened.
+    Install(Arc<str>),
+}
+
+/// The directories whose entries have changed, by path.
+type Touched = BTreeMap<PathBuf, LogDir>;
+
+impl LogDirs {
+    /// Carries out the dispositions of those copies of `keys` that are on `disk`. Blocks on disk I/O.
+    pub fn settle(&self, disk: DiskIndex, image: &Image, keys: &BTreeSet<PartitionKey>) -> Settled {
+        let mut settled = Settled::default();
+        let mut steps: Vec<(Step, CopyId)> = keys.iter().flat_map(|key| self.plan(disk, image, *key)).collect();
+        if steps.is_empty() {
+            return settled;
+        }
+        steps.sort();
+        if let Err(error) = self.prepare(disk, &steps) {
+            // Only a deletion needs no checkpoint, and it may free the space for one.
+            settled.delayed.extend(steps.extract_if(.., |(step, _)| *step != Step::Discard).map(|(_, id)| id.0));
+            settled.failure = Some(error).filter(|error| !error.is_retriable());
+        }
+
+        let is_usable = settled.failure.is_none();
+        let mut touched = Touched::new();
+        for (step, id) in steps.into_iter().filter(|_| is_usable) {
+            let Some(entry) = self.catalog().get(id).cloned() else { continue };
+            match self.run_step(&step, id, &entry, &mut touched) {
+                Ok(()) => settled.has_discarded |= step == Step::Discard,
+                Err(_) if self.dirs[disk].files.is_absent(&self.locate(&entry).path) => self.forget_files(id, &step),
+                Err(error) => {
+                    settled.delayed.extend(error.is_retriable().then_some(id.0));
+                    let path = self.locate(&entry).path;
+                    let path = path.display();
+                    warn!(event = "partition.move_failed", %path, %error, "failed to move or delete a copy of a log");
+                }
+            }
+        }
+        // A new log may take a name that has just become free. After a crash, it must not be mistaken for the old one.
+        let committed = self.sync_touched(disk, &touched).and_then(|()| self.write_checkpoint(disk));
+        settled.failure = settled.failure.or(committed.err().filter(|error| !error.is_retriable()));
+        settled
+    }
+
+    /// Returns the steps that the copies of one partition on `disk` need. Drops the entries that have no files.
+    fn plan(&self, disk: DiskIndex, image: &Image, key: PartitionKey) -> Vec<(Step, CopyId)> {
+        let assignment = Assignment::of(image, key, self.me);
+        self.inspect_where(key, |entry| {
+            let is_in_place = matches!(assignment, Assignment::Here { .. }) && !self.info_of(entry).is_detached;
+            entry.disk == disk && !is_in_place && !matches!(assignment, Assignment::Purged)
+        });
+        let mut catalog = self.catalog();
+        // The mover has the partition settled again when it is done.
+        if catalog.of(key).any(|(_, entry)| matches!(entry.user, User::Mover)) {
+            return Vec::new();
+        }
+        let mut steps = Vec::new();
+        for (id, disposition) in self.classify(&mut catalog, key, assignment) {
+            let Some(entry) = catalog.get(id).filter(|entry| entry.is_free()) else { continue };
+            let step = match disposition {
+                Disposition::Garbage if self.info_of(entry).access != Access::Closed => {
+                    catalog.remove(id);
+                    continue;
+                }
+                _ if entry.disk != disk || self.info_of(entry).access != Access::Closed => continue,
+                Disposition::Garbage => Step::Discard,
+                Disposition::Replaced => Step::Archive,
+                Disposition::Kept if entry.place == Place::Stray => continue,
+                Disposition::Kept => Step::SetAside,
+                Disposition::Live { .. } => match image.topics().get(key.0) {
+                    Some(topic) if !entry.is_ready_as(&topic.name) => Step::Install(Arc::clone(&topic.name)),
+                    _ => continue,
+                },
+            };
+            steps.push((step, id));
+        }
+        steps
+    }
+
+    /// Writes the checkpoint that the steps depend on. A copy that is set aside needs its final offsets, or deleted
+    /// records would return with it. A copy that is installed must be marked as open.
+    fn prepare(&self, disk: DiskIndex, steps: &[(Step, CopyId)]) -> Result<(), LogError> {
+        let mark = |is_allowed: bool| {
+            let mut catalog = self.catalog();
+            for (step, id) in steps {
+                catalog.update(*id, |entry| entry.may_be_open = is_allowed && matches!(step, Step::Install(_)));
+            }
+        };
+        if steps.iter().all(|(step, _)| *step == Step::Discard) {
+            return Ok(());
+        }
+        mark(true);
+        self.write_checkpoint(disk).inspect_err(|_| mark(false))
+    }
+
+    fn run_step(&self, step: &Step, id: CopyId, entry: &Entry, touched: &mut Touched) -> Result<(), LogError> {
+        let (files, log) = (&self.dirs[entry.disk].files, self.locate(entry));
+        let (topic, index) = id.0;
+        let parent = self.parent_of(entry);
+        touched.insert(parent.path().to_owned(), parent);
+        match step {
+            Step::Discard => {
+                files.discard(&log, self.world.entropy.uuid())?;
+                self.catalog().remove(id);
+                let path = log.path.display();
+                info!(event = "partition.removed", topic = log.topic, partition = %index, %path, "removed a log");
+            }
+            Step::Archive => {
+                self.archive(entry)?;
+                self.catalog().remove(id);
+            }
+            Step::SetAside => {
+                let stray_dir = files.stray_dir(topic);
+                if !touched.contains_key(stray_dir.path()) {
+                    stray_dir.create_nested()?;
+                    touched.insert(stray_dir.path().to_owned(), stray_dir.clone());
+                }
+                self.archive_earlier_stray(entry)?;
+                let path = stray_dir.partition_path(&entry.name, index);
+                files.move_log(&log.path, &path)?;
+                self.catalog().update(id, |entry| entry.place = Place::Stray);
+                let path = path.display();
+                info!(event = "partition.set_aside", %path, "set a replica aside, because it may be needed again");
+            }
+            Step::Install(name) => {
+                let path = files.partition_path(name, index);
+                if path != log.path {
+                    if !files.is_absent(&path) && files.is_vacant(&path)? {
+                        files.remove_all(&path)?;
+                    }
+                    files.move_log(&log.path, &path)?;
+                    info!(event = "partition.adopted", topic = &**name, partition = %index, "moved a replica back");
+                }
+                self.catalog().update(id, |entry| {
+                    // The metadata now describes the copy, so it is no longer detached.
+                    (entry.name, entry.place, entry.origin) = (Arc::clone(name), Place::Top, None);
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that a copy's directory has disappeared while the broker ran.
+    fn forget_files(&self, id: CopyId, step: &Step) {
+        let mut catalog = self.catalog();
+        match step {
+            Step::Discard | Step::Archive => catalog.remove(id),
+            Step::SetAside | Step::Install(_) => catalog.update(id, |entry| entry.place = Place::Gone),
+        }
+    }
+
+    fn sync_touched(&self, disk: DiskIndex, touched: &Touched) -> Result<(), LogError> {
+        let files = &self.dirs[disk].files;
+        files.sync()?;
+        for stray_dir in touched.values().filter(|dir| dir.path() != files.path() && !files.is_absent(dir.path())) {
+            stray_dir.sync()?;
+            stray_dir.remove_if_empty();
+        }
+        Ok(())
+    }
+
+    /// Durably moves a copy under `truncated/`. The caller must update its entry.
+    pub(super) fn archive(&self, entry: &Entry) -> Result<(), LogError> {
+        let files = &self.dirs[entry.disk].files;
+        let archive = files.archive_dir(self.world.entropy.uuid());
+        let path = archive.partition_path(&entry.name, entry.manifest.partition);
+        archive.create_nested()?;
+        files.move_log(&self.locate(entry).path, &path).inspect_err(|_| archive.remove_if_empty())?;
+        archive.sync()?;
+        self.parent_of(entry).sync()?;
+        let path = path.display();
+        warn!(event = "partition.log_archived", %path, "archived a log that another copy replaces");
+        Ok(())
+    }
+
+    /// Archives the stray that has the place where `entry` is about to be set aside, if there is one.
+    fn archive_earlier_stray(&self, entry: &Entry) -> Result<(), LogError> {
+        let is_in_the_way =
+            |other: &Entry| (other.disk, other.place, &other.name) == (entry.disk, Place::Stray, &entry.name);
+        let earlier = self.catalog().of(entry.key()).find(|(_, it)| is_in_the_way(it)).map(|(id, it)| (id, it.clone()));
+        let Some((id, earlier)) = earlier else { return Ok(()) };
+        if !self.dirs[entry.disk].files.is_absent(&self.locate(&earlier).path) {
+            self.archive(&earlier)?;
+        }
+        self.catalog().remove(id);
+        Ok(())
+    }
+
+    fn parent_of(&self, entry: &Entry) -> LogDir {
+        let files = &self.dirs[entry.disk].files;
+        if entry.place == Place::Stray { files.stray_dir(entry.manifest.topic) } else { files.clone() }
+    }
+
+    pub(super) fn locate(&self, entry: &Entry) -> PartitionDirEntry {
+        let (topic, partition) = (entry.name.to_string(), entry.manifest.partition);
+        PartitionDirEntry { path: self.parent_of(entry).partition_path(&topic, partition), topic, partition }
+    }
+
+    /// Reads the ends of the copies whose disposition can depend on another copy. Blocks on disk I/O.
+    pub(super) fn inspect_rivals(&self) {
+        for key in self.keys(None) {
+            let has_rivals = self.catalog().of(key).count() > 1;
+            self.inspect_where(key, |entry| has_rivals || self.info_of(entry).is_detached);
+        }
+    }
+
+    /// Reads the end and the size of each closed copy of a partition that `is_wanted` and has not been read yet.
+    fn inspect_where(&self, key: PartitionKey, is_wanted: impl Fn(&Entry) -> bool) {
+        let is_unread = |entry: &Entry| entry.end.is_none() && self.info_of(entry).access == Access::Closed;
+        let unread: Vec<(CopyId, Entry)> = {
+            let catalog = self.catalog();
+            let wanted = catalog.of(key).filter(|(_, it)| it.is_free() && is_unread(it) && is_wanted(it));
+            wanted.map(|(id, entry)| (id, entry.clone())).collect()
+        };
+        for (id, entry) in unread {
+            let (files, path) = (&self.dirs[entry.disk].files, self.locate(&entry).path);
+            let inspect =
+                || Ok::<_, LogError>((files.inspect(&path, entry.offsets.recovery_point)?, files.size_of(&path)?));
+            match inspect() {
+                Ok((end, bytes)) => self.catalog().update(id, |it| (it.end, it.bytes) = (Some(end), Some(bytes))),
+                Err(error) => warn!(event = "partition.unreadable", %error, "failed to read a log that is not open"),
+            }
+        }
+    }
+
+    /// Deletes the files of the copies on `disk` that were discarded, also before the last restart. This can be slow.
+    pub fn remove_discarded(&self, disk: DiskIndex) {
+        let dir = &self.dirs[disk];
+        let discarded = dir.check_usable().and_then(|()| dir.files.list_discarded()).unwrap_or_default();
+        // If a rename were lost in a crash, a half-deleted directory would look like a partition.
+        if discarded.is_empty() || dir.files.sync().is_err() {
+            return;
+        }
+        for path in discarded {
+            if let Err(error) = dir.files.remove_all(&path) {
+                let path = path.display();
+                warn!(event = "partition.delete_failed", %path, %error, "failed to delete a removed partition");
+            }
+        }
+    }
+
+    /// Publishes the list of strays and the sizes of deleted topics. Does no disk I/O.
+    pub fn review(&self, image: &Image) {
+        let (mut strays, mut kept) = (Strays::new(), Kept::default());
+        let mut catalog = self.catalog();
+        let unused: BTreeSet<PartitionKey> =
+            catalog.iter().filter(|(_, it)| it.is_free()).map(|(id, _)| id.0).collect();
+        for key @ (topic, index) in unused {
+            let status = TopicStatus::of(image, topic);
+            kept.topics.insert(topic, status);
+            for (id, disposition) in self.classify(&mut catalog, key, Assignment::of(image, key, self.me)) {
+                let is_kept = |it: &&Entry| {
+                    disposition == Disposition::Kept && it.is_free() && self.info_of(it).access == Access::Closed
+                };
+                let Some(entry) = catalog.get(id).filter(is_kept) else { continue };
+                let bytes = entry.bytes.unwrap_or(0);
+                if status == TopicStatus::Deleted {
+                    *kept.sizes.entry((self.dirs[entry.disk].path.to_path_buf(), topic)).or_default() += bytes;
+                    continue;
+                }
+                let stray = strays.entry(topic).or_default();
+                (stray.name, stray.bytes) = (entry.name.to_string(), stray.bytes + bytes);
+                // An unreadable copy counts as empty, so that it is reported but not preferred as leader.
+                let end = stray.partitions.entry(index).or_insert(LogEnd::EMPTY);
+                *end = entry.end.unwrap_or(LogEnd::EMPTY).max(*end);
+            }
+        }
+        drop(catalog);
+        *self.kept() = kept;
+        self.publish_strays(strays);
+    }
+
+    fn publish_strays(&self, strays: Strays) {
+        let known = self.strays.borrow().clone();
+        for (id, topic) in strays.iter().filter(|(id, _)| known.as_ref().is_none_or(|known| !known.contains_key(id))) {
+            warn!(
+                event = "partition.strays_found",
+                topic = topic.name,
+                topic_id = %id,
+                bytes = topic.bytes,
+                "found replicas that are not in the cluster metadata. Run `dohle stray list`"
+            );
+        }
+        if known.as_deref() != Some(&strays) {
+            self.strays.send_replace(Some(Arc::new(strays)));
+        }
+    }
+
+    /// Returns the topics with unused copies whose status has changed since the last review or call.
+    pub(crate) fn take_changed_topics(&self, image: &Image) -> Vec<TopicId> {
+        let mut changed = Vec::new();
+        for (topic, status) in &mut self.kept().topics {
+            if std::mem::replace(status, TopicStatus::of(image, *topic)) != *status {
+                changed.push(*topic);
+            }
+        }
+        changed
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn kept_sizes(&self) -> KeptSizes {
+        self.kept().sizes.clone()
+    }
+
+    /// Subscribes to the list of copies that the metadata does not know. `None` until the logs have been loaded.
+    pub fn watch_strays(&self) -> watch::Receiver<Option<Arc<Strays>>> {
+        self.strays.subscribe()
+    }
+}
+
+impl Entry {
+    /// Returns whether the copy can be opened as it is, for a topic with this name.
+    pub(super) fn is_ready_as(&self, name: &str) -> bool {
+        let is_marked_open = self.may_be_open || self.shutdown != LastShutdown::CleanStop;
+        self.place == Place::Top && *self.name == *name && self.origin.is_none() && is_marked_open
+    }
+}

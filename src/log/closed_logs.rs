@@ -1,0 +1,226 @@
+//! Finds, inspects and moves the logs in a log directory that are not open. Their files are never changed.
+//!
+//! A log that the broker keeps without using it is in `stray/<topic id>/<topic>-<partition>/`, from where it can
+//! return. Logs and records that were replaced go to a new directory under `truncated/`, which only an operator reads.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::path::{Path, PathBuf};
+
+use super::LogError;
+use super::log_dir::{LogDir, PartitionDirEntry};
+use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
+use super::segment::dir::EPOCHS_FILE;
+use super::segment::scan::BatchScanner;
+use crate::base::disk::{Disk, OpenMode};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
+
+const STRAY_DIR: &str = "stray";
+const TRUNCATED_DIR: &str = "truncated";
+const COPY_BUFFER_BYTES: usize = 1 << 20;
+
+impl LogDir {
+    /// Returns the directory that holds the stray logs of a topic.
+    pub fn stray_dir(&self, topic: TopicId) -> Self {
+        Self::new(self.disk.clone(), &self.path().join(STRAY_DIR).join(topic.to_string()))
+    }
+
+    /// Returns a directory under `truncated/` that `tag` makes unique.
+    pub fn archive_dir(&self, tag: Uuid) -> Self {
+        let name = format!("{:032x}", u128::from_be_bytes(tag.0));
+        Self::new(self.disk.clone(), &self.path().join(TRUNCATED_DIR).join(name))
+    }
+
+    /// Durably creates a directory that `stray_dir` or `archive_dir` has returned.
+    pub fn create_nested(&self) -> Result<(), LogError> {
+        let create = || {
+            self.disk.create_dir(self.path())?;
+            self.path().ancestors().skip(1).take(2).try_for_each(|parent| self.disk.sync_dir(parent))
+        };
+        create().map_err(LogError::io(self.path()))
+    }
+
+    /// Removes a directory that `stray_dir` has returned, if it is empty.
+    pub fn remove_if_empty(&self) {
+        if self.disk.list(self.path()).is_ok_and(|entries| entries.is_empty()) {
+            drop(self.disk.remove_dir(self.path())); // an empty directory does no harm
+        }
+    }
+
+    /// Lists the logs under `stray/`, each with the topic id in its path.
+    pub fn strays(&self) -> Result<Vec<(TopicId, PartitionDirEntry)>, LogError> {
+        let path = self.path().join(STRAY_DIR);
+        let entries = match self.disk.list(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            entries => entries.map_err(LogError::io(path))?,
+        };
+        let mut strays = Vec::new();
+        for topic in entries.iter().filter(|it| it.is_dir).filter_map(|it| it.name.to_str()?.parse().ok()) {
+            strays.extend(self.stray_dir(topic).partitions()?.into_iter().map(|log| (topic, log)));
+        }
+        Ok(strays)
+    }
+
+    /// Moves a log within this disk. The caller must sync both parent directories to make that durable.
+    pub fn move_log(&self, from: &Path, to: &Path) -> Result<(), LogError> {
+        move_directory(&*self.disk, from, to).map_err(LogError::io(from))
+    }
+
+    /// Returns whether a directory does not exist.
+    pub fn is_absent(&self, log: &Path) -> bool {
+        self.disk.list(log).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    }
+
+    /// Returns whether a directory holds neither a manifest nor records, so that a log may take its place.
+    pub fn is_vacant(&self, log: &Path) -> Result<bool, LogError> {
+        if self.is_absent(log) {
+            return Ok(true);
+        }
+        Ok(Manifest::read(&*self.disk, log)? == FoundManifest::Unreadable && self.size_of(log)? == 0)
+    }
+
+    /// Deletes a directory and its contents, if it exists.
+    pub fn remove_all(&self, path: &Path) -> Result<(), LogError> {
+        match self.disk.remove_dir(path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(LogError::io(path)(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Durably copies a replica's batches from offset `from` onwards to a new directory, and returns its path. `tag`
+    /// makes the directory's name unique.
+    pub fn save_records(
+        &self,
+        name: &str,
+        index: PartitionIndex,
+        from: Offset,
+        tag: Uuid,
+    ) -> Result<PathBuf, LogError> {
+        let root = self.archive_dir(tag);
+        let target = root.partition_path(name, index);
+        let save = || {
+            self.disk.create_dir(&target)?;
+            let segments = list_segments(&*self.disk, &self.partition_path(name, index))?;
+            let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
+            segments[first..].iter().try_for_each(|(_, path)| copy_batches(&*self.disk, path, from, &target))?;
+            target.ancestors().take(4).try_for_each(|directory| self.disk.sync_dir(directory))
+        };
+        // Delete an incomplete copy, so that retries do not fill the disk.
+        save().inspect_err(|_| drop(self.disk.remove_dir(root.path()))).map_err(LogError::io(&target))?;
+        Ok(target)
+    }
+
+    /// Returns the highest leader epoch of any replica in this log directory, skipping unreadable checkpoints.
+    pub fn highest_leader_epoch(&self) -> Option<LeaderEpoch> {
+        let epochs = |replica: PartitionDirEntry| read_epochs(&*self.disk, &replica.path).unwrap_or_default();
+        self.partitions().ok()?.into_iter().flat_map(epochs).map(|(epoch, _)| epoch).max()
+    }
+
+    /// Returns the size in bytes of the segments of a log that is not open.
+    pub fn size_of(&self, log: &Path) -> Result<u64, LogError> {
+        let segments = list_segments(&*self.disk, log).map_err(LogError::io(log))?;
+        let sizes = segments.iter().map(|(_, path)| self.disk.open(path, OpenMode::Read)?.len());
+        sizes.sum::<io::Result<u64>>().map_err(LogError::io(log))
+    }
+
+    /// Returns the base offsets of the first and the last segment of a log, or `None` if it has no segment.
+    pub fn segment_range(&self, log: &Path) -> Result<Option<(Offset, Offset)>, LogError> {
+        let segments = list_segments(&*self.disk, log).map_err(LogError::io(log))?;
+        Ok(segments.first().zip(segments.last()).map(|((first, _), (last, _))| (*first, *last)))
+    }
+
+    /// Returns where a log would end after its recovery, and syncs it up to there. Reads all batches from the segment
+    /// that holds `recovery_point` onwards.
+    pub fn inspect(&self, log: &Path, recovery_point: Offset) -> Result<LogEnd, LogError> {
+        inspect(&*self.disk, log, recovery_point).map_err(LogError::io(log))
+    }
+}
+
+/// Copies a segment's batches to a new segment in `target`, skipping those that are entirely below `from`.
+fn copy_batches(disk: &dyn Disk, segment: &Path, from: Offset, target: &Path) -> io::Result<()> {
+    let source = disk.open(segment, OpenMode::Read)?;
+    let length = source.len()?;
+    let mut scan = BatchScanner::new(source.clone(), 0, length);
+    let base = loop {
+        match scan.header()? {
+            Some(Ok(header)) if header.next_offset() <= from => scan.skip(&header),
+            Some(Ok(header)) => break header.base_offset,
+            Some(Err(_)) | None => return Ok(()),
+        }
+    };
+    let start = scan.position();
+    if disk.space(target)?.free < length - start {
+        return Err(ErrorKind::StorageFull.into());
+    }
+    let copy = disk.open(&target.join(format!("{:020}.log", base.0)), OpenMode::CreateNew)?;
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
+    for position in (start..length).step_by(COPY_BUFFER_BYTES) {
+        let read = source.read_at(&mut buffer, position)?;
+        copy.write_at(&[IoSlice::new(&buffer[..read])], position - start)?;
+    }
+    copy.sync_data()
+}
+
+/// Lists the segment files of a log in the order of their base offsets.
+fn list_segments(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
+    let segment = |name: &Path| Some((Offset(name.to_str()?.strip_suffix(".log")?.parse().ok()?), log.join(name)));
+    Ok(disk.list(log)?.iter().filter_map(|entry| segment(&entry.name)).collect())
+}
+
+fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    match disk.rename(from, to) {
+        // An overlay file system cannot rename a directory from the container image, but it can move its files.
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+            disk.create_dir(to)?;
+            // The manifest moves last. If the move is interrupted, the next attempt finds the source and continues.
+            let mut entries = disk.list(from)?;
+            entries.sort_by_key(|entry| entry.name == Path::new(MANIFEST_FILE));
+            for entry in entries {
+                disk.rename(&from.join(&entry.name), &to.join(&entry.name))?;
+            }
+            disk.sync_dir(to)?;
+            disk.remove_dir(from)
+        }
+        result => result,
+    }
+}
+
+fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<LogEnd> {
+    let segments = list_segments(disk, log)?;
+    // The active segment may be empty, so the scan includes the segment that ends at the recovery point.
+    let first = segments.partition_point(|(base, _)| *base < recovery_point).saturating_sub(1);
+    let mut end = LogEnd::EMPTY;
+    for (position, (base, path)) in segments[first..].iter().enumerate() {
+        // Above the recovery point, a gap means that a crash lost a segment. Recovery drops everything after it.
+        if position > 0 && *base > end.offset.max(recovery_point) {
+            break;
+        }
+        end.offset = *base;
+        let file = disk.open(path, OpenMode::Read)?;
+        let length = file.len()?;
+        file.sync_data()?;
+        let mut scan = BatchScanner::new(file, 0, length);
+        while let Some(Ok(header)) = scan.header()?
+            && scan.verify(&header)?.is_ok()
+        {
+            end = LogEnd { epoch: header.leader_epoch, offset: header.next_offset() };
+            scan.skip(&header);
+        }
+        if scan.position() < length {
+            break;
+        }
+    }
+    disk.sync_dir(log)?;
+    // Include epochs in which this replica led without appending, because a new leader epoch must exceed them too.
+    let begun = read_epochs(disk, log)?.into_iter().filter(|(_, start)| *start <= end.offset);
+    Ok(LogEnd { epoch: begun.map(|(epoch, _)| epoch).fold(end.epoch, Ord::max), ..end })
+}
+
+/// Reads the epochs of a log that is not open, with their start offsets. Damaged lines are skipped.
+fn read_epochs(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(LeaderEpoch, Offset)>> {
+    let parse = |line: &str| {
+        let (epoch, start) = line.split_once(' ')?;
+        Some((LeaderEpoch(epoch.parse().ok()?), Offset(start.parse().ok()?)))
+    };
+    let bytes = disk.read(&log.join(EPOCHS_FILE))?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect())
+}

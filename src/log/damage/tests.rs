@@ -1,0 +1,170 @@
+//! Tests that lost records are noticed, and that harmless failures are not mistaken for damage.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::base::clock::WallMillis;
+use crate::base::disk::{Disk, OpenMode};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::tests::memory_disk::MemoryDisk;
+use crate::log::{
+    CleanerConfig, CleanerInput, ColdRead, Compaction, CompactionStep, Log, LogError, LogOptions, LogRead, Manifest,
+    ReadRequest,
+};
+use crate::record::BatchBuilder;
+
+const DIR: &str = "/log/orders-0";
+const NOW: WallMillis = WallMillis(1_000);
+const CONFIG: CleanerConfig =
+    CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 };
+
+/// Creates a flushed log with the offsets 0 to 3, each in a segment of its own.
+fn create_log() -> (MemoryDisk, Log) {
+    let disk = MemoryDisk::default();
+    let options = LogOptions { segment_bytes: 1, tail_bytes: 0, ..LogOptions::default() };
+    let manifest = Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0));
+    let mut log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, options, NOW).unwrap();
+    for key in 0..4_u8 {
+        let batch = BatchBuilder::new().record(NOW, Some(&[key]), Some(b"value"), &[]).build();
+        log.append(&mut [batch], LeaderEpoch(0), NOW).unwrap();
+    }
+    let flush = log.begin_flush().unwrap();
+    flush.run().unwrap();
+    log.finish_flush(&flush);
+    (disk, log)
+}
+
+/// Creates a log that was opened without the segment of offset 1.
+fn create_log_with_gap() -> Log {
+    let (_, mut log) = create_log();
+    log.segments.remove(1);
+    log
+}
+
+fn segment_path(base: i64) -> PathBuf {
+    Path::new(DIR).join(format!("{base:020}.log"))
+}
+
+fn begin_read(log: &mut Log, from: i64) -> ColdRead {
+    match log.read(&ReadRequest::all(Offset(from))).unwrap() {
+        LogRead::File(read) => read,
+        LogRead::Memory(_) => panic!("the log should cache no batches"),
+    }
+}
+
+fn begin_compaction(log: &mut Log) -> Compaction {
+    let dirty = log.dirty_range(&CONFIG, log.log_end(), NOW).unwrap();
+    let producers = BTreeMap::new();
+    let input = CleanerInput { now: NOW, max_map_bytes: 1 << 12, config: CONFIG, producers, is_fully_replicated: true };
+    log.begin_compaction(&dirty, input).unwrap()
+}
+
+fn run_until_error(pass: &mut Compaction) -> LogError {
+    loop {
+        match pass.step() {
+            Ok(CompactionStep::Done { .. }) => panic!("the pass should fail"),
+            Ok(_) => {}
+            Err(error) => return error,
+        }
+    }
+}
+
+#[test]
+fn missing_segment_is_damage() {
+    let mut log = create_log_with_gap();
+    assert!(begin_read(&mut log, 1).run().is_err_and(|error| error.is_damage()));
+    assert!(begin_read(&mut log, 1).locate().is_err_and(|error| error.is_damage()));
+    assert!(LogRead::File(begin_read(&mut log, 1)).try_read().is_err_and(|error| error.is_damage()));
+    assert!(LogRead::File(begin_read(&mut log, 1)).try_locate().is_err_and(|error| error.is_damage()));
+    for intact in [0, 2] {
+        assert_eq!(begin_read(&mut log, intact).run().unwrap().next, Offset(intact + 1));
+    }
+}
+
+#[test]
+fn missing_segment_in_the_compacted_range_is_damage() {
+    let mut log = create_log_with_gap();
+    log.set_cleaned_to(Offset(2));
+    assert!(begin_read(&mut log, 1).run().is_err_and(|error| error.is_damage()));
+
+    let mut pass = begin_compaction(&mut log);
+    let error = run_until_error(&mut pass);
+    assert!(log.is_source_damaged(&pass, &error), "{error}");
+}
+
+#[test]
+fn failed_compaction_leaves_a_missing_segment_visible() {
+    let mut log = create_log_with_gap();
+    run_until_error(&mut begin_compaction(&mut log));
+    assert!(begin_read(&mut log, 1).run().is_err_and(|error| error.is_damage()));
+}
+
+#[test]
+fn truncation_does_not_hide_a_missing_segment() {
+    let (_, mut log) = create_log();
+    log.segments.drain(1..3);
+    assert!(log.prepare_truncation(Offset(2)).is_err_and(|error| error.is_damage()));
+}
+
+#[test]
+fn compaction_does_not_hide_a_missing_segment() {
+    let mut log = create_log_with_gap();
+    let mut pass = begin_compaction(&mut log);
+    let error = run_until_error(&mut pass);
+    assert!(log.is_source_damaged(&pass, &error), "{error}");
+}
+
+#[test]
+fn shortened_segment_is_damage() {
+    let (disk, mut log) = create_log();
+    let version = log.version();
+    disk.open(&segment_path(1), OpenMode::Write).unwrap().set_len(10).unwrap();
+    assert!(begin_read(&mut log, 1).run().is_err_and(|error| error.is_damage()));
+    assert!(log.is_unchanged_since(version));
+}
+
+#[test]
+fn read_that_raced_with_a_change_is_not_trusted() {
+    let changes: [fn(&mut Log); 5] = [
+        |log| log.truncate_to(Offset(1)).unwrap(),
+        |log| log.truncate_fully_and_start_at(Offset(9), NOW).unwrap(),
+        |log| log.delete_segments(Offset(2)).unwrap().run().unwrap(),
+        |log| log.mark_removed(),
+        |log| log.fail(&LogError::NoSpace { path: DIR.into() }),
+    ];
+    for (index, change) in changes.into_iter().enumerate() {
+        let (_, mut log) = create_log();
+        let version = log.version();
+        change(&mut log);
+        assert!(!log.is_unchanged_since(version), "change {index}");
+    }
+}
+
+#[test]
+fn source_that_retention_deleted_is_not_damage() {
+    let (_, mut log) = create_log();
+    let mut pass = begin_compaction(&mut log);
+    log.delete_segments(Offset(2)).unwrap().run().unwrap();
+    let error = run_until_error(&mut pass);
+    assert!(!log.is_source_damaged(&pass, &error), "{error}");
+}
+
+#[test]
+fn failed_write_of_a_cleaned_segment_is_not_damage() {
+    let (_, mut log) = create_log();
+    let pass = begin_compaction(&mut log);
+    let error = LogError::io(segment_path(0).with_added_extension("cleaned"))(io::Error::other("a bad sector"));
+    assert!(!log.is_source_damaged(&pass, &error));
+}
+
+#[test]
+fn lack_of_resources_is_not_damage() {
+    const EIO: i32 = 5;
+    const ENOMEM: i32 = 12;
+    const EMFILE: i32 = 24;
+    const ENOSPC: i32 = 28;
+    let is_damage = |code| LogError::io(DIR)(io::Error::from_raw_os_error(code)).is_damage();
+    assert_eq!([EIO, ENOMEM, EMFILE, ENOSPC].map(is_damage), [true, false, false, false]);
+}

@@ -1,0 +1,134 @@
+//! Puts into words why a partition has no leader, and what an operator can do about it.
+//!
+//! The verdict comes from the controller's own election rule, so an explanation cannot disagree with the election.
+
+use crate::base::ids::{LogState, NodeId, PartitionIndex};
+use crate::controller::{Verdict, WaitReason, awaited_brokers, evaluate_leaderless};
+use crate::metadata::Image;
+use crate::metadata::partitions::Partition;
+use crate::metadata::topics::Topic;
+
+/// A partition together with its topic and index.
+pub(super) type Located<'a> = (&'a Topic, PartitionIndex, &'a Partition);
+
+/// The most nodes that one description names. After a metadata recovery, a partition can wait for every broker.
+const MAX_NAMED_NODES: usize = 5;
+
+/// The explanation of why a partition has no leader.
+pub(super) struct ElectionWait {
+    /// The reason that the election rule gives, or `None` if the partition does not wait for that rule.
+    pub reason: Option<WaitReason>,
+    /// A clause that states the reason, and names the awaited nodes with their states.
+    pub description: String,
+    pub nodes: Vec<NodeId>,
+    pub remedy: Option<String>,
+}
+
+/// Explains the wait of a partition that has no leader.
+pub(super) fn explain(image: &Image, located: Located<'_>) -> ElectionWait {
+    let (topic, index, partition) = located;
+    if partition.state.isr.is_empty() {
+        return explain_verdict(image, located, evaluate_leaderless(image, topic.id, index, partition));
+    }
+    let nodes: Vec<NodeId> = partition.isr().collect();
+    let description = describe(image, located, "no member of the ISR is available", &nodes);
+    let remedy = nodes.first().map(|node| suggest_inspection(image, located, *node));
+    ElectionWait { reason: None, description, nodes, remedy }
+}
+
+/// Explains a verdict of the election rule.
+pub(super) fn explain_verdict(image: &Image, located: Located<'_>, verdict: Verdict) -> ElectionWait {
+    let (_, _, partition) = located;
+    let Verdict::Wait { reason, awaited } = verdict else {
+        let description = "the controller has compared the replicas' logs, and is about to elect a leader".to_owned();
+        return ElectionWait { reason: None, description, nodes: Vec::new(), remedy: None };
+    };
+    let nodes: Vec<NodeId> = match reason {
+        WaitReason::AbsentBrokers => awaited_brokers(image).collect(),
+        _ => partition.members(awaited).collect(),
+    };
+    let clause = match reason {
+        WaitReason::Reports => "the controller must first compare the replicas' logs",
+        WaitReason::AbsentBrokers => "after a metadata recovery, all brokers must be active",
+        WaitReason::AbsentReplicas if partition.replicas.len() == 1 => "the only replica is unavailable",
+        WaitReason::AbsentReplicas if partition.state.awaits_recovery => {
+            "after a metadata recovery, the logs of all replicas must be compared"
+        }
+        WaitReason::AbsentReplicas => "no available replica is known to have all committed records",
+        WaitReason::LogsMissing => {
+            "every log that had all committed records is missing, so one must return or an unclean election is needed"
+        }
+    };
+    let description = describe(image, located, clause, &nodes);
+    let remedy = suggest_remedy(image, located, reason, &nodes);
+    ElectionWait { reason: Some(reason), description, nodes, remedy }
+}
+
+/// Returns the state of the log that `node` has reported since the partition lost its leader.
+pub(super) fn reported_state(image: &Image, (topic, index, partition): Located<'_>, node: NodeId) -> Option<LogState> {
+    let report = image.nodes().get(node)?.log_reports.get(&(topic.id, index))?;
+    (report.leader_epoch == partition.state.leader_epoch).then_some(report.state)
+}
+
+/// Returns a hint that leads to the reason why the replica on `node` is not available.
+pub(super) fn suggest_inspection(image: &Image, located: Located<'_>, node: NodeId) -> String {
+    let (_, _, partition) = located;
+    let is_unreadable = reported_state(image, located, node) == Some(LogState::Unreadable);
+    if !image.nodes().is_active(node) {
+        format!("run `dohle explain node {node}`")
+    } else if partition.is_in(node, partition.state.impaired) {
+        format!("run `dohle health` on node {node} to see whether a disk is stalled, and read that node's log")
+    } else if is_unreadable || partition.is_in(node, partition.state.offline) {
+        format!("run `dohle node disks {node}`")
+    } else {
+        format!("run `dohle explain node {node}`")
+    }
+}
+
+fn describe(image: &Image, located: Located<'_>, clause: &str, nodes: &[NodeId]) -> String {
+    if nodes.is_empty() {
+        return clause.to_owned();
+    }
+    let named = nodes.iter().take(MAX_NAMED_NODES);
+    let mut awaited: Vec<String> = named.map(|node| describe_node(image, located, *node)).collect();
+    if nodes.len() > MAX_NAMED_NODES {
+        awaited.push(format!("{} more", nodes.len() - MAX_NAMED_NODES));
+    }
+    format!("{clause} (waiting for {})", awaited.join(", and "))
+}
+
+/// Names a node with the state of its replica. The caller may not be allowed to know why a node is unavailable.
+fn describe_node(image: &Image, located: Located<'_>, node: NodeId) -> String {
+    let (_, _, partition) = located;
+    if !image.nodes().is_active(node) {
+        return format!("node {node}, which is unavailable");
+    }
+    if partition.is_in(node, partition.state.offline) {
+        return format!("node {node}, whose replica is offline");
+    }
+    match reported_state(image, located, node) {
+        Some(state) => format!("node {node}, whose log is {}", state.name()),
+        None => format!("node {node}, which has not reported its log"),
+    }
+}
+
+fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes: &[NodeId]) -> Option<String> {
+    let (topic, index, partition) = located;
+    let safe = match reason {
+        WaitReason::Reports => return nodes.first().map(|node| suggest_inspection(image, located, *node)),
+        WaitReason::AbsentBrokers => return Some("start or remove these brokers; see docs/recovery.md".to_owned()),
+        WaitReason::AbsentReplicas => suggest_inspection(image, located, *nodes.first()?),
+        WaitReason::LogsMissing => "bring back a volume that has the log, and restart its node".to_owned(),
+    };
+
+    // An unclean election would fail unless a running replica has a log that it can use.
+    let can_lead = |node: NodeId| {
+        let is_running = image.nodes().is_active(node) && !partition.is_in(node, partition.state.offline);
+        is_running && reported_state(image, located, node).is_some_and(|state| state != LogState::Unreadable)
+    };
+    if !partition.replicas.iter().copied().any(can_lead) {
+        return Some(safe);
+    }
+    let command = "kafka-leader-election --bootstrap-server HOST:PORT --election-type unclean";
+    Some(format!("{safe}; or, to accept a loss of records, run `{command} --topic {} --partition {index}`", topic.name))
+}

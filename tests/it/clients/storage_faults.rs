@@ -1,0 +1,478 @@
+//! Tests of elections and replicas after a disk loses writes, fails, hangs or returns damaged data.
+//!
+//! The tests only start and stop nodes and change their files, so they need no privileges. Node 1 answers all queries.
+
+use std::fs::{self, File};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use dohle::wire::ErrorCode;
+use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
+use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use serde_json::Value;
+
+use super::transactions::payload_counts;
+use crate::cluster::Cluster;
+use crate::health::{dohle, json, json_at};
+use crate::kafka_api::wire::{batch, produce_request};
+use crate::kafka_api::{WireClient, create, topic, topic_on};
+use crate::process::poll_until;
+
+const TOPIC: &str = "orders";
+const TWO_DISKS: &str = "log.dirs={data}/first,{data}/second";
+const MIN_ISR_OF_TWO: &str = "min.insync.replicas=2";
+const SMALL_SEGMENTS: &str = "log.segment.bytes=1048576";
+
+/// Leaves leadership where a fault has moved it, so that a test can observe the move.
+const NO_REBALANCE: &str = "auto.leader.rebalance.enable=false";
+
+/// Starts `size` nodes. The settings belong to each node, so that a test can replace them.
+fn start(size: usize, settings: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(size, &[NO_REBALANCE]);
+    (1..=size).for_each(|id| cluster.configure(id, settings));
+    start_nodes(&mut cluster, size);
+    cluster
+}
+
+/// Starts `size` nodes with node 1 as the only controller, so that all others can be down at once.
+fn start_with_one_controller(size: usize, settings: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(size, &[settings, &[NO_REBALANCE]].concat());
+    cluster.set_only_seed(1);
+    (2..=size).for_each(|id| cluster.configure(id, &["process.roles=broker", &format!("node.id={id}")]));
+    start_nodes(&mut cluster, size);
+    cluster
+}
+
+/// Starts the first `count` nodes together, because a controller is not ready without a quorum.
+fn start_nodes(cluster: &mut Cluster, count: usize) {
+    (1..=count).for_each(|id| cluster.launch(id));
+    (1..=count).for_each(|id| cluster.wait_ready(id));
+}
+
+/// Creates a topic with one partition, which the first of `nodes` leads.
+fn create_on(cluster: &Cluster, name: &str, nodes: &[i32]) {
+    let created = create(&mut WireClient::connect(cluster.kafka(1)), vec![topic_on(name, nodes)], false);
+    assert_eq!(created, [(name.to_owned(), ErrorCode::None)]);
+}
+
+/// Returns the state of a topic's first partition, as `node` sees it.
+fn describe(cluster: &Cluster, node: usize, name: &str) -> Value {
+    json_at(cluster.admin(node), &format!("topic describe {name}"))["partitions"][0].clone()
+}
+
+/// Waits until the ISR consists of `expected`, which must be sorted.
+fn wait_for_isr(cluster: &Cluster, name: &str, expected: &[u64]) {
+    let isr = || {
+        let partition = describe(cluster, 1, name);
+        let mut isr: Vec<u64> = partition["isr"].as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
+        isr.sort_unstable();
+        isr
+    };
+    poll_until(&format!("the ISR of {name} is {expected:?}"), isr, |isr| isr.as_slice() == expected);
+}
+
+/// Waits until a partition has a leader that knows of its role, and returns that leader.
+fn wait_for_leader(cluster: &Cluster, name: &str) -> usize {
+    let confirmed_leader = || {
+        let leader = usize::try_from(describe(cluster, 1, name)["leader"].as_u64()?).ok()?;
+        (describe(cluster, leader, name)["leader"] == leader).then_some(leader)
+    };
+    poll_until(&format!("{name} has a leader"), confirmed_leader, Option::is_some).unwrap()
+}
+
+/// Moves leadership back to node 1, which must be the first replica. This succeeds only once it is in the ISR.
+fn elect_node_1(cluster: &Cluster) {
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let preferred =
+        ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 30_000, ..Default::default() };
+    let elect = || {
+        wire.call_latest(&preferred);
+        wire.partition(TOPIC).leader_id
+    };
+    poll_until("node 1 leads", elect, |leader| *leader == 1);
+}
+
+fn append(cluster: &Cluster, name: &str, numbers: Range<usize>) {
+    append_padded(cluster, name, numbers, 0);
+}
+
+/// Appends one record for each number with `acks=all`. A retry can repeat a record, so readers count distinct values.
+fn append_padded(cluster: &Cluster, name: &str, numbers: Range<usize>, padding: usize) {
+    let mut wire = WireClient::connect(cluster.kafka(wait_for_leader(cluster, name)));
+    for number in numbers {
+        let value = format!("{number}{}", " ".repeat(padding));
+        let send = || wire.try_produce(name, batch(value.as_bytes()));
+        poll_until("the record is acknowledged", send, |code| *code == ErrorCode::None);
+    }
+}
+
+/// Checks that a consumer reads `expected` distinct records. Retries, because a new leader's high watermark can lag.
+#[track_caller]
+fn assert_records(cluster: &Cluster, expected: usize) {
+    let mut client = cluster.client();
+    client.set("bootstrap.servers", cluster.kafka(1));
+    let count = || payload_counts(&client, TOPIC, "read_uncommitted").len();
+    poll_until(&format!("all {expected} acknowledged records are readable"), count, |count| *count == expected);
+}
+
+/// Moves a node's replica to the log directory called `disk`, and returns the path of that directory.
+fn place(cluster: &Cluster, node: usize, name: &str, disk: &str) -> PathBuf {
+    let [target, first, second] = [disk, "first", "second"].map(|dir| cluster.data_directory(node).join(dir));
+    let has_replica = |dir: &Path| dir.join(format!("{name}-0")).exists();
+    poll_until("the replica is created", || has_replica(&first) || has_replica(&second), |exists| *exists);
+    if !has_replica(&target) {
+        // The directory appears shortly before the replica is open and can be moved.
+        let command = format!("node move-replica {node} {name} 0 --to {}", target.display());
+        poll_until("the replica is moved", || dohle(cluster, 1, &command), |(code, _)| *code == Some(0));
+    }
+    target
+}
+
+/// Returns the segment files in a replica's directory, oldest first.
+fn segments(dir: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let mut segments: Vec<_> = files.filter(|path| path.extension().is_some_and(|suffix| suffix == "log")).collect();
+    segments.sort();
+    segments
+}
+
+/// Returns the path and the contents of each file that is directly in `dir`.
+fn read_files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter_map(|path| fs::read(&path).ok().map(|bytes| (path, bytes))).collect()
+}
+
+/// A volume that is mounted again loses its page cache although the boot id stays the same.
+#[test]
+fn replica_that_lost_its_cache_without_a_reboot_is_not_elected() {
+    let mut cluster = start_with_one_controller(4, &[MIN_ISR_OF_TWO]);
+    create_on(&cluster, TOPIC, &[2, 3, 4]);
+    append(&cluster, TOPIC, 0..1);
+    cluster.stop(4);
+    wait_for_isr(&cluster, TOPIC, &[2, 3]);
+    let segment = segments(&cluster.partition_dir(2, "orders-0")).remove(0);
+    let mut durable_files = read_files(&cluster.data_directory(2).join("log"));
+    durable_files.push((segment.clone(), fs::read(&segment).unwrap()));
+    append(&cluster, TOPIC, 1..20);
+
+    // The saved offsets go back together with the records, so node 2 has no evidence of its loss.
+    cluster.kill(2);
+    wait_for_isr(&cluster, TOPIC, &[3]);
+    cluster.kill(3);
+    wait_for_isr(&cluster, TOPIC, &[]);
+    durable_files.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+
+    cluster.restart(2);
+    cluster.restart(4);
+    let observe = || (dohle(&cluster, 1, "cluster status").1, describe(&cluster, 1, TOPIC)["leader"].as_u64());
+    let (_, leader) = poll_until("the controller has decided", observe, |(status, leader)| {
+        leader.is_some() || status.contains("waiting for node 3, which is unavailable")
+    });
+    assert_eq!(leader, None, "only node 3 has all committed records");
+
+    cluster.restart(3);
+    wait_for_isr(&cluster, TOPIC, &[2, 3, 4]);
+    assert_records(&cluster, 20);
+}
+
+#[test]
+fn two_of_three_killed_nodes_elect_a_leader() {
+    let mut cluster = start(3, &[]);
+    create_on(&cluster, TOPIC, &[3, 1, 2]);
+    append(&cluster, TOPIC, 0..10);
+    cluster.kill_all();
+
+    start_nodes(&mut cluster, 2);
+    wait_for_isr(&cluster, TOPIC, &[1, 2]);
+    append(&cluster, TOPIC, 10..20);
+    assert_records(&cluster, 20);
+}
+
+#[test]
+fn rebuilt_replica_takes_part_in_an_election_while_its_old_disk_is_broken() {
+    let mut cluster = start_with_one_controller(4, &[TWO_DISKS]);
+    create_on(&cluster, TOPIC, &[2, 3, 4]);
+    let disk = place(&cluster, 4, TOPIC, "second");
+    append(&cluster, TOPIC, 0..10);
+    fs::rename(&disk, disk.with_file_name("away")).unwrap();
+    cluster.wait_for_event(4, "partition.rebuilding");
+    wait_for_isr(&cluster, TOPIC, &[2, 3, 4]);
+    append(&cluster, TOPIC, 10..20);
+
+    // Node 4 stops last and returns first, so the election depends on its report.
+    (2..=4).for_each(|id| cluster.stop(id));
+    fs::write(&disk, "not a directory").unwrap();
+    cluster.restart(4);
+    wait_for_isr(&cluster, TOPIC, &[4]);
+    (2..=3).for_each(|id| cluster.restart(id));
+    wait_for_isr(&cluster, TOPIC, &[2, 3, 4]);
+    assert_records(&cluster, 20);
+}
+
+#[test]
+fn removing_an_empty_disk_from_every_node_affects_no_partition() {
+    let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO]);
+    create_on(&cluster, TOPIC, &[1, 2, 3]);
+    append(&cluster, TOPIC, 0..10);
+    for id in 1..=3 {
+        place(&cluster, id, TOPIC, "first");
+    }
+
+    (1..=3).for_each(|id| cluster.stop(id));
+    (1..=3).for_each(|id| cluster.configure(id, &["log.dirs={data}/first", MIN_ISR_OF_TWO]));
+    start_nodes(&mut cluster, 3);
+    wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
+    assert_records(&cluster, 10);
+}
+
+#[test]
+fn restore_uses_the_rebuilt_log_and_not_the_one_on_the_repaired_disk() {
+    let mut cluster = start_with_one_controller(3, &[TWO_DISKS]);
+    create_on(&cluster, TOPIC, &[2, 3]);
+    let disk = place(&cluster, 2, TOPIC, "second");
+    let away = disk.with_file_name("away");
+    append(&cluster, TOPIC, 0..10);
+    fs::rename(&disk, &away).unwrap();
+    cluster.wait_for_event(2, "partition.rebuilding");
+    wait_for_isr(&cluster, TOPIC, &[2, 3]);
+
+    // Only the rebuilt log gets these records.
+    cluster.stop(3);
+    wait_for_isr(&cluster, TOPIC, &[2]);
+    append(&cluster, TOPIC, 10..20);
+    json(&cluster, 1, "topic delete orders --yes");
+    cluster.wait_for_event(2, "partition.set_aside");
+    cluster.stop(2);
+    fs::rename(&away, &disk).unwrap();
+
+    let (_, output) = dohle(&cluster, 1, "topic restore orders");
+    assert!(describe(&cluster, 1, TOPIC).is_object(), "the topic should exist again: {output}");
+    (2..=3).for_each(|id| cluster.restart(id));
+    wait_for_isr(&cluster, TOPIC, &[2, 3]);
+    assert_records(&cluster, 20);
+}
+
+/// The number of records that [`fill_segments`] writes. Ten of them fill a segment.
+const LARGE_RECORDS: usize = 35;
+
+/// Writes several segments, and restarts node 1 so that it must read them from its disk. Returns the path of its second
+/// segment, which is closed.
+fn fill_segments(cluster: &mut Cluster) -> PathBuf {
+    append_padded(cluster, TOPIC, 0..LARGE_RECORDS, 100_000);
+    cluster.stop(1);
+    cluster.restart(1);
+    elect_node_1(cluster);
+    segments(&cluster.partition_dir(1, "orders-0")).remove(1)
+}
+
+/// Fetches one batch from node 1. Returns the error code, or `None` if a failed read closed the connection.
+fn fetch(cluster: &Cluster, fetch_offset: i64) -> Option<ErrorCode> {
+    let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1_000, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
+    let request = FetchRequest { max_bytes: 1_000, topics, ..Default::default() };
+    let response = WireClient::connect(cluster.kafka(1)).try_call(4, &request)?;
+    Some(response.responses[0].partitions[0].error_code)
+}
+
+/// Reads from the second half of a damaged segment until node 1 reports the damage.
+fn read_damaged(cluster: &Cluster, segment: &Path) {
+    let base_offset: i64 = segment.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    let is_reported = || {
+        assert_ne!(fetch(cluster, base_offset + 8), Some(ErrorCode::None), "a damaged record should not be skipped");
+        has_logged(cluster, "partition.damaged")
+    };
+    poll_until("node 1 reports the damage", is_reported, |is_reported| *is_reported);
+}
+
+fn has_logged(cluster: &Cluster, event: &str) -> bool {
+    cluster.log(1).iter().any(|line| line.contains(event))
+}
+
+fn truncate(segment: &Path) {
+    let bytes = fs::read(segment).unwrap();
+    fs::write(segment, &bytes[..bytes.len() / 3]).unwrap();
+}
+
+fn overwrite(segment: &Path) {
+    let length = fs::read(segment).unwrap().len();
+    fs::write(segment, vec![0xff_u8; length]).unwrap();
+}
+
+/// Damages a closed segment of the leader, and checks that another replica takes over and repairs it.
+fn check_failover_and_repair(damage: impl FnOnce(&Path)) {
+    let mut cluster = start(3, &[SMALL_SEGMENTS, MIN_ISR_OF_TWO]);
+    create_on(&cluster, TOPIC, &[1, 2, 3]);
+    let segment = fill_segments(&mut cluster);
+    damage(&segment);
+    read_damaged(&cluster, &segment);
+    let leader = || describe(&cluster, 1, TOPIC)["leader"].as_u64();
+    poll_until("an intact replica leads", leader, |leader| *leader > Some(1));
+
+    // Node 1 leads again for the final read, which therefore checks its new log.
+    cluster.wait_for_event(1, "partition.rebuilding");
+    elect_node_1(&cluster);
+    assert_records(&cluster, LARGE_RECORDS);
+    let archives = fs::read_dir(cluster.partition_dir(1, "truncated")).unwrap();
+    let kept = archives.filter(|archive| archive.as_ref().unwrap().path().join("orders-0").exists());
+    assert_eq!(kept.count(), 1, "the damaged log should be kept");
+    assert!(!has_logged(&cluster, "log_dir.failed"), "the damage should affect only one replica");
+}
+
+#[test]
+fn leader_with_a_truncated_segment_is_replaced_and_repaired() {
+    check_failover_and_repair(truncate);
+}
+
+#[test]
+fn leader_with_an_overwritten_segment_is_replaced_and_repaired() {
+    check_failover_and_repair(overwrite);
+}
+
+#[test]
+fn leader_with_a_deleted_segment_is_replaced_and_repaired() {
+    check_failover_and_repair(|segment| fs::remove_file(segment).unwrap());
+}
+
+#[test]
+fn damaged_single_replica_keeps_serving_what_is_readable() {
+    let mut cluster = start(1, &[SMALL_SEGMENTS]);
+    create_on(&cluster, TOPIC, &[1]);
+    let segment = fill_segments(&mut cluster);
+    overwrite(&segment);
+    read_damaged(&cluster, &segment);
+    let status = || dohle(&cluster, 1, "cluster status").1;
+    poll_until("the status shows the damage", status, |status| status.contains("impaired replicas"));
+
+    append(&cluster, TOPIC, 0..1);
+    for offset in [0, 25] {
+        assert_eq!(fetch(&cluster, offset), Some(ErrorCode::None), "offset {offset} is in an intact segment");
+    }
+    assert!(segment.exists() && !has_logged(&cluster, "partition.rebuilding"), "the last copy should stay in place");
+}
+
+#[test]
+fn more_partitions_than_file_descriptors_accept_writes() {
+    const PARTITIONS: i32 = 300;
+    let cluster = start(1, &[]);
+    let process = Pid::from_raw(i32::try_from(cluster.pid(1)).unwrap());
+    prlimit(process, Resource::Nofile, Rlimit { current: Some(256), maximum: Some(256) }).unwrap();
+
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic(TOPIC, PARTITIONS, 1)], false);
+    let id = wire.topic_id(TOPIC);
+    // The second round writes to files that were closed with unsynced data.
+    for partition in (0..PARTITIONS).chain(0..PARTITIONS) {
+        let request = produce_request(id, partition, batch(b"record"));
+        let send = || wire.call_latest(&request).responses[0].partition_responses[0].error_code;
+        poll_until("the record is acknowledged", send, |code| *code == ErrorCode::None);
+    }
+    assert!(!has_logged(&cluster, "log_dir.failed"), "a lack of descriptors is not a disk failure");
+}
+
+/// A log directory in which every read of `meta.properties` blocks, because that file is a FIFO without a writer. The
+/// broker reads the file whenever it probes the disk or creates a log on it.
+struct HungDisk {
+    dir: PathBuf,
+}
+
+impl HungDisk {
+    fn hang(dir: PathBuf) -> Self {
+        let [meta, saved, fifo, link] = ["meta.properties", "meta.saved", "fifo", "fifo.link"].map(|it| dir.join(it));
+        assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+        fs::copy(&meta, saved).unwrap();
+        // The file must never be absent, or the broker would take the disk for an unmounted one.
+        fs::hard_link(&fifo, &link).unwrap();
+        fs::rename(link, meta).unwrap();
+        Self { dir }
+    }
+
+    /// Ends the hang. The caller must keep the returned writer open until the blocked calls have returned.
+    fn release(self) -> File {
+        fs::rename(self.dir.join("meta.saved"), self.dir.join("meta.properties")).unwrap();
+        File::options().read(true).write(true).open(self.dir.join("fifo")).unwrap()
+    }
+}
+
+/// Starts three nodes, of which node 1 leads [`TOPIC`] from its second disk. Returns the path of that disk too.
+fn start_with_short_deadline() -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::new(3, &[TWO_DISKS, MIN_ISR_OF_TWO, NO_REBALANCE]);
+    cluster.configure(1, &["dohle.log.dir.stall.timeout.ms=1000", "log.retention.check.interval.ms=100"]);
+    start_nodes(&mut cluster, 3);
+    create_on(&cluster, TOPIC, &[1, 2, 3]);
+    let disk = place(&cluster, 1, TOPIC, "second");
+    append(&cluster, TOPIC, 0..10);
+    (cluster, disk)
+}
+
+#[test]
+fn leader_on_a_hung_disk_is_replaced_and_rejoins_without_a_rebuild() {
+    let (cluster, disk) = start_with_short_deadline();
+    let hung = HungDisk::hang(disk.clone());
+    wait_for_isr(&cluster, TOPIC, &[2, 3]);
+    append(&cluster, TOPIC, 10..20);
+    let health = || dohle(&cluster, 1, "health").1;
+    poll_until("the node reports the disk", health, |health| health.contains("a log directory does not respond"));
+
+    let _writer = hung.release();
+    wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
+    poll_until("the node is healthy again", health, |health| !health.contains("degraded"));
+    elect_node_1(&cluster);
+    assert_records(&cluster, 20);
+    assert!(disk.join("orders-0").exists(), "the replica should stay on its disk");
+    for event in ["partition.rebuilding", "log_dir.failed"] {
+        assert!(!has_logged(&cluster, event), "a hang should not cause {event}");
+    }
+}
+
+#[test]
+fn new_topics_accept_writes_while_a_disk_hangs() {
+    let (cluster, disk) = start_with_short_deadline();
+    let _hung = HungDisk::hang(disk);
+
+    // These topics are created before the hang is noticed, so the creation of some of their logs blocks.
+    let early = ["early-a", "early-b", "early-c"];
+    let topics = early.iter().map(|name| topic_on(name, &[1, 2, 3])).collect();
+    create(&mut WireClient::connect(cluster.kafka(2)), topics, false);
+    json(&cluster, 2, "topic delete orders --yes");
+    for name in early {
+        let is_usable = |partition: &Value| {
+            let is_on_healthy_disk = cluster.data_directory(1).join(format!("first/{name}-0")).exists();
+            is_on_healthy_disk || partition["leader"].as_u64() > Some(1)
+        };
+        poll_until("the leader has a usable log", || describe(&cluster, 1, name), is_usable);
+        append(&cluster, name, 0..1);
+    }
+
+    // A topic without another replica can only work on the healthy disk.
+    poll_until("the hang is noticed", || has_logged(&cluster, "log_dir.stalled"), |is_logged| *is_logged);
+    create_on(&cluster, "late", &[1]);
+    append(&cluster, "late", 0..1);
+    assert!(cluster.data_directory(1).join("first/late-0").exists());
+}
+
+#[test]
+fn retention_continues_on_the_other_disk_while_a_disk_hangs() {
+    let (mut cluster, disk) = start_with_short_deadline();
+    create_on(&cluster, "events", &[1]);
+    let dir = place(&cluster, 1, "events", "first").join("events-0");
+    for setting in ["retention.ms=100", "segment.ms=100", "file.delete.delay.ms=0"] {
+        json(&cluster, 1, &format!("topic alter events --config {setting}"));
+    }
+    let _hung = HungDisk::hang(disk);
+    cluster.wait_for_event(1, "log_dir.stalled");
+
+    for round in 0..3 {
+        let newest_segment = || {
+            append(&cluster, "events", round..round + 1);
+            segments(&dir).pop()
+        };
+        let newest = poll_until("the log has a segment", newest_segment, Option::is_some).unwrap();
+        let write_and_check = || {
+            append(&cluster, "events", round..round + 1);
+            newest.exists()
+        };
+        poll_until("the segment expires", write_and_check, |exists| !exists);
+    }
+}
