@@ -112,7 +112,7 @@ impl RaftLog {
         (inner.vote, inner.last)
     }
 
-    /// Returns how long the last write took, including its syncs.
+    /// Returns how long the last write took, including its wait for the worker and its syncs.
     pub(crate) fn sync_latency(&self) -> Duration {
         self.lock().sync_latency.min(MAX_LATENCY)
     }
@@ -163,11 +163,10 @@ impl RaftLog {
             let (batch, waiters) = (std::mem::take(&mut inner.pending), std::mem::take(&mut inner.waiters));
             (batch, waiters, inner.acked_state(), inner.truncation.take(), inner.tail.end)
         };
-        let started = Instant::now();
         let result = self.write(batch, acked, truncation);
         let failure = {
             let mut inner = self.lock();
-            inner.sync_latency = started.elapsed();
+            inner.sync_latency = inner.writing_since.map_or(Duration::ZERO, |since| since.elapsed());
             inner.writing_since = inner.flush_scheduled.then(Instant::now);
             match &result {
                 Ok(()) => inner.tail.mark_written(written_end),
