@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use super::Lane;
@@ -28,6 +28,7 @@ pub(crate) struct Peer {
     network: Arc<dyn Network>,
     address: String,
     lane: Lane,
+    keepalive: Option<Duration>,
     current: Mutex<Option<PeerConnection>>,
 }
 
@@ -64,7 +65,14 @@ pub enum PeerError {
 
 impl Peer {
     pub fn new(network: Arc<dyn Network>, address: impl Into<String>, lane: Lane) -> Self {
-        Self { network, address: address.into(), lane, current: Mutex::new(None) }
+        Self { network, address: address.into(), lane, keepalive: None, current: Mutex::new(None) }
+    }
+
+    /// Makes calls fail within twice `interval` if their connection is dead, however long their own timeout is.
+    ///
+    /// A ping is sent only while a call is pending and nothing has been received for `interval`.
+    pub(crate) fn with_keepalive(self, interval: Duration) -> Self {
+        Self { keepalive: Some(interval), ..self }
     }
 
     /// Makes one call with a timeout, connecting first if necessary.
@@ -111,6 +119,13 @@ impl Peer {
         Ok(())
     }
 
+    fn endpoint(&self) -> Endpoint {
+        match self.keepalive {
+            Some(interval) => self.lane.endpoint().http2_keep_alive_interval(interval).keep_alive_timeout(interval),
+            None => self.lane.endpoint(),
+        }
+    }
+
     async fn ensure_connected(&self) -> Result<PeerConnection, PeerError> {
         let cached = self.current().clone();
         if let Some(current) = cached.filter(|current| !current.is_closed()) {
@@ -121,7 +136,7 @@ impl Peer {
         let (sender, open) = watch::channel(());
         let connection = WatchedConnection { connection, _open: sender };
         let channel =
-            channel_over(connection, self.lane).await.map_err(|error| unreachable(io::Error::other(error)))?;
+            connect(self.endpoint(), connection).await.map_err(|error| unreachable(io::Error::other(error)))?;
         let current = PeerConnection { channel, open, last_response: Instant::now() };
         *self.current() = Some(current.clone());
         Ok(current)
@@ -189,10 +204,17 @@ pub(crate) async fn channel_over<C>(connection: C, lane: Lane) -> Result<Channel
 where
     C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
+    connect(lane.endpoint(), connection).await
+}
+
+async fn connect<C>(endpoint: Endpoint, connection: C) -> Result<Channel, tonic::transport::Error>
+where
+    C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
     let mut once = Some(connection);
     let connector = service_fn(move |_: Uri| {
         let connection = once.take();
         async move { connection.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }
     });
-    lane.endpoint().user_agent("dohle")?.connect_with_connector(connector).await
+    endpoint.user_agent("dohle")?.connect_with_connector(connector).await
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ use futures_util::{StreamExt, stream};
 use proto::controller_server::{Controller, ControllerServer};
 use proto::feed_frame::Frame;
 use tempfile::TempDir;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
@@ -414,4 +415,51 @@ async fn an_isr_change_has_an_unknown_outcome_if_only_its_retry_is_rejected() {
         link.submit(&command, &RecordOrigin::default(), TIMEOUT).await.is_ok(),
         "a rejection of the first attempt should be returned as it is"
     );
+}
+
+fn redirect_to(leader_address: String) -> proto::SubmitReply {
+    proto::SubmitReply {
+        index: 0,
+        result: Some(proto::submit_reply::Result::NotActive(proto::NotActive { leader_address })),
+    }
+}
+
+fn success() -> proto::SubmitReply {
+    proto::SubmitReply { index: 1, result: Some(encode_reply(&Reply::Registered { epoch: BrokerEpoch(1) })) }
+}
+
+/// Submits a command to a controller that redirects it to `active` once, and answers any retry itself. Returns the
+/// number of retries.
+async fn submit_through_a_redirect(world: World, active: String) -> usize {
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&calls);
+    let on_command = move |_| -> BoxFuture<'static, _> {
+        let is_first = counted.fetch_add(1, Ordering::Relaxed) == 0;
+        Box::pin(ready(Ok(if is_first { redirect_to(active.clone()) } else { success() })))
+    };
+    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
+    let link = ControllerLink::new(world, IDENTITY, vec![address]);
+    link.submit(&create_topics(&["orders"]), &RecordOrigin::default(), TIMEOUT).await.unwrap();
+    calls.load(Ordering::Relaxed) - 1
+}
+
+#[tokio::test]
+async fn a_command_is_not_retried_while_the_active_controller_is_only_slow() {
+    let on_command = |_| -> BoxFuture<'static, _> {
+        Box::pin(async {
+            sleep(Duration::from_secs(5)).await;
+            Ok(success())
+        })
+    };
+    let world = dohle::host::world();
+    let (_port, slow) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
+    assert_eq!(submit_through_a_redirect(world, slow).await, 0);
+}
+
+#[tokio::test]
+async fn a_command_is_retried_if_its_connection_to_the_active_controller_is_dead() {
+    // The kernel accepts the connection, but nothing ever reads from it.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    assert_eq!(submit_through_a_redirect(dohle::host::world(), address).await, 1);
 }

@@ -211,7 +211,7 @@ impl ControllerLink {
         let response = tokio::select! {
             biased;
             response = self.unless_suspected(&address, peer.call(timeout, call)) => response,
-            () = self.wait_for_successor(&address) => Err(format!("{address} is no longer the active controller")),
+            () = self.wait_until_lost(&address) => Err(format!("{address} was replaced, or is not responding")),
         };
         match response.and_then(|response| response.map_err(|error| error.to_string())) {
             Ok(response) => Ok((address, response)),
@@ -222,13 +222,14 @@ impl ControllerLink {
         }
     }
 
-    /// Waits until a controller other than `address` is active. A deposed leader may never answer its pending calls.
+    /// Waits until `address` misses heartbeats or another controller is active. Its pending calls may then never end.
     ///
     /// Always waits for [`COMMAND_ATTEMPT_TIMEOUT`] first, because after an orderly handover the reply still arrives.
-    async fn wait_for_successor(&self, address: &str) {
+    async fn wait_until_lost(&self, address: &str) {
         let has_successor = || self.state().active.as_deref().is_some_and(|active| active != address);
+        let is_suspect = || self.suspects.borrow().contains(address);
         sleep(COMMAND_ATTEMPT_TIMEOUT).await;
-        while !has_successor() {
+        while !has_successor() && !is_suspect() {
             sleep(CONTROLLER_RETRY).await;
         }
     }
@@ -251,7 +252,9 @@ impl ControllerLink {
         let mut state = self.state();
         let active = state.active.clone().filter(|active| !suspects.contains(active));
         let address = active.unwrap_or_else(|| state.next_address(&suspects));
-        let peer = peer(&mut state.peers, &address, &self.world);
+        // A firewall can drop an idle connection silently, while the heartbeats continue on theirs.
+        let new = || Arc::new(self.new_peer(&address).with_keepalive(COMMAND_ATTEMPT_TIMEOUT));
+        let peer = Arc::clone(state.peers.entry(address.clone()).or_insert_with(new));
         (address, peer)
     }
 
@@ -288,7 +291,12 @@ impl ControllerLink {
 
     /// Returns the connection that carries this broker's heartbeats to a controller.
     pub(crate) fn session(&self, address: &str) -> Arc<Peer> {
-        peer(&mut self.state().sessions, address, &self.world)
+        let new = || Arc::new(self.new_peer(address));
+        Arc::clone(self.state().sessions.entry(address.to_owned()).or_insert_with(new))
+    }
+
+    fn new_peer(&self, address: &str) -> Peer {
+        Peer::new(Arc::clone(&self.world.network), address, Lane::Control)
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
@@ -404,11 +412,6 @@ impl LinkState {
 /// Returns whether the node still has the data directory that it had when it joined the quorum.
 fn has_disk_of(node: &Node, member: &proto::Member) -> bool {
     node.registration.directories.iter().any(|directory| directory.0.0 == *member.directory_id)
-}
-
-fn peer(peers: &mut BTreeMap<String, Arc<Peer>>, address: &str, world: &World) -> Arc<Peer> {
-    let new = || Arc::new(Peer::new(Arc::clone(&world.network), address, Lane::Control));
-    Arc::clone(peers.entry(address.to_owned()).or_insert_with(new))
 }
 
 pub(crate) fn client(channel: Channel) -> ControllerClient<Channel> {
