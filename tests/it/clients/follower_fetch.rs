@@ -1,12 +1,15 @@
 //! Tests of consumers that read from a follower in their own rack (KIP-392).
 
+use dohle::wire::ErrorCode;
+use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
 use super::load::Load;
 use super::tools::run_tool;
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::kafka_api::{WireClient, create, topic_on};
-use crate::process::{http_text, wait_for_count};
+use crate::process::{http_text, poll_until, wait_for_count};
 use crate::programs::is_missing;
 
 /// Starts a cluster in which node N is alone in `rack-N`.
@@ -44,6 +47,28 @@ fn librdkafka_reads_from_its_rack_and_survives_the_loss_of_that_follower() {
     cluster.restart(2);
     wait_for_full_isr(&observer);
     verify_load(load, reader, &cluster.client());
+}
+
+/// After its follower has become the leader, librdkafka can keep fetching from the old leader with the new epoch.
+#[test]
+fn follower_in_another_rack_redirects_a_consumer_that_knows_the_leader() {
+    let cluster = start();
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic_on(TOPIC, &[2, 1, 3])], false);
+    let topic_id = wire.topic_id(TOPIC);
+    let mut fetch = |rack: &'static str, current_leader_epoch| {
+        let partitions = vec![FetchPartition { current_leader_epoch, ..Default::default() }];
+        let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
+        let response = wire.call_latest(&FetchRequest { rack_id: rack.into(), topics, ..Default::default() });
+        let partition = &response.responses[0].partitions[0];
+        (partition.error_code, partition.preferred_read_replica)
+    };
+    let redirect = (ErrorCode::NotLeaderOrFollower, 2);
+    poll_until("the follower names the leader", || fetch("rack-2", 0), |response| *response == redirect);
+
+    // Other consumers need the plain error, which makes them refresh their metadata.
+    assert_eq!(fetch("rack-2", -1), (ErrorCode::NotLeaderOrFollower, -1));
+    assert_eq!(fetch("", 0), (ErrorCode::NotLeaderOrFollower, -1));
 }
 
 mod java {

@@ -9,7 +9,8 @@
 //! the next epoch, and they and their responses list only the partitions that changed.
 //!
 //! A consumer that names its rack (v11+, KIP-392) may also read from this broker's followers, if the broker is in that
-//! rack. With the rack-aware selector, a leader in another rack sends it there.
+//! rack. With the rack-aware selector, a leader in another rack sends it there, and a follower in another rack sends it
+//! to the leader.
 //!
 //! Errors:
 //! - FETCH_SESSION_ID_NOT_FOUND, also for the session of another principal.
@@ -222,7 +223,9 @@ impl PendingFetch {
                     let topic = topic_id(&view, key);
                     let name = view.topic_by_id(topic).map_or("", |topic| &topic.name);
                     let error_code = partitions::report_error(context, name, key.index, &error);
-                    error_entry(index, error_code, hints.leader(topic, index, &error))
+                    let leader = hints.leader(topic, index, &error);
+                    let preferred_read_replica = find_redirect(&params, session.leader_epoch(tag), leader);
+                    PartitionData { preferred_read_replica, ..error_entry(index, error_code, leader) }
                 },
                 |fetched| success_entry(context, index, fetched, params.isolation),
             );
@@ -243,6 +246,18 @@ impl PendingFetch {
         };
         let node_endpoints = hints.into_endpoints().into_iter().map(node_endpoint).collect();
         FetchResponse { session_id, responses, node_endpoints, ..Default::default() }
+    }
+}
+
+/// Returns the `preferred_read_replica` of an error that names the partition's leader, or -1.
+///
+/// A consumer in another rack that knows the current leader epoch, and still asks this broker, takes it for its
+/// preferred replica. librdkafka gets into that state by a race when its follower becomes the leader. An error then
+/// only makes it refresh its metadata, which has not changed, so it would retry here for ever.
+fn find_redirect(params: &FetchParams, known: Option<LeaderEpoch>, leader: Option<(NodeId, LeaderEpoch)>) -> i32 {
+    match (&params.replicas, leader) {
+        (ReplicaChoice::Remote(_), Some((leader, epoch))) if known == Some(epoch) => leader.0,
+        _ => -1,
     }
 }
 

@@ -147,6 +147,11 @@ impl FetchSession {
         &self.entry(tag).expect("the fetch session should have a partition with this tag").key
     }
 
+    /// Returns the leader epoch that the consumer sent for a partition, if it sent one.
+    pub(crate) fn leader_epoch(&self, tag: u32) -> Option<LeaderEpoch> {
+        self.entry(tag)?.request.leader_epoch
+    }
+
     /// Waits until a partition in the session changes after it was last read. Spurious wakeups are possible.
     pub(crate) async fn changed(&self) {
         self.changes.wait().await;
