@@ -53,7 +53,7 @@ impl Broker {
     /// stays open, and the next maintenance run of its partition tries again.
     pub(in crate::broker) async fn end_hanging(&self, transactions: Vec<LocalTransaction>, if_uncertain: IfUncertain) {
         for part in transactions.chunks(MAX_TRANSACTIONS_PER_REQUEST) {
-            let (known, have_all_responded) = self.query_coordinators(part).await;
+            let (known, have_all_responded) = self.query_coordinators(part, false).await;
             let (mut ended, mut unknown) = (Vec::new(), Vec::new());
             for (position, transaction @ (partition, open)) in (0..).zip(part) {
                 let may_abort = || if_uncertain == IfUncertain::Abort || partition.is_in_own_epoch(open.first_offset);
@@ -80,7 +80,7 @@ impl Broker {
     ) -> Result<(), PartitionError> {
         partition.require_leader()?;
         let open = partition.open_transaction(marker.producer).ok_or(PartitionError::UnknownTransaction)?;
-        let (known, have_all_responded) = self.query_coordinators(&[(Arc::clone(partition), open)]).await;
+        let (known, have_all_responded) = self.query_coordinators(&[(Arc::clone(partition), open)], true).await;
         match known.get(&0) {
             Some(Some(outcome)) if !outcome.is_commit => {}
             None if have_all_responded => {}
@@ -91,11 +91,16 @@ impl Broker {
     }
 
     /// Returns the outcomes of the transactions that some coordinator knows, by their positions. Also returns whether
-    /// every coordinator has responded.
-    async fn query_coordinators(&self, open: &[LocalTransaction]) -> (BTreeMap<u32, Option<TransactionOutcome>>, bool) {
+    /// every coordinator has responded. Set `confirm_leadership` to act on the fact that none knows a transaction.
+    async fn query_coordinators(
+        &self,
+        open: &[LocalTransaction],
+        confirm_leadership: bool,
+    ) -> (BTreeMap<u32, Option<TransactionOutcome>>, bool) {
         let (leaders, coordinator_count) = self.find_txn_coordinators();
         let transactions = open.iter().map(to_proto).collect();
-        let request = CheckTransactionsRequest { cluster_id: self.cluster_id_bytes(), transactions };
+        let request =
+            CheckTransactionsRequest { cluster_id: self.cluster_id_bytes(), transactions, confirm_leadership };
         let replies = join_all(leaders.into_iter().map(|node| self.send_check(node, request.clone()))).await;
 
         let (mut coordinators, mut known) = (BTreeSet::new(), BTreeMap::new());
@@ -153,6 +158,9 @@ impl Broker {
             return Err(Status::invalid_argument("the request has too many transactions"));
         }
         let open = Arc::new(request.transactions.iter().map(from_proto).collect::<Result<Vec<_>, _>>()?);
+        if request.confirm_leadership && !self.sync_metadata().await {
+            return Err(Status::unavailable("this broker cannot confirm that it is still a coordinator"));
+        }
         // A coordinator that is still loading would make the request wait, so it is left out.
         let mut shards = self.coordinators::<TxnCoordinatorShard>();
         shards.retain(|shard| shard.check_active().is_ok());

@@ -77,6 +77,10 @@ impl Broker {
             if unverified.is_empty() {
                 break;
             }
+            // An open transaction of an earlier leader may have ended since. A batch must never join it unchecked.
+            let has_open =
+                unverified.iter().any(|(partition, ..)| partition.open_transaction(claim.producer).is_some());
+            let must_verify = must_verify || has_open;
             let request = claim.to_request(unverified.iter().map(|(partition, ..)| partition));
             let result = if must_verify { self.query_coordinator(request).await } else { None };
             let mut hanging = Vec::new();

@@ -76,15 +76,31 @@ fn a_late_batch_is_aborted_without_an_operator_and_a_slow_transaction_is_not() {
     assert_eq!(committed_offset(), Offset::Invalid, "the query would wait while a transaction has pending offsets");
 }
 
-/// Writes a transactional record and a transactional offset, without adding their partitions to a transaction.
-fn write_outside_transaction(cluster: &Cluster, producer_id: i64) {
+#[test]
+fn a_batch_does_not_join_an_ended_transaction_even_without_verification() {
+    let mut cluster = Cluster::start(1, &["transaction.partition.verification.enable=false"]);
+    let producer_id = lose_marker(&mut cluster);
+    cluster.restart(1);
     let mut wire = WireClient::connect(cluster.kafka(1));
-    let builder = BatchBuilder::transactional(ProducerId(producer_id), ProducerEpoch(0), 0);
+    let send = || send_late_batch(&mut wire, producer_id, 1);
+    let code = poll_until("the leader has decided", send, |code| !code.is_retriable());
+    assert!(matches!(code, ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable), "{code:?}");
+}
+
+/// Sends a transactional batch without adding its partition to a transaction.
+fn send_late_batch(wire: &mut WireClient, producer_id: i64, sequence: i32) -> ErrorCode {
+    let builder = BatchBuilder::transactional(ProducerId(producer_id), ProducerEpoch(0), sequence);
     let batch = builder.record(now(), None, Some(b"late"), &[]).build();
     let bytes = batch.parts().map(|part| &part[..]).concat().into();
     let mut produce = produce_request(wire.topic_id(TOPIC), 0, bytes);
     (produce.transactional_id, produce.topic_data[0].name) = (Some("billing".into()), TOPIC.into());
-    assert_eq!(wire.call(11, &produce).responses[0].partition_responses[0].error_code, ErrorCode::None);
+    wire.call(11, &produce).responses[0].partition_responses[0].error_code
+}
+
+/// Writes a transactional record and a transactional offset, without adding their partitions to a transaction.
+fn write_outside_transaction(cluster: &Cluster, producer_id: i64) {
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    assert_eq!(send_late_batch(&mut wire, producer_id, 0), ErrorCode::None);
 
     let partitions = vec![TxnOffsetCommitRequestPartition { committed_offset: 7, ..Default::default() }];
     let commit = TxnOffsetCommitRequest {
