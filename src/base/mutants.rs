@@ -140,10 +140,16 @@ pub enum Mutant {
     OldestCopyChosen,
     /// Planted bug: a broker does not report that a disk has stalled, so the replicas on it keep leading.
     StalledDiskIgnored,
+    /// Planted bug: an unchanged boot id counts as proof that a log has kept its unsynced records.
+    RemountUnnoticed,
+    /// Planted bug: a coordinator drops the marker of a partition whose topic is absent, although it may return.
+    AbsentMarkerDropped,
+    /// Planted bug: compaction removes a tombstone that a replica which is out of sync has not copied yet.
+    TombstoneNotAwaited,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 68] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -209,6 +215,9 @@ impl Mutant {
         Self::MovedLogNotSynced,
         Self::OldestCopyChosen,
         Self::StalledDiskIgnored,
+        Self::RemountUnnoticed,
+        Self::AbsentMarkerDropped,
+        Self::TombstoneNotAwaited,
     ];
 
     /// Returns whether this mutant is enabled.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
-use super::disk::{FileRange, is_out_of_files};
+use super::disk::{FileRange, is_out_of_resources};
 use super::executor::Worker;
 
 /// The owner of files that other components read.
@@ -48,9 +48,9 @@ impl fmt::Debug for ReadOrigin {
 
 /// Returns whether a failed read means that the data is lost. A lack of resources or a slow disk says nothing about it.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    use io::ErrorKind::{Interrupted, OutOfMemory, QuotaExceeded, StorageFull, TimedOut, WouldBlock};
+    use io::ErrorKind::{Interrupted, QuotaExceeded, StorageFull, TimedOut, WouldBlock};
 
-    let lacks_resources = is_out_of_files(error) || matches!(error.kind(), OutOfMemory | StorageFull | QuotaExceeded);
+    let lacks_resources = is_out_of_resources(error) || matches!(error.kind(), StorageFull | QuotaExceeded);
     let is_unfinished = matches!(error.kind(), Interrupted | WouldBlock | TimedOut);
     !lacks_resources && !is_unfinished
 }

@@ -96,6 +96,7 @@ impl EffectRunner {
                     self.handle_failure(partition, move |broker, it| broker.0.partitions.fail_partition(it, &cause));
                 }
                 PartitionEffect::Damaged(partition) => {
+                    self.broker.workers_of(&partition).request_maintenance(Arc::clone(&partition));
                     self.handle_failure(partition, |broker, it| broker.0.partitions.on_damaged(it));
                 }
                 PartitionEffect::DiskFull(partition) => {

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tracing::{error, warn};
+use tracing::{error, info, warn};
 
 use super::storage::copies::PartitionKey;
 use super::storage::directory_queue::{DirectoryQueue, DirectoryWork};
@@ -460,7 +460,7 @@ impl Partitions {
             self.fail_dir(self.log_dirs.disk_of(&partition), cause);
             return None;
         }
-        if partition.damage().is_some() {
+        if partition.is_damaged() {
             self.on_damaged(&partition);
         }
         Some(partition)
@@ -491,6 +491,7 @@ impl Partitions {
             partition.on_failed_flush(&LogError::Failed { dir: partition.dir(), cause: cause.into() });
             self.close_later(&partition);
         }
+        self.request_report();
     }
 
     /// Takes one partition offline after its log failed in an otherwise healthy log directory. The controller is then
@@ -529,7 +530,7 @@ impl Partitions {
 
     /// Schedules the report of a damaged replica to the controller. Takes the partition lock.
     pub fn on_damaged(&self, partition: &Arc<Partition>) {
-        self.log_dirs.mark_damaged(partition);
+        self.log_dirs.update_damage(partition);
         if !self.contains(partition) {
             return;
         }
@@ -542,6 +543,14 @@ impl Partitions {
                 "a damaged replica is not rebuilt, because no disk has room or its last rebuild did not finish"
             );
         }
+        self.request_report();
+    }
+
+    /// Schedules the report of a replica whose log has turned out to be readable after all.
+    pub(crate) fn on_readable(&self, partition: &Arc<Partition>) {
+        let (topic, index) = (&partition.name, partition.index);
+        info!(event = "partition.readable", %topic, partition = %index, "a log that had read errors is readable again");
+        self.log_dirs.update_damage(partition);
         self.request_report();
     }
 

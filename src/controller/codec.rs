@@ -10,7 +10,7 @@ use super::{
     Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, CreatedTopic,
     DeleteTopics, DeletedTopic, ElectLeaders, ElectionKind, ExpandedTopic, FeatureUpdate, IsrMember, NewPartitions,
     NewTopic, PartitionOutcome, ProducerIdBlock, Reassignment, Register, Rejection, RejectionCode, ReplicaHealth,
-    Reply, ReportFull, ReportHealth, TopicNameOrId, TopicSummary, Unfence, UpdateFeatures,
+    Reply, ReportHealth, ReportLogDirs, TopicNameOrId, TopicSummary, Unfence, UpdateFeatures,
 };
 use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch, PartitionIndex,
@@ -52,7 +52,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         &Command::ReportSchemaRegistry { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), is_enabled } => {
             Request::ReportSchemaRegistry(proto::ReportSchemaRegistry { node_id, broker_epoch, is_enabled })
         }
-        Command::ReportFull(it) => Request::ReportFullLogDirs(encode_report_full(it)),
+        Command::ReportLogDirs(it) => Request::ReportLogDirs(encode_report_log_dirs(it)),
         Command::ReportLogs { node, epoch, log_reports } => {
             Request::ReportLogs(encode_report(*node, *epoch, encode_log_reports(log_reports)))
         }
@@ -115,7 +115,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::ReportSchemaRegistry(proto::ReportSchemaRegistry { node_id, broker_epoch, is_enabled }) => {
             Command::ReportSchemaRegistry { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), is_enabled }
         }
-        Request::ReportFullLogDirs(it) => Command::ReportFull(decode_report_full(it)),
+        Request::ReportLogDirs(it) => Command::ReportLogDirs(decode_report_log_dirs(it)),
         Request::ReportLogs(it) => {
             let log_reports = decode_log_reports(&it.topics)?.into();
             Command::ReportLogs { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_reports }
@@ -293,12 +293,13 @@ fn encode_adopt_strays(it: &AdoptStrays) -> proto::AdoptStrays {
     proto::AdoptStrays { topic_id: id(it.topic.0), name: it.name.clone(), configs: encode_settings(&it.configs) }
 }
 
-fn decode_report_full(it: proto::ReportFullLogDirs) -> ReportFull {
-    ReportFull { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_dirs: it.log_dirs }
+fn decode_report_log_dirs(it: proto::ReportLogDirs) -> ReportLogDirs {
+    ReportLogDirs { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), full: it.full, failed: it.failed }
 }
 
-fn encode_report_full(it: &ReportFull) -> proto::ReportFullLogDirs {
-    proto::ReportFullLogDirs { node_id: it.node.0, broker_epoch: it.epoch.0, log_dirs: it.log_dirs.clone() }
+fn encode_report_log_dirs(it: &ReportLogDirs) -> proto::ReportLogDirs {
+    let (full, failed) = (it.full.clone(), it.failed.clone());
+    proto::ReportLogDirs { node_id: it.node.0, broker_epoch: it.epoch.0, full, failed }
 }
 
 fn encode_register(it: &Register) -> proto::Register {

@@ -67,7 +67,7 @@ pub(crate) use features::supported_levels;
 pub use features::{FeatureUpdate, UpdateFeatures};
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, ReplicaHealth, ReportHealth};
 pub(crate) use nodes::describe_duplicate_id;
-pub use nodes::{Fence, ProducerIdBlock, Register, ReportFull, Unfence};
+pub use nodes::{Fence, ProducerIdBlock, Register, ReportLogDirs, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
 pub(crate) use planner::{plan, plan_replication, plan_with_sizes};
 pub use quotas::{AlterQuotas, QuotaAlteration};
@@ -123,7 +123,7 @@ pub enum Command {
         node: NodeId,
     },
     ReportHealth(ReportHealth),
-    ReportFull(ReportFull),
+    ReportLogDirs(ReportLogDirs),
     /// Reports the total size of the disks that hold a node's log directories.
     ReportDiskSize {
         node: NodeId,
@@ -258,7 +258,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::Drain { node, draining } => nodes::drain(draft, *node, *draining).map(|()| Reply::Done),
         Command::Remove { node } => nodes::remove(draft, *node).map(|()| Reply::Done),
         Command::ReportHealth(request) => isr::report_health(draft, request).map(|()| Reply::Done),
-        Command::ReportFull(request) => nodes::report_full(draft, request).map(|()| Reply::Done),
+        Command::ReportLogDirs(request) => nodes::report_log_dirs(draft, request).map(|()| Reply::Done),
         Command::ReportSchemaRegistry { node, epoch, is_enabled } => {
             schema_registry::report(draft, *node, *epoch, *is_enabled).map(|()| Reply::Done)
         }

@@ -44,12 +44,13 @@ pub struct Fence {
     pub epoch: BrokerEpoch,
 }
 
-/// A report of all of a node's log directories that are out of disk space.
+/// A report of all of a node's log directories that are out of disk space, or have failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReportFull {
+pub struct ReportLogDirs {
     pub node: NodeId,
     pub epoch: BrokerEpoch,
-    pub log_dirs: Vec<String>,
+    pub full: Vec<String>,
+    pub failed: Vec<String>,
 }
 
 pub(super) fn allocate_id(draft: &mut Draft<'_>, directory: DirectoryId) -> NodeId {
@@ -260,15 +261,21 @@ pub(super) fn drain(draft: &mut Draft<'_>, node: NodeId, draining: bool) -> Resu
     Ok(())
 }
 
-/// Records which of a node's log directories are full. If a leader is out of space, tries to elect another ISR member.
+/// Records which log directories are full or have failed. If a leader is out of space, tries to elect another replica.
 ///
 /// The ISR is unchanged: a full replica is still readable, and misses no records while nothing is appended.
-pub(super) fn report_full(draft: &mut Draft<'_>, request: &ReportFull) -> Result<(), Rejection> {
-    let ReportFull { node, epoch, log_dirs } = request;
-    if draft.node(*node, *epoch)?.full_log_dirs == *log_dirs {
+pub(super) fn report_log_dirs(draft: &mut Draft<'_>, request: &ReportLogDirs) -> Result<(), Rejection> {
+    let ReportLogDirs { node, epoch, full, failed } = request;
+    let known = draft.node(*node, *epoch)?;
+    if known.full_log_dirs == *full && known.failed_log_dirs == *failed {
         return Ok(());
     }
-    draft.record(MetadataRecord::NodeFull { node: *node, epoch: *epoch, log_dirs: log_dirs.clone() });
+    draft.record(MetadataRecord::NodeLogDirs {
+        node: *node,
+        epoch: *epoch,
+        full: full.clone(),
+        failed: failed.clone(),
+    });
     let nodes = draft.image().nodes().clone();
     update_hosted(draft, *node, |_, _, partition| {
         let leader = partition.state.leader.and_then(|leader| nodes.get(leader))?;

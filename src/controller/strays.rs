@@ -66,6 +66,12 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
             "node {absent} is not active and may hold a more complete replica: start or remove the node first"
         )));
     }
+    if let Some((node, dir)) = image.nodes().iter().find_map(|node| Some((node.id, node.failed_log_dirs.first()?))) {
+        return Err(RejectionCode::BrokerNotAvailable.because(format!(
+            "the log directory {dir} of node {node} has failed and may hold a more complete replica: repair it or \
+             remove it from log.dirs, and restart the node first"
+        )));
+    }
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
     let mut partitions = build_partitions(&holders, first)?;

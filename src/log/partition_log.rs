@@ -469,8 +469,13 @@ impl Log {
     }
 
     fn read_file(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
-        let view = self.view(request)?;
-        Ok(LogRead::File(ColdRead { view, request: *request }))
+        self.read_from_disk(request).map(LogRead::File)
+    }
+
+    /// Starts a read that bypasses the cache of recent batches. The first offset must be in the log.
+    pub(crate) fn read_from_disk(&mut self, request: &ReadRequest) -> Result<ColdRead, LogError> {
+        self.check_usable()?;
+        Ok(ColdRead { view: self.view(request)?, request: *request })
     }
 
     /// Starts a read whose batches may be sent straight from the segment file (zero-copy). Uses the in-memory cache of

@@ -9,9 +9,10 @@
 //! the volume can have been mounted again.
 //!
 //! Data below the recovery point is never truncated. It was durable, so its loss is reported as [`LogError::Corrupt`]
-//! and the partition is fetched again from other replicas.
+//! and the partition is fetched again from other replicas. If there are none, [`Log::salvage`] opens the log with its
+//! damage in place.
 //!
-//! A disk failure is treated like a crash, and the batches above the recovery point are also written again.
+//! A missed sync is treated like a crash, and the batches above the recovery point are also written again and synced.
 //! After a failed sync, Linux keeps the unwritten pages in its cache but marks them as clean. They pass validation, and
 //! no later sync would write them.
 //!
@@ -24,16 +25,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::epochs::{EpochRebuilder, EpochStart};
+use super::file_sync::sync_file;
 use super::reader::{ReadRequest, Wait};
 use super::segment::Segment;
 use super::segment::dir::{DirListing, FileKind, SegmentDir};
 use super::segment::scan::{BatchDefect, BatchScanner};
+use super::txn_index::count_complete;
 use super::{Log, LogError, LogOptions, ProducerEntry, checkpoint};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File};
 use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
-use crate::record::{AbortedTransaction, BatchHeader, EndTxnMarker};
+use crate::record::{AbortedTransaction, BatchHeader, EndTxnMarker, TxnOutcome};
 
 /// The largest base offset that recovery accepts, far above any real offset. A batch's checksum does not cover its base
 /// offset, and a damaged value near `i64::MAX` would overflow offset arithmetic.
@@ -46,13 +49,14 @@ pub enum LastShutdown {
     CleanStop,
     /// The process or the machine went down, so unsynced writes may be lost.
     Crash,
-    /// A sync may have failed. Unsynced writes may be lost, or be only in the page cache.
-    DiskFailure,
+    /// A sync may have failed, or the process may have died before it synced a truncation. Changes that look complete
+    /// may be only in the page cache.
+    MissedSync,
 }
 
 impl LastShutdown {
     pub(crate) fn may_have_lost_writes(self) -> bool {
-        matches!(self, Self::Crash | Self::DiskFailure)
+        matches!(self, Self::Crash | Self::MissedSync)
     }
 }
 
@@ -63,6 +67,8 @@ pub struct RecoveryParams {
     /// The checkpointed recovery point and log start offset, or 0 if there is no checkpoint entry.
     pub recovery_point: Offset,
     pub log_start: Offset,
+    /// The checkpointed result of [`Log::count_txn_indexes`] for the offsets between those two.
+    pub txn_indexes: usize,
 }
 
 /// A visitor that rebuilds producer state from a snapshot and the batches after it.
@@ -103,27 +109,82 @@ impl Log {
         visitor: &mut dyn ProducerVisitor,
         now: WallMillis,
     ) -> Result<RecoveredLog, LogError> {
-        let dir = SegmentDir::new(disk, path);
+        Self::recover(SegmentDir::new(disk, path), options, params, OnDamage::Fail, visitor, now)
+    }
+
+    /// Like [`Self::open`], but leaves damage to durable records in place, for reads to report. This still fails if the
+    /// damage hides where the log ends, because new records could then get offsets that were already used.
+    pub(crate) fn salvage(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        options: LogOptions,
+        params: RecoveryParams,
+        visitor: &mut dyn ProducerVisitor,
+        now: WallMillis,
+    ) -> Result<RecoveredLog, LogError> {
+        Self::recover(SegmentDir::new(disk, path), options, params, OnDamage::Keep, visitor, now)
+    }
+
+    fn recover(
+        dir: SegmentDir,
+        options: LogOptions,
+        params: RecoveryParams,
+        on_damage: OnDamage,
+        visitor: &mut dyn ProducerVisitor,
+        now: WallMillis,
+    ) -> Result<RecoveredLog, LogError> {
         let mut files = dir.list_files()?;
         if !files.swaps.is_empty() {
             dir.complete_swaps(&files.swaps)?;
             files = dir.list_files()?;
         }
-        let mut recovery = Recovery::new(&dir, options, params, &files, now)?;
-        recovery.validate(&files)?;
+        let mut recovery = Recovery { on_damage, ..Recovery::new(&dir, options, params, &files, now)? };
+        recovery.prepare_txn_indexes(&mut files)?;
+        recovery.validate(&files, now)?;
+        if params.shutdown == LastShutdown::MissedSync {
+            recovery.sync_tail()?;
+        }
         let truncated = recovery.truncated.take();
         let mut log = recovery.finish(files.snapshots, now)?;
-        log.visit_producers(visitor)?;
+        let replayed_from = log.replay(visitor)?;
+        log.sync_txn_indexes(replayed_from)?;
         Ok(RecoveredLog { log, truncated })
     }
 
-    /// Replays the latest producer snapshot and all later batches into `visitor`. Used after opening or truncating.
+    /// Syncs the transaction indexes that a replay may have rebuilt below the recovery point, where no flush would.
+    fn sync_txn_indexes(&mut self, replayed_from: Offset) -> Result<(), LogError> {
+        if replayed_from >= self.recovery_point {
+            return Ok(());
+        }
+        let active = self.segments.len() - 1;
+        for index in self.segment_index(replayed_from)..=self.segment_index(self.recovery_point) {
+            let segment = &mut self.segments[index];
+            if segment.has_aborted() {
+                let synced = segment.sync_files(&self.dir);
+                // Only the active segment's index is written again before the next snapshot.
+                if index == active {
+                    ignore_retriable(synced)?
+                } else {
+                    synced?
+                }
+                segment.release(true);
+            }
+        }
+        Ok(())
+    }
+
+    /// Replays the latest producer snapshot and all later batches into `visitor`. Used after truncating.
     pub(crate) fn visit_producers(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
+        self.replay(visitor).map(drop)
+    }
+
+    /// Like [`Self::visit_producers`], but returns the offset of the snapshot.
+    fn replay(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<Offset, LogError> {
         let (from, producers) = self.latest_snapshot()?.unwrap_or((self.log_start, Vec::new()));
         visitor.visit_snapshot(from, producers);
         self.since_snapshot = 0;
         if from >= self.log_end {
-            return Ok(());
+            return Ok(from);
         }
         for index in self.segment_index(from)..self.segments.len() {
             let view = self.view_at(index, &ReadRequest::all(from))?;
@@ -140,14 +201,22 @@ impl Log {
                 scan.skip(&header);
             }
         }
-        Ok(())
+        Ok(from)
     }
+}
+
+/// The treatment of invalid data that a crash cannot explain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnDamage {
+    Fail,
+    Keep,
 }
 
 struct Recovery<'a> {
     dir: &'a SegmentDir,
     options: LogOptions,
     params: RecoveryParams,
+    on_damage: OnDamage,
     segments: Vec<Segment>,
     epochs: EpochRebuilder,
     /// The index of the first segment to validate. If `rebuild` is set, validation also rebuilds segment indexes.
@@ -157,6 +226,8 @@ struct Recovery<'a> {
     end: Option<Offset>,
     /// The offset of the first transaction marker that may be missing from the transaction index.
     first_marker: Option<Offset>,
+    /// Whether the last batch was kept despite its checksum. Its length may be wrong, and so explain the next defect.
+    is_after_corrupt_batch: bool,
     truncated: Option<TruncatedTail>,
 }
 
@@ -197,31 +268,113 @@ impl<'a> Recovery<'a> {
         // A machine crash can lose the first segment but keep the second.
         let begin = segments.first().map(|segment| segment.base().min(params.log_start));
         let end = begin.filter(|_| first == 0 && params.shutdown.may_have_lost_writes());
-        Ok(Self { dir, options, params, segments, epochs, first, rebuild, end, first_marker: None, truncated: None })
+        Ok(Self {
+            dir,
+            options,
+            params,
+            on_damage: OnDamage::Fail,
+            segments,
+            epochs,
+            first,
+            rebuild,
+            end,
+            first_marker: None,
+            is_after_corrupt_batch: false,
+            truncated: None,
+        })
     }
 
-    fn validate(&mut self, files: &DirListing) -> Result<(), LogError> {
+    /// Makes the producer replay rebuild the lost transaction indexes of flushed segments, by deleting later snapshots.
+    ///
+    /// A segment without aborted transactions has no such index either, and scanning all of them would be slow. They are
+    /// scanned only if their other indexes are gone too, or if there are fewer files than the checkpoint has counted.
+    fn prepare_txn_indexes(&mut self, files: &mut DirListing) -> Result<(), LogError> {
+        let RecoveryParams { shutdown, recovery_point, log_start, txn_indexes } = self.params;
+        let is_closed = shutdown == LastShutdown::CleanStop;
+        let is_any_lost = count_complete(&self.segments, log_start..recovery_point, is_closed) < txn_indexes;
+        let is_suspect = |segment: &&mut Segment| {
+            let is_unindexed = segment.base() < recovery_point && segment.last_aborted().is_none();
+            is_unindexed && (is_any_lost || lacks_index(files, segment.base()))
+        };
+        let mut markers = self.segments.iter_mut().filter(is_suspect).map(|segment| find_abort(segment, self.dir));
+        let Some(marker) = markers.find_map(Result::transpose).transpose()? else { return Ok(()) };
+        for snapshot in files.snapshots.extract_if(.., |offset| *offset > marker) {
+            self.dir.remove(snapshot, FileKind::Snapshot)?;
+        }
+        self.dir.sync()
+    }
+
+    fn validate(&mut self, files: &DirListing, now: WallMillis) -> Result<(), LogError> {
         for index in 0..self.first {
-            let base = self.segments[index].base();
-            if files.offset_indexes.binary_search(&base).is_err() || files.time_indexes.binary_search(&base).is_err() {
+            if lacks_index(files, self.segments[index].base()) {
                 self.reindex(index)?;
             }
         }
         for index in self.first..self.segments.len() {
-            if let Some(defect) = self.validate_segment(index)? {
-                return self.truncate(index, defect);
+            match self.validate_segment(index)? {
+                Some(defect) if self.is_damage(index) => self.keep_damage(index, &defect, files, now)?,
+                Some(defect) => return self.truncate(index, defect),
+                None => {}
             }
         }
         let end = self.end.unwrap_or(self.params.log_start);
-        if end < self.params.recovery_point {
-            let reason = format!("the log ends at offset {end}, but was flushed up to {}", self.params.recovery_point);
-            let (path, position) = match self.segments.last() {
-                Some(last) => (self.dir.file_path(last.base(), FileKind::Log), last.size()),
-                None => (self.dir.path.to_path_buf(), 0),
-            };
-            return Err(LogError::Corrupt { path, position, reason });
+        if end >= self.params.recovery_point {
+            return Ok(());
         }
+        let reason = format!("the log ends at offset {end}, but was flushed up to {}", self.params.recovery_point);
+        match self.segments.len().checked_sub(1) {
+            Some(last) => self.keep_damage(last, &BatchDefect::Corrupt(reason), files, now),
+            None => Err(LogError::Corrupt { path: self.dir.path.to_path_buf(), position: 0, reason }),
+        }
+    }
+
+    /// Returns whether a defect that the scan has just found in a segment is in data that no crash can have changed.
+    fn is_damage(&self, index: usize) -> bool {
+        let end = self.end.unwrap_or_else(|| self.segments[index].base());
+        end < self.params.recovery_point || self.is_after_corrupt_batch || !self.params.shutdown.may_have_lost_writes()
+    }
+
+    /// Leaves a damaged segment as it is, and continues the log where that segment must have ended. Fails if damage is
+    /// not to be kept, or if that offset is unknown.
+    fn keep_damage(
+        &mut self,
+        index: usize,
+        defect: &BatchDefect,
+        files: &DirListing,
+        now: WallMillis,
+    ) -> Result<(), LogError> {
+        let (base, position) = (self.segments[index].base(), self.segments[index].size());
+        let following = self.segments.get(index + 1).map(Segment::base);
+        // Only a log that was closed is known to end at its recovery point.
+        let closed_at = (self.params.shutdown == LastShutdown::CleanStop).then_some(self.params.recovery_point);
+        let possible_ends = self.end.unwrap_or(base).max(base.plus(1))..=self.params.recovery_point;
+        let next = following.or(closed_at).filter(|next| possible_ends.contains(next));
+        // No checksum covers an epoch, so the wrong one may be an earlier one that the log would keep.
+        let may_keep = self.on_damage == OnDamage::Keep && !matches!(defect, BatchDefect::EpochDecreases { .. });
+        let Some(next) = next.filter(|_| may_keep) else {
+            return Err(LogError::corrupt(&self.dir.file_path(base, FileKind::Log), position, defect));
+        };
+
+        // The stored indexes still lead to the batches behind the damage.
+        self.segments[index] = Segment::load(self.dir, base, files.txn_indexes.binary_search(&base).is_ok(), now)?;
+        if following.is_none() {
+            let mut active = Segment::empty(next, now);
+            active.open(self.dir)?;
+            self.dir.sync()?;
+            self.segments.push(active);
+        }
+        self.epochs.start_scan(next);
+        self.end = Some(next);
+        self.is_after_corrupt_batch = false;
         Ok(())
+    }
+
+    /// Makes the last segment and the list of segments durable. Validation has synced the earlier segments.
+    fn sync_tail(&mut self) -> Result<(), LogError> {
+        let Some(last) = self.segments.last_mut() else { return Ok(()) };
+        sync_file(&*last.open(self.dir)?, self.dir)?;
+        last.release(true);
+        self.dir.sync()
     }
 
     /// Validates one segment and returns the first defect, if any.
@@ -253,6 +406,9 @@ impl<'a> Recovery<'a> {
         }
         let mut scan = BatchScanner::new(file, position, size);
         let defect = self.scan_batches(index, &mut scan).map_err(LogError::io(path))?;
+        if defect.is_some() && self.is_damage(index) {
+            return Ok(defect); // the stored indexes cover more of the segment than the rebuilt ones
+        }
         let segment = &mut self.segments[index];
         if entry.is_none() && segment.size() > 0 {
             if is_last { ignore_retriable(segment.store(self.dir))? } else { segment.seal_durably(self.dir)? }
@@ -271,15 +427,20 @@ impl<'a> Recovery<'a> {
                 Ok(header) => header,
                 Err(defect) => return Ok(Some(defect)),
             };
-            if let Err(defect) = scan.verify(&header)?
-                && !Mutant::TornBatchAccepted.is_enabled()
-            {
-                return Ok(Some(defect));
-            }
-            if self.params.shutdown == LastShutdown::DiskFailure && header.next_offset() > self.params.recovery_point {
+            // Consumers verify checksums too, so they are not misled by a corrupt batch that stays in the log.
+            let may_keep = self.on_damage == OnDamage::Keep && header.next_offset() <= self.params.recovery_point;
+            self.is_after_corrupt_batch = match scan.verify(&header)? {
+                Ok(()) => false,
+                Err(_) if may_keep => true,
+                Err(_) if Mutant::TornBatchAccepted.is_enabled() => false,
+                Err(defect) => return Ok(Some(defect)),
+            };
+            if self.params.shutdown == LastShutdown::MissedSync && header.next_offset() > self.params.recovery_point {
                 scan.rewrite(&header)?;
             }
-            if header.attributes.is_control() && header.base_offset >= self.params.recovery_point {
+            // The checkpoint does not count the index of a segment that was still growing, so its loss shows only here.
+            let is_unindexed = self.segments[index].last_aborted().is_none() && is_abort(scan, &header)?;
+            if is_unindexed || (header.attributes.is_control() && header.base_offset >= self.params.recovery_point) {
                 self.first_marker.get_or_insert(header.base_offset);
             }
             self.segments[index].track_batch(&header, &self.options);
@@ -295,8 +456,7 @@ impl<'a> Recovery<'a> {
             return Err(BatchDefect::Corrupt("the batch has invalid offsets".into()));
         }
         if let Some(last) = self.epochs.last().filter(|last| header.leader_epoch < *last) {
-            let reason = format!("the leader epoch decreases from {last} to {}", header.leader_epoch);
-            return Err(BatchDefect::Corrupt(reason));
+            return Err(BatchDefect::EpochDecreases { from: last, to: header.leader_epoch });
         }
         // Gaps inside a segment are valid, because compaction on the leader creates them.
         let end = *self.end.get_or_insert(header.base_offset);
@@ -314,14 +474,11 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Truncates the log at an invalid batch, or reports corruption if a crash cannot have caused the damage.
+    /// Truncates the log at an invalid batch that a crash has left.
     fn truncate(&mut self, index: usize, defect: BatchDefect) -> Result<(), LogError> {
         let segment = &self.segments[index];
         let (position, path) = (segment.size(), self.dir.file_path(segment.base(), FileKind::Log));
         let end = self.end.unwrap_or_else(|| segment.base());
-        if end < self.params.recovery_point || !self.params.shutdown.may_have_lost_writes() {
-            return Err(LogError::Corrupt { path, position, reason: defect.to_string() });
-        }
         let mut bytes = self.segments[index].truncate_rest(self.dir)?;
         // Delete an emptied segment unless its base offset is the new log end offset.
         let kept = if position == 0 && self.segments[index].base() != end { index } else { index + 1 };
@@ -347,8 +504,11 @@ impl<'a> Recovery<'a> {
         segment.rewind_to_start();
         let mut scan = BatchScanner::new(segment.open(self.dir)?, 0, size);
         while let Some(header) = scan.header().map_err(LogError::io(&path))? {
-            let position = scan.position();
-            let header = header.map_err(|defect| LogError::corrupt(&path, position, &defect))?;
+            let header = match header {
+                Ok(header) => header,
+                Err(_) if self.on_damage == OnDamage::Keep => break, // reads report the rest as missing
+                Err(defect) => return Err(LogError::corrupt(&path, scan.position(), &defect)),
+            };
             segment.track_batch(&header, &self.options);
             scan.skip(&header);
         }
@@ -398,6 +558,28 @@ impl<'a> Recovery<'a> {
 /// in memory and is written later.
 pub(super) fn ignore_retriable(stored: Result<(), LogError>) -> Result<(), LogError> {
     stored.or_else(|error| if error.is_retriable() { Ok(()) } else { Err(error) })
+}
+
+fn lacks_index(files: &DirListing, base: Offset) -> bool {
+    files.offset_indexes.binary_search(&base).is_err() || files.time_indexes.binary_search(&base).is_err()
+}
+
+/// Returns the offset of a segment's first abort marker. Stops at an invalid batch, which validation reports.
+fn find_abort(segment: &mut Segment, dir: &SegmentDir) -> Result<Option<Offset>, LogError> {
+    let path = dir.file_path(segment.base(), FileKind::Log);
+    let mut scan = BatchScanner::new(segment.open(dir)?, 0, segment.size());
+    segment.release(true);
+    while let Some(Ok(header)) = scan.header().map_err(LogError::io(&path))? {
+        if is_abort(&mut scan, &header).map_err(LogError::io(&path))? {
+            return Ok(Some(header.base_offset));
+        }
+        scan.skip(&header);
+    }
+    Ok(None)
+}
+
+fn is_abort(scan: &mut BatchScanner, header: &BatchHeader) -> io::Result<bool> {
+    Ok(scan.marker(header)?.is_some_and(|marker| marker.outcome == TxnOutcome::Abort))
 }
 
 fn offset_mismatch(base: Offset, end: Offset) -> BatchDefect {

@@ -31,7 +31,8 @@ impl Log {
         for (segment, end) in self.segments_with_ends() {
             let is_expired = retention.ms.is_some_and(|ms| now.0.saturating_sub(segment.newest_timestamp().0) > ms);
             let is_excess = excess > 0 && excess >= segment.size();
-            if segment.size() == 0 || end > bound || !(is_expired || is_excess) {
+            // Only the active segment has no offsets. A damaged segment can be empty too, and must not block the rest.
+            if segment.base() == end || end > bound || !(is_expired || is_excess) {
                 break;
             }
             excess = excess.saturating_sub(segment.size());
@@ -42,7 +43,7 @@ impl Log {
 
     /// Returns when the oldest segment will exceed `retention.ms`, or `None` if it never will.
     pub(crate) fn expires_at(&self, retention: &Retention) -> Option<WallMillis> {
-        let oldest = self.segments.first().filter(|segment| segment.size() > 0)?;
+        let oldest = self.segments.first().filter(|segment| segment.base() < self.log_end)?;
         Some(WallMillis(oldest.newest_timestamp().0.saturating_add(retention.ms?).saturating_add(1)))
     }
 

@@ -15,6 +15,7 @@
 //! Entries are sorted by marker offset, and a segment without entries has no index file. Compaction removes an entry
 //! together with its marker. Otherwise, consumers would also skip the producer's later records.
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut};
@@ -82,6 +83,12 @@ impl Log {
         stored.or_else(|error| if error.is_retriable() { Ok(()) } else { self.guard_write(|_| Err(error)) })
     }
 
+    /// Returns the number of transaction indexes that recovery must find, given the checkpointed range of flushed records.
+    pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> usize {
+        let is_closed = self.failed.is_some();
+        count_complete(&self.segments, flushed, is_closed)
+    }
+
     /// Prepares a search for the aborted transactions that overlap the offsets `from..until`.
     pub fn search_aborted(&mut self, from: Offset, until: Offset) -> Result<AbortedSearch, LogError> {
         self.check_usable()?;
@@ -98,6 +105,13 @@ impl Log {
         }
         Ok(AbortedSearch { from, indexes })
     }
+}
+
+/// Counts the transaction indexes in use whose segments are flushed and can no longer grow. No crash changes the count.
+pub(super) fn count_complete(segments: &[Segment], flushed: Range<Offset>, is_closed: bool) -> usize {
+    let started = segments.partition_point(|segment| segment.base() <= flushed.end);
+    let complete = if is_closed { started } else { started.saturating_sub(1) };
+    segments[..complete].iter().filter_map(Segment::last_aborted).filter(|last| last.last >= flushed.start).count()
 }
 
 /// Access to a segment's transaction index. The index is created when the first entry is added.

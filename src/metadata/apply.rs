@@ -97,7 +97,7 @@ impl Image {
                 self.transition_node(*node, *epoch, NodeState::ShuttingDown)
             }
             MetadataRecord::NodeDraining { node, draining } => self.change_node(*node, |it| it.draining = *draining),
-            MetadataRecord::NodeFull { node, epoch, log_dirs } => self.set_full_dirs(*node, *epoch, log_dirs),
+            MetadataRecord::NodeLogDirs { node, epoch, full, failed } => self.set_log_dirs(*node, *epoch, full, failed),
             MetadataRecord::NodeDiskSize { node, bytes } => self.change_node(*node, |it| it.disk_bytes = Some(*bytes)),
             MetadataRecord::NodeSchemaRegistry { node, is_enabled } => {
                 self.change_node(*node, |it| it.has_schema_registry = *is_enabled)
@@ -178,7 +178,7 @@ impl Image {
         require(before.is_none_or(|it| it.epoch < epoch), "the node has a newer registration")?;
         require(before.is_none_or(Node::is_fenced), "the previous registration is not fenced")?;
         let draining = before.is_some_and(|it| it.draining);
-        let (full_log_dirs, disk_bytes) = (Vec::new(), before.and_then(|it| it.disk_bytes));
+        let disk_bytes = before.and_then(|it| it.disk_bytes);
         let (registration, state) = (registration.clone(), NodeState::Fenced);
         let (strays, log_reports) = (before.map(|it| Arc::clone(&it.strays)).unwrap_or_default(), Arc::default());
         self.put_node(Node {
@@ -188,7 +188,8 @@ impl Image {
             registration,
             state,
             draining,
-            full_log_dirs,
+            full_log_dirs: Vec::new(),
+            failed_log_dirs: Vec::new(),
             disk_bytes,
             has_schema_registry: before.is_some_and(|it| it.has_schema_registry),
             strays,
@@ -209,10 +210,16 @@ impl Image {
         self.change_node(id, |it| it.state = state)
     }
 
-    fn set_full_dirs(&mut self, id: NodeId, epoch: BrokerEpoch, log_dirs: &[String]) -> Result<(), Violation> {
+    fn set_log_dirs(
+        &mut self,
+        id: NodeId,
+        epoch: BrokerEpoch,
+        full: &[String],
+        failed: &[String],
+    ) -> Result<(), Violation> {
         let node = self.nodes.get(id).ok_or("the node is not registered")?;
         require(node.epoch == epoch, "the broker epoch does not match")?;
-        self.change_node(id, |it| it.full_log_dirs = log_dirs.to_vec())
+        self.change_node(id, |it| (it.full_log_dirs, it.failed_log_dirs) = (full.to_vec(), failed.to_vec()))
     }
 
     fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) -> Result<(), Violation> {

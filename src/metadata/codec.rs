@@ -188,7 +188,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         NodeDraining { node, draining } => {
             Kind::NodeDraining(proto::NodeDraining { node_id: node.0, draining: *draining })
         }
-        NodeFull { node, epoch, log_dirs } => encode_full_dirs(*node, *epoch, log_dirs),
+        NodeLogDirs { node, epoch, full, failed } => encode_log_dirs(*node, *epoch, full, failed),
         NodeDiskSize { node, bytes } => Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes }),
         NodeSchemaRegistry { node, is_enabled } => {
             Kind::NodeSchemaRegistry(proto::NodeSchemaRegistry { node_id: node.0, is_enabled: *is_enabled })
@@ -236,9 +236,9 @@ fn encode_activation(node: NodeId, epoch: ControllerEpoch, activation: Activatio
     Kind::ControllerActivated(proto::ControllerActivated { node_id, controller_epoch, activation_count })
 }
 
-fn encode_full_dirs(node: NodeId, epoch: BrokerEpoch, log_dirs: &[String]) -> Kind {
-    let (node_id, broker_epoch, log_dirs) = (node.0, epoch.0, log_dirs.to_vec());
-    Kind::NodeLogDirsFull(proto::NodeLogDirsFull { node_id, broker_epoch, log_dirs })
+fn encode_log_dirs(node: NodeId, epoch: BrokerEpoch, full: &[String], failed: &[String]) -> Kind {
+    let (full, failed) = (full.to_vec(), failed.to_vec());
+    Kind::NodeLogDirs(proto::NodeLogDirs { node_id: node.0, broker_epoch: epoch.0, full, failed })
 }
 
 fn encode_deletion(topic: TopicId, deletion: Deletion) -> proto::TopicSoftDeleted {
@@ -291,8 +291,8 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
             NodeShuttingDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
         }
         Kind::NodeDraining(it) => NodeDraining { node: NodeId(it.node_id), draining: it.draining },
-        Kind::NodeLogDirsFull(proto::NodeLogDirsFull { node_id, broker_epoch, log_dirs }) => {
-            NodeFull { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), log_dirs }
+        Kind::NodeLogDirs(proto::NodeLogDirs { node_id, broker_epoch, full, failed }) => {
+            NodeLogDirs { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), full, failed }
         }
         Kind::NodeDiskSize(it) => NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
         Kind::NodeSchemaRegistry(it) => NodeSchemaRegistry { node: NodeId(it.node_id), is_enabled: it.is_enabled },

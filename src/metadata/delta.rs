@@ -81,7 +81,7 @@ impl Delta {
             | MetadataRecord::NodeUnfenced { node, .. }
             | MetadataRecord::NodeShuttingDown { node, .. }
             | MetadataRecord::NodeDraining { node, .. }
-            | MetadataRecord::NodeFull { node, .. }
+            | MetadataRecord::NodeLogDirs { node, .. }
             | MetadataRecord::NodeDiskSize { node, .. }
             | MetadataRecord::NodeSchemaRegistry { node, .. }
             | MetadataRecord::NodeStrays { node, .. }

@@ -40,6 +40,8 @@ pub struct Node {
     pub draining: bool,
     /// The log directories reported full since registration. If any is full, other nodes are preferred as leaders.
     pub full_log_dirs: Vec<String>,
+    /// The log directories reported as failed since registration. The logs on them are missing from `strays`.
+    pub failed_log_dirs: Vec<String>,
     /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,
     /// Whether the broker has reported that it serves the schema registry. The flag survives re-registration, so that
@@ -133,6 +135,7 @@ impl Node {
         let state = (self.state as u32) << 1 | u32::from(self.draining);
         let digest = Digest::new(DigestKind::Node).pair(self.id.0 as u32, state).word(self.epoch.0 as u64);
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
+        let digest = self.failed_log_dirs.iter().fold(digest, |it, dir| it.bytes(b"failed").bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
         let digest = if self.has_schema_registry { digest.bytes(b"schema registry") } else { digest };
         self.registration.digest(digest_reports(digest, &self.strays, &self.log_reports))

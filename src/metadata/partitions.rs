@@ -110,6 +110,12 @@ impl Partition {
         self.only(node).is_subset_of(self.state.adding.without(self.state.isr).without(self.state.elr))
     }
 
+    /// Returns whether `node` has the only replica, apart from new ones that have yet to catch up.
+    pub(crate) fn is_only_copy(&self, node: NodeId) -> bool {
+        let copying = self.state.adding.without(self.state.isr).without(self.state.elr);
+        self.all().without(copying) == self.only(node)
+    }
+
     pub(crate) fn preferred_leader(&self) -> NodeId {
         self.replicas[0]
     }

@@ -35,7 +35,7 @@ pub enum MetadataRecord {
     NodeUnfenced { node: NodeId, epoch: BrokerEpoch },
     NodeShuttingDown { node: NodeId, epoch: BrokerEpoch },
     NodeDraining { node: NodeId, draining: bool },
-    NodeFull { node: NodeId, epoch: BrokerEpoch, log_dirs: Vec<String> },
+    NodeLogDirs { node: NodeId, epoch: BrokerEpoch, full: Vec<String>, failed: Vec<String> },
     NodeDiskSize { node: NodeId, bytes: u64 },
     NodeSchemaRegistry { node: NodeId, is_enabled: bool },
     NodeStrays { node: NodeId, strays: Arc<Strays> },
@@ -82,7 +82,7 @@ impl MetadataRecord {
             | Self::NodeUnfenced { .. }
             | Self::NodeShuttingDown { .. }
             | Self::NodeDraining { .. }
-            | Self::NodeFull { .. }
+            | Self::NodeLogDirs { .. }
             | Self::NodeDiskSize { .. }
             | Self::NodeSchemaRegistry { .. }
             | Self::NodeStrays { .. }

@@ -72,13 +72,15 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
     let shutting_down =
         (it.state == NodeState::ShuttingDown).then_some(MetadataRecord::NodeShuttingDown { node, epoch });
     let draining = it.draining.then_some(MetadataRecord::NodeDraining { node, draining: true });
-    let full = it.is_full().then(|| MetadataRecord::NodeFull { node, epoch, log_dirs: it.full_log_dirs.clone() });
+    let (full, failed) = (it.full_log_dirs.clone(), it.failed_log_dirs.clone());
+    let has_bad_dir = !full.is_empty() || !failed.is_empty();
+    let log_dirs = has_bad_dir.then_some(MetadataRecord::NodeLogDirs { node, epoch, full, failed });
     let size = it.disk_bytes.map(|bytes| MetadataRecord::NodeDiskSize { node, bytes });
     let registry = it.has_schema_registry.then_some(MetadataRecord::NodeSchemaRegistry { node, is_enabled: true });
     let strays = (!it.strays.is_empty()).then(|| MetadataRecord::NodeStrays { node, strays: it.strays.clone() });
     let log_reports = (!it.log_reports.is_empty())
         .then(|| MetadataRecord::NodeLogReports { node, log_reports: it.log_reports.clone() });
-    [Some(registered), unfenced, shutting_down, draining, full, size, registry, strays, log_reports]
+    [Some(registered), unfenced, shutting_down, draining, log_dirs, size, registry, strays, log_reports]
         .into_iter()
         .flatten()
 }

@@ -84,7 +84,12 @@ fn cluster_history() -> Vec<MetadataRecord> {
         MetadataRecord::NodeSchemaRegistry { node: NodeId(2), is_enabled: true },
         MetadataRecord::NodeLogReports { node: NodeId(2), log_reports: Arc::new(log_reports()) },
         MetadataRecord::TopicTombstones { topics: vec![TopicId(Uuid([0xee; 16]))] },
-        MetadataRecord::NodeFull { node: leaving, epoch: leaving_epoch, log_dirs: vec!["/a".into(), "/b".into()] },
+        MetadataRecord::NodeLogDirs {
+            node: leaving,
+            epoch: leaving_epoch,
+            full: vec!["/a".into()],
+            failed: vec!["/b".into()],
+        },
         config_set(ConfigScope::Node(NodeId(1)), "log.cleaner.threads", "2"),
         MetadataRecord::ConfigUnset { scope: ConfigScope::Node(NodeId(1)), key: "log.cleaner.threads".into() },
         config_set(ConfigScope::Group("g".into()), "share.renew.acknowledge.enable", "false"),
@@ -248,8 +253,8 @@ fn hash_does_not_depend_on_history() {
     let mut after = before.clone();
     let epoch = before.nodes().get(NodeId(1)).expect("node 1 should be registered").epoch;
     let full = |dirs: &[&str]| {
-        let log_dirs = dirs.iter().map(|dir| (*dir).to_owned()).collect();
-        MetadataRecord::NodeFull { node: NodeId(1), epoch, log_dirs }
+        let full = dirs.iter().map(|dir| (*dir).to_owned()).collect();
+        MetadataRecord::NodeLogDirs { node: NodeId(1), epoch, full, failed: Vec::new() }
     };
     for record in [
         MetadataRecord::TopicCreated { topic: TRACES, name: "traces".into() },

@@ -160,7 +160,7 @@ impl Topics {
     }
 
     /// Returns whether this topic is on the list of deleted topics.
-    pub(crate) fn was_deleted(&self, id: TopicId) -> bool {
+    pub fn was_deleted(&self, id: TopicId) -> bool {
         self.tombstones.contains_key(&id)
     }
 

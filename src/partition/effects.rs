@@ -32,7 +32,7 @@ pub enum PartitionEffect {
     DiskFailed(Arc<Partition>, LogError),
     /// Marks only this partition as failed, because its log failed but the disk did not (`broker/partitions.rs`).
     LogFailed(Arc<Partition>, Arc<str>),
-    /// Moves leadership away from a damaged replica and rebuilds it. `Partition::damage` returns the reason.
+    /// Moves leadership away from a damaged replica and rebuilds it.
     Damaged(Arc<Partition>),
     /// Marks the partition's log directory as full (`full_log_dirs.rs`).
     DiskFull(Arc<Partition>),

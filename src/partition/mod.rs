@@ -27,6 +27,7 @@ mod state;
 mod role;
 
 pub use context::{BrokerContext, Moment};
+pub(crate) use damage::Recheck;
 pub use effects::{AckSink, Flusher, PartitionEffect, PartitionEffects};
 pub use error::{NotLeaderReason, PartitionError};
 pub use full_log_dirs::FullLogDirs;

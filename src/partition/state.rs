@@ -1,11 +1,13 @@
 //! Defines [`Partition`] and the state behind its lock: the log, the replica's role and the waiting requests.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::oneshot;
 
 use super::context::BrokerContext;
+use super::damage::Damage;
 use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
 use super::replication::send_queue::StreamQueues;
@@ -35,8 +37,8 @@ pub struct Partition {
     pub traffic: Arc<Traffic>,
     pub(super) context: Arc<BrokerContext>,
     pub(super) state: Mutex<PartitionInner>,
-    /// The reason why this replica is damaged. It is outside the lock, so that reading it never waits for a disk.
-    pub(super) damage: OnceLock<Arc<str>>,
+    /// Set while this replica is damaged. It has its own lock, so that reading it never waits for a disk.
+    pub(super) damage: Mutex<Option<Damage>>,
     /// A reference to this partition, for the reads that continue after the call that started them.
     this: Weak<Self>,
     /// Keeps flushes from overlapping, because only one of two concurrent syncs would see an I/O error. Truncations
@@ -237,7 +239,7 @@ impl Partition {
             traffic,
             context,
             state,
-            damage: OnceLock::new(),
+            damage: Mutex::default(),
             this: Weak::clone(this),
             flush_lock: Mutex::default(),
         })
@@ -283,6 +285,11 @@ impl Partition {
             return [state.role.high_watermark().min(at), Offset(0), at, log.cleaned_to()];
         }
         [state.role.high_watermark(), log.recovery_point(), log.log_start(), log.cleaned_to()]
+    }
+
+    /// Returns the number of transaction indexes to checkpoint together with this range of flushed records.
+    pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> usize {
+        self.lock().log.count_txn_indexes(flushed)
     }
 
     /// Returns the leader epoch if this replica is the leader.

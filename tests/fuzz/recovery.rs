@@ -30,7 +30,7 @@ use memory_disk::MemoryDisk;
 
 const DIRECTORY: &str = "/log/topic-0";
 const NOW: WallMillis = WallMillis(1_700_000_000_000);
-const SHUTDOWNS: [LastShutdown; 3] = [LastShutdown::Crash, LastShutdown::DiskFailure, LastShutdown::CleanStop];
+const SHUTDOWNS: [LastShutdown; 3] = [LastShutdown::Crash, LastShutdown::MissedSync, LastShutdown::CleanStop];
 
 /// Marks the start of a log file in the fuzz input. It is followed by one byte for the file type, one byte for the
 /// segment's base offset, and the file's contents.
@@ -57,6 +57,7 @@ fn run(input: &[u8]) {
         shutdown: SHUTDOWNS[usize::from(*shutdown) % SHUTDOWNS.len()],
         recovery_point: Offset((*recovery_point).into()),
         log_start: Offset((*log_start).into()),
+        txn_indexes: usize::from(*shutdown) / 128,
     };
     let is_fully_verified = params.shutdown != LastShutdown::CleanStop && params.recovery_point == Offset(0);
     let disk = create_disk(files);
@@ -109,7 +110,7 @@ fn check_append(disk: &Arc<dyn Disk>, mut log: Log, mut batches: Vec<Batch>) {
     batches.extend(new);
     log.close().unwrap().run().unwrap();
     let params =
-        RecoveryParams { shutdown: LastShutdown::CleanStop, recovery_point: log.log_end(), log_start: log.log_start() };
+        RecoveryParams { shutdown: LastShutdown::CleanStop, recovery_point: log.log_end(), log_start: log.log_start(), txn_indexes: 0 };
     let mut log = open(disk, params).expect("a closed log can be opened").log;
     assert_eq!(read_all(&mut log).expect("a closed log is readable"), batches, "the restart changed the log");
 }
@@ -185,7 +186,7 @@ fn repair_batches(mut bytes: &mut [u8]) {
 /// Returns the initial fuzz inputs: snapshots of a growing log with several epochs, segments and transactions.
 fn seeds() -> Vec<Vec<u8>> {
     let disk = create_disk(&[]);
-    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(0) };
+    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(0), txn_indexes: 0 };
     let mut seeds = Vec::new();
     for round in 0..4 {
         let mut log = open(&disk, params).unwrap().log;

@@ -433,7 +433,7 @@ pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
         "AlterConfigs" => "the node's configuration sets a value that the cluster lacked",
         "AllocateProducerIds" => "the node needed more producer ids",
         "ReportOffline" => "the node could not read or write the replicas",
-        "ReportFull" => "a log directory became full, or has free space again",
+        "ReportLogDirs" => "a log directory failed, became full, or has free space again",
         "ReportDiskSize" => "the node measured its disks",
         "ReportSchemaRegistry" => "the node's configuration turns the schema registry on or off",
         "ReportStrays" => "the node compared the replicas on its disks with the metadata",

@@ -24,7 +24,7 @@ use crate::broker::Broker;
 use crate::config::{cluster_settings, key, schema_registry_listen};
 use crate::controller::{
     AlterConfigs, Command, ConfigOperation, ConfigTarget, Register, Rejection, RejectionCode, ReplicaHealth, Reply,
-    ReportFull, ReportHealth, Unfence, describe_duplicate_id,
+    ReportHealth, ReportLogDirs, Unfence, describe_duplicate_id,
 };
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
@@ -150,7 +150,7 @@ async fn report_and_unfence(
     // The logs come first, so that an outdated report cannot elect a replica that returns or a broker that is unfenced.
     report_logs(broker, image, epoch).await?;
     report_health(broker, image, epoch).await?;
-    report_full_dirs(broker, image, epoch).await?;
+    report_log_dirs(broker, image, epoch).await?;
     report_disk_size(broker, image, epoch).await?;
     report_schema_registry(broker, image, epoch).await?;
     // Report stray replicas before unfencing, so that adopting strays never misses those of an active broker.
@@ -204,16 +204,18 @@ fn stop_reason(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Option<Str
     (me.epoch > epoch).then(|| describe_duplicate_id(me))
 }
 
-/// Reports which log directories are full, so that the controller moves partition leadership to other brokers.
-async fn report_full_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+/// Reports which log directories are full, so that the controller moves leadership away, and which have failed.
+async fn report_log_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let full = broker.0.context.full_log_dirs.full();
-    let log_dirs: Vec<_> = full.iter().map(|dir| dir.display().to_string()).collect();
+    let full: Vec<_> = full.iter().map(|dir| dir.display().to_string()).collect();
+    let failed = broker.0.log_dirs.dirs().iter().filter(|dir| !dir.is_usable());
+    let failed: Vec<_> = failed.map(|dir| dir.path.display().to_string()).collect();
     let me = own_registration(broker, image, epoch);
-    if me.is_none_or(|me| me.full_log_dirs == log_dirs) {
+    if me.is_none_or(|me| me.full_log_dirs == full && me.failed_log_dirs == failed) {
         return Ok(());
     }
-    let request = Command::ReportFull(ReportFull { node: broker.node(), epoch, log_dirs });
-    broker.submit(&request, &broker_origin("ReportFull"), COMMAND_TIMEOUT).await.map(drop)
+    let request = Command::ReportLogDirs(ReportLogDirs { node: broker.node(), epoch, full, failed });
+    broker.submit(&request, &broker_origin("ReportLogDirs"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Reports this broker's total disk size, which determines its share of the replicas.
@@ -342,6 +344,7 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
                 if last_response.elapsed() > HEARTBEAT_TIMEOUT {
                     broker.0.link.suspect(address);
                 }
+                wait_while_blocked(broker).await;
                 let applied = broker.image().applied().0;
                 let heartbeat = proto::Heartbeat { applied_index: applied, leaders_ready: applied };
                 send(&sender, Message::Heartbeat(heartbeat)).await?;
@@ -353,6 +356,18 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
                 }
             }
         }
+    }
+}
+
+/// Withholds heartbeats while a stalled disk keeps this broker from applying metadata, so that it gets fenced.
+///
+/// A call that hangs under a partition's lock blocks the next change of that partition, and all later metadata waits
+/// behind it. The broker could then neither take up a leadership nor shrink an ISR, even on its healthy disks. The last
+/// active broker keeps serving what it can.
+async fn wait_while_blocked(broker: &Broker) {
+    let is_successor = |node: &Node| node.id != broker.node() && node.is_broker() && node.is_active();
+    if broker.0.log_dirs.is_any_stalled() && broker.image().nodes().iter().any(is_successor) {
+        drop(broker.0.applied.lock().await);
     }
 }
 

@@ -34,16 +34,32 @@ impl Partitions {
 
     fn health_of(&self, key: PartitionKey, assigned: &Assigned, is_stalled: bool) -> ReplicaHealth {
         let is_recorded_offline = assigned.is_in(self.context.me, assigned.state.offline);
-        let damaged = self.get(key.0, key.1).filter(|partition| partition.damage().is_some());
+        let damaged = self.get(key.0, key.1).filter(|partition| partition.is_damaged());
         match (self.offline_cause(key), damaged) {
             (Some(OfflineCause::Unusable | OfflineCause::FailedInUse), _) => ReplicaHealth::Offline,
             (Some(OfflineCause::Delayed), _) if is_recorded_offline => ReplicaHealth::Offline,
             // A damaged replica keeps serving until it can be rebuilt, which begins with leaving the ISR.
-            (_, Some(it)) if self.has_source(assigned) && self.log_dirs.can_rebuild(&it) => ReplicaHealth::Offline,
+            (_, Some(it)) if self.can_spare(assigned) && self.log_dirs.can_rebuild(&it) => ReplicaHealth::Offline,
             (_, Some(_)) => ReplicaHealth::Impaired,
             _ if is_stalled => ReplicaHealth::Impaired,
             _ => ReplicaHealth::Online,
         }
+    }
+
+    /// Returns whether the partition can do without this replica's log until it has been copied again.
+    ///
+    /// The controller leaves an impaired replica in the ISR only while the min ISR needs it. Its log is then one of the
+    /// copies that `acks=all` promises, so such logs are replaced one at a time, once no further replica can join.
+    ///
+    /// The metadata must already show the damage. That puts the reports of all replicas in one order, so replicas that
+    /// are damaged at the same time cannot each rely on the others.
+    fn can_spare(&self, assigned: &Assigned) -> bool {
+        if ReplicaHealth::recorded(assigned, self.context.me) == ReplicaHealth::Online {
+            return false;
+        }
+        let is_first_in_line = assigned.state.isr == assigned.all()
+            && assigned.state.impaired.first_position() == assigned.position(self.context.me);
+        self.has_source(assigned) && (is_first_in_line || !assigned.is_in(self.context.me, assigned.state.isr))
     }
 
     /// Returns a report for each replica of a partition that has no leader in `image`. A replica is left out only while
@@ -83,6 +99,6 @@ impl Partitions {
     /// Returns the number of open replicas that are damaged.
     pub(crate) fn damaged_count(&self) -> usize {
         let keys = self.watched().damaged.clone();
-        keys.into_iter().filter(|key| self.get(key.0, key.1).is_some_and(|it| it.damage().is_some())).count()
+        keys.into_iter().filter(|key| self.get(key.0, key.1).is_some_and(|it| it.is_damaged())).count()
     }
 }

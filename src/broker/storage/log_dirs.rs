@@ -196,9 +196,9 @@ impl LogDirs {
     ) -> Vec<(CopyId, Disposition)> {
         let (ids, infos): (Vec<_>, Vec<_>) = catalog.of(key).map(|(id, entry)| (id, self.info_of(entry))).unzip();
         let dispositions = copies::classify(&infos, assignment, self.recovery);
-        for ((id, infos), disposition) in ids.iter().zip(&infos).zip(&dispositions) {
+        for ((id, info), disposition) in ids.iter().zip(&infos).zip(&dispositions) {
             if let Disposition::Live { at_most } = *disposition
-                && at_most < infos.state
+                && at_most < info.state
             {
                 catalog.update(*id, |entry| entry.distrust(at_most));
             }
@@ -286,6 +286,10 @@ impl LogDirs {
         self.stalled.borrow().contains(&*self.dirs[disk].path)
     }
 
+    pub(crate) fn is_any_stalled(&self) -> bool {
+        !self.stalled.borrow().is_empty()
+    }
+
     pub(crate) fn watch_stalled(&self) -> watch::Receiver<BTreeSet<PathBuf>> {
         self.stalled.subscribe()
     }
@@ -346,11 +350,14 @@ impl LogDirs {
         catalog.update(id, |entry| entry.state = LogState::Intact);
     }
 
-    /// Records that an open replica is damaged, and how much room its replacement needs. Takes the partition lock.
-    pub(crate) fn mark_damaged(&self, partition: &Partition) {
+    /// Records whether an open replica is damaged, and how much room its replacement needs. Takes the partition lock.
+    ///
+    /// A log that is readable again stays distrusted until it is seen in the ISR.
+    pub(crate) fn update_damage(&self, partition: &Partition) {
         let bytes = partition.size();
         self.update_used(partition, |entry| {
-            (entry.is_damaged, entry.bytes) = (true, Some(bytes));
+            entry.is_damaged = partition.is_damaged();
+            entry.bytes = entry.is_damaged.then_some(bytes);
             entry.distrust(LogState::Truncated);
         });
     }
@@ -372,7 +379,7 @@ impl LogDirs {
                 Ok(()) => (entry.shutdown, entry.may_be_open) = (LastShutdown::CleanStop, false),
                 // The kernel may have dropped the records that it failed to write.
                 Err(PartitionError::Storage(_)) => {
-                    entry.shutdown = LastShutdown::DiskFailure;
+                    entry.shutdown = LastShutdown::MissedSync;
                     entry.distrust(LogState::Truncated);
                 }
                 Err(_) => {}
@@ -470,6 +477,9 @@ impl LogDirs {
 
     /// Durably lowers a partition's checkpointed offsets to `to`. Must be called before truncating the log to `to`.
     pub fn lower_recovery_point(&self, partition: &Partition, to: Offset) -> Result<(), LogError> {
+        if partition.has_epoch_from(to) {
+            self.expect_missed_sync(partition);
+        }
         self.change_offsets(partition, |offsets| {
             offsets.high_watermark = offsets.high_watermark.min(to);
             offsets.recovery_point = offsets.recovery_point.min(to);
@@ -479,11 +489,23 @@ impl LogDirs {
 
     /// Durably checkpoints `start` as a partition's log start offset. Must be called before resetting the log.
     pub fn reset_log_start(&self, partition: &Partition, start: Offset) -> Result<(), LogError> {
+        self.expect_missed_sync(partition);
         self.change_offsets(partition, |offsets| {
             offsets.high_watermark = offsets.high_watermark.min(start);
             offsets.recovery_point = Offset(0);
             offsets.log_start = start;
         })
+    }
+
+    /// Makes the next recovery sync a log that is about to lose a leader epoch, in case the process dies before it has
+    /// synced that change itself. Records of an older epoch can then follow, and if a power loss brought the removed
+    /// records back behind them, the log would look valid.
+    fn expect_missed_sync(&self, partition: &Partition) {
+        self.update_used(partition, |entry| {
+            if entry.shutdown == LastShutdown::Crash {
+                entry.shutdown = LastShutdown::MissedSync;
+            }
+        });
     }
 
     /// Changes and writes a partition's offsets. The caller holds its flush lock, so the log cannot be moved.

@@ -23,7 +23,7 @@ use crate::broker::Broker;
 use crate::broker::transactions::LocalTransaction;
 use crate::config::key;
 use crate::log::DeletedFiles;
-use crate::partition::Partition;
+use crate::partition::{Partition, Recheck};
 
 /// The schedule of partition checks and delayed file deletions.
 pub(crate) struct LogMaintenance {
@@ -179,14 +179,29 @@ fn run_round(
     let obsolete = expiring.into_iter().filter_map(|(partition, start)| delete_segments(partition, start)).collect();
     let compacts = broker.settings().boolean(key!("log.cleaner.enable"));
     let unflushed = due.iter().filter(|partition| partition.is_idle_and_unflushed()).cloned().collect();
-    let checked =
-        due.iter().map(|partition| (Arc::clone(partition), partition.finish_maintenance(check, backoff))).collect();
+    let finish = |partition: &Arc<Partition>| {
+        let delays = [recheck_damage(broker, partition), partition.finish_maintenance(check, backoff)];
+        (Arc::clone(partition), delays.into_iter().flatten().min())
+    };
+    let checked = due.iter().map(finish).collect();
     let dirty = if compacts { due.iter().filter_map(dirty_ratio).collect() } else { Vec::new() };
     let mut old_transactions = Vec::new();
     for partition in &due {
         old_transactions.extend(partition.old_transactions().into_iter().map(|open| (Arc::clone(partition), open)));
     }
     MaintenanceOutcome { checked, obsolete, unflushed, dirty, old_transactions }
+}
+
+/// Continues to read a log that has had a read error. Returns the time until the next step, if there is one.
+fn recheck_damage(broker: &Broker, partition: &Arc<Partition>) -> Option<Duration> {
+    match partition.recheck_damage() {
+        Recheck::NotNeeded => None,
+        Recheck::ContinueIn(delay) => Some(delay),
+        Recheck::Passed => {
+            broker.0.partitions.on_readable(partition);
+            None
+        }
+    }
 }
 
 fn expire(partition: &Arc<Partition>) -> bool {

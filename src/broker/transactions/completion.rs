@@ -139,6 +139,7 @@ fn group_by_leader(image: &Image, partitions: Vec<PartitionId>) -> (Attempt, BTr
     for id @ (topic, index) in partitions {
         let partition = image.topics().get(topic).and_then(|topic| topic.partition(index));
         match partition.map(|partition| partition.state.leader) {
+            None if Mutant::AbsentMarkerDropped.is_enabled() => attempt.written.push(id),
             None => attempt.absent.push(id),
             Some(None) => attempt.remaining.push(id),
             Some(Some(leader)) => by_leader.entry(leader).or_default().push(id),

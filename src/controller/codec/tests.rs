@@ -82,7 +82,12 @@ fn commands() -> Vec<Command> {
         Command::Drain { node, draining: true },
         Command::ReportDiskSize { node, epoch, bytes: 1 << 40 },
         Command::ReportSchemaRegistry { node, epoch, is_enabled: true },
-        Command::ReportFull(ReportFull { node, epoch, log_dirs: vec!["/a".to_owned(), "/b".to_owned()] }),
+        Command::ReportLogDirs(ReportLogDirs {
+            node,
+            epoch,
+            full: vec!["/a".to_owned()],
+            failed: vec!["/b".to_owned()],
+        }),
         Command::Remove { node },
         Command::DryRun(Box::new(Command::Remove { node })),
         Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()], validate_only: true }),

@@ -85,8 +85,8 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         48..51 => Command::Drain { node, draining: rng.one_in(2) },
         51..52 => Command::Remove { node },
         71..74 => {
-            let log_dirs = vec!["/log".to_owned(); rng.below(2)];
-            Command::ReportFull(ReportFull { node, epoch, log_dirs })
+            let full = vec!["/log".to_owned(); rng.below(2)];
+            Command::ReportLogDirs(ReportLogDirs { node, epoch, full, failed: Vec::new() })
         }
         52..56 => create(rng),
         56..57 => delete(rng),

@@ -233,10 +233,11 @@ impl ScriptRunner {
             "fence" => Command::Fence(Fence { node: args.node(), epoch: epoch_of(args.node()) }),
             "shutdown" => Command::ShutDown { node: args.node(), epoch: epoch_of(args.node()) },
             "drain" | "undrain" => Command::Drain { node: args.node(), draining: verb == "drain" },
-            "full" => Command::ReportFull(ReportFull {
+            "full" => Command::ReportLogDirs(ReportLogDirs {
                 node: args.node(),
                 epoch: epoch_of(args.node()),
-                log_dirs: args.plain[1..].iter().map(|dir| (*dir).to_owned()).collect(),
+                full: args.plain[1..].iter().map(|dir| (*dir).to_owned()).collect(),
+                failed: Vec::new(),
             }),
             "disks" => {
                 let node = args.node();
@@ -513,7 +514,7 @@ impl Printer<'_> {
             MetadataRecord::NodeSchemaRegistry { node, is_enabled } => {
                 format!("NodeSchemaRegistry {node} {is_enabled}")
             }
-            MetadataRecord::NodeFull { node, log_dirs, .. } => format!("NodeFull {node} {}", log_dirs.join(" ")),
+            MetadataRecord::NodeLogDirs { node, full, .. } => format!("NodeLogDirs {node} {}", full.join(" ")),
             MetadataRecord::NodeStrays { node, strays } => format!("NodeStrays {node} topics={}", strays.len()),
             MetadataRecord::NodeLogReports { node, log_reports } => {
                 format!("NodeLogReports {node} partitions={}", log_reports.len())

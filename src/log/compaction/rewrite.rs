@@ -212,7 +212,7 @@ impl Rewrite {
 /// Both cancel earlier records. A replica that is out of sync may have those records without the batch, and would keep
 /// serving them if it could no longer copy the batch.
 fn has_expired(delete_horizon: WallMillis, input: &CleanerInput) -> bool {
-    delete_horizon <= input.now && input.is_fully_replicated
+    delete_horizon <= input.now && (input.is_fully_replicated || Mutant::TombstoneNotAwaited.is_enabled())
 }
 
 /// Returns whether the batch holds a transaction marker. Compaction can leave a control batch without its marker.

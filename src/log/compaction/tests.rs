@@ -179,8 +179,12 @@ impl TestLog {
     }
 
     fn reopen(&mut self, shutdown: LastShutdown) {
-        let known =
-            RecoveryParams { shutdown, recovery_point: self.log.recovery_point(), log_start: self.log.log_start() };
+        let known = RecoveryParams {
+            shutdown,
+            recovery_point: self.log.recovery_point(),
+            log_start: self.log.log_start(),
+            txn_indexes: 0,
+        };
         let disk = Arc::new(self.disk.clone());
         let opened = Log::open(disk, Path::new(DIR), OPTIONS, known, &mut self.owner, self.now);
         let RecoveredLog { log, truncated } = opened.unwrap_or_else(|error| panic!("{shutdown:?}: {error}"));
@@ -655,7 +659,8 @@ fn crash_at_any_point_loses_no_retained_record() {
                     test.disk.lose_power(&mut Rng::new(seed * 1_000 + call as u64));
                     // The last record was never flushed, so losing it is allowed.
                     let shutdown = LastShutdown::Crash;
-                    let known = RecoveryParams { shutdown, recovery_point: Offset(41), log_start: Offset(0) };
+                    let known =
+                        RecoveryParams { shutdown, recovery_point: Offset(41), log_start: Offset(0), txn_indexes: 0 };
                     let disk = Arc::new(test.disk.clone());
                     let opened = Log::open(disk, Path::new(DIR), OPTIONS, known, &mut TxnTracker::default(), test.now);
                     test.log = opened.unwrap_or_else(|error| panic!("call {call}, seed {seed}: {error}")).log;

@@ -11,7 +11,7 @@ use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::segment::Segment;
 use crate::log::{
     FoundManifest, LastShutdown, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadOutcome, ReadRequest,
-    RecoveredLog, RecoveryParams, TimestampSearch, TruncatedTail,
+    RecoveredLog, RecoveryParams, Retention, TimestampSearch, TruncatedTail,
 };
 use crate::record::{AbortedTransaction, BatchBuilder, BatchHeader, EndTxnMarker, HEADER_LEN, TxnOutcome};
 
@@ -63,7 +63,8 @@ fn open(
     shutdown: LastShutdown,
     recovery_point: i64,
 ) -> Result<(Log, Option<TruncatedTail>, RecordingVisitor), LogError> {
-    let params = RecoveryParams { shutdown, recovery_point: Offset(recovery_point), log_start: Offset(0) };
+    let params =
+        RecoveryParams { shutdown, recovery_point: Offset(recovery_point), log_start: Offset(0), txn_indexes: 0 };
     let mut visitor = RecordingVisitor::default();
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let opened = Log::open(disk, Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW);
@@ -249,7 +250,7 @@ fn empty_log_can_start_inside_a_batch() {
         if loses_power {
             disk.lose_power(&mut Rng::new(call as u64));
         }
-        let params = RecoveryParams { shutdown, recovery_point: Offset(0), log_start: Offset(155) };
+        let params = RecoveryParams { shutdown, recovery_point: Offset(0), log_start: Offset(155), txn_indexes: 0 };
         let (disk, mut visitor) = (Arc::new(disk), RecordingVisitor::default());
         let opened = Log::open(disk, Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW);
         let mut log = opened.expect("a crash can only lose the log tail").log;
@@ -525,7 +526,12 @@ fn deleted_segments_leave_no_files_after_a_crash() {
     let deleted = log.delete_segments(Offset(3)).expect("disk I/O succeeds");
     assert_eq!((log.log_start(), log.segments().count()), (Offset(3), 3));
     drop(deleted); // simulate a crash before the files are deleted
-    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(3) };
+    let params = RecoveryParams {
+        shutdown: LastShutdown::Crash,
+        recovery_point: Offset(0),
+        log_start: Offset(3),
+        txn_indexes: 0,
+    };
     let mut visitor = RecordingVisitor::default();
     let opened = Log::open(Arc::new(disk.clone()), Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW);
     let log = opened.expect("the log is intact").log;
@@ -623,7 +629,7 @@ fn reopened_log_may_be_compacted_past_its_checkpoint() {
 #[test]
 fn recovery_after_a_failed_sync_makes_the_cached_records_durable() {
     // The first case shows that an ordinary recovery and a flush are not enough.
-    for (shutdown, surviving) in [(LastShutdown::Crash, 1), (LastShutdown::DiskFailure, 2)] {
+    for (shutdown, surviving) in [(LastShutdown::Crash, 1), (LastShutdown::MissedSync, 2)] {
         let flush = |log: &mut Log| log.begin_flush().and_then(|flush| flush.run()).expect("disk I/O succeeds");
         let (disk, mut log) = create_on_new_disk(LogOptions::default());
         append(&mut log, batch(100));
@@ -634,5 +640,77 @@ fn recovery_after_a_failed_sync_makes_the_cached_records_durable() {
         disk.lose_power(&mut Rng::new(0));
         let (log, ..) = open(&disk, LastShutdown::Crash, 1).expect("the first record is intact");
         assert_eq!(log.log_end(), Offset(surviving), "{shutdown:?}");
+    }
+}
+
+fn salvage(disk: &MemoryDisk, shutdown: LastShutdown, recovery_point: i64) -> Result<Log, LogError> {
+    let params =
+        RecoveryParams { shutdown, recovery_point: Offset(recovery_point), log_start: Offset(0), txn_indexes: 0 };
+    let (disk, mut visitor) = (Arc::new(disk.clone()), RecordingVisitor::default());
+    Log::salvage(disk, Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW).map(|opened| opened.log)
+}
+
+/// Creates a closed log with three batches of 500 bytes.
+fn create_closed() -> MemoryDisk {
+    let (disk, mut log) = create_on_new_disk(LogOptions::default());
+    for _ in 0..3 {
+        append(&mut log, batch(500));
+    }
+    log.write_snapshot_at(Offset(3), &[]).expect("disk I/O succeeds");
+    log.close().expect("disk I/O succeeds").run().expect("disk I/O succeeds");
+    disk
+}
+
+#[test]
+fn salvage_keeps_a_durable_batch_with_a_wrong_checksum_but_not_a_torn_one() {
+    let disk = create_closed();
+    let path = Path::new(DIR).join("00000000000000000000.log");
+    disk.corrupt_byte(&path, 300);
+    disk.corrupt_byte(&path, 1_300);
+    let end = |shutdown, recovery_point| salvage(&disk, shutdown, recovery_point).expect("the log opens").log_end();
+    assert_eq!(end(LastShutdown::CleanStop, 3), Offset(3));
+    assert_eq!(end(LastShutdown::Crash, 2), Offset(2));
+}
+
+#[test]
+fn salvage_does_not_truncate_behind_a_batch_whose_length_is_wrong() {
+    let disk = create_closed();
+    // The length field of the second batch now leads into the middle of the third, which was never flushed.
+    let length = 600_i32.to_be_bytes();
+    let segment = file(&disk, "00000000000000000000.log");
+    segment.write_at(&[std::io::IoSlice::new(&length)], 508).expect("disk I/O succeeds");
+    assert!(salvage(&disk, LastShutdown::Crash, 2).is_err(), "the end of the log is unknown");
+    assert_eq!(segment.len().expect("disk I/O succeeds"), 1_500);
+}
+
+#[test]
+fn salvage_fails_if_a_leader_epoch_is_wrong() {
+    let disk = create_closed();
+    let epoch = 9_i32.to_be_bytes();
+    let segment = file(&disk, "00000000000000000000.log");
+    segment.write_at(&[std::io::IoSlice::new(&epoch)], 512).expect("disk I/O succeeds");
+    assert!(salvage(&disk, LastShutdown::CleanStop, 3).is_err(), "the log would keep the wrong epoch");
+}
+
+#[test]
+fn salvage_continues_behind_a_shortened_segment_only_if_its_end_is_known() {
+    for length in [0, 500, 700] {
+        let disk = create_closed();
+        file(&disk, "00000000000000000000.log").set_len(length).expect("disk I/O succeeds");
+        assert!(salvage(&disk, LastShutdown::Crash, 3).is_err(), "more records may have followed");
+
+        let mut log = salvage(&disk, LastShutdown::CleanStop, 3).expect("the log was closed at offset 3");
+        assert_eq!(append(&mut log, batch(100)).base, Offset(3));
+        drop(log);
+        let mut log = salvage(&disk, LastShutdown::Crash, 3).expect("the next segment marks the end of the damage");
+        assert_eq!((log.log_end(), log.epoch_at(Offset(2))), (Offset(4), Some(EPOCH)));
+        assert_eq!(read(&mut log, 3, 1_000, true).next, Offset(4));
+        let LogRead::File(lost) = log.read(&ReadRequest::all(Offset(2))).expect("the file exists") else { panic!() };
+        assert!(lost.run().is_err_and(|error| error.is_damage()), "a lost record must not be skipped");
+        assert_eq!(contents(&disk, "00000000000000000000.log").expect("the file exists").len() as u64, length);
+
+        let retention = Retention { ms: Some(0), bytes: None };
+        let start = log.retention_start(&retention, Offset(3), WallMillis(NOW.0 + 1));
+        assert_eq!(start.expect("the log is usable"), Offset(3), "the damage must not block retention");
     }
 }

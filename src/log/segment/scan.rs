@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::disk::File;
+use crate::base::ids::LeaderEpoch;
 use crate::record::{Batch, BatchHeader, EndTxnMarker, HEADER_LEN};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -25,6 +26,8 @@ pub(crate) struct BatchScanner {
 pub(crate) enum BatchDefect {
     #[error("the file ends in the middle of a batch")]
     Torn,
+    #[error("the leader epoch decreases from {from} to {to}")]
+    EpochDecreases { from: LeaderEpoch, to: LeaderEpoch },
     #[error("{0}")]
     Corrupt(String),
 }

@@ -28,7 +28,7 @@ fn corrupt_log_files_never_cause_a_panic_or_hang() {
         for _ in 0..=rng.below(3) {
             run.disk.corrupt_random_file(&mut rng);
         }
-        let shutdown = [LastShutdown::Crash, LastShutdown::DiskFailure, LastShutdown::CleanStop][rng.below(3)];
+        let shutdown = [LastShutdown::Crash, LastShutdown::MissedSync, LastShutdown::CleanStop][rng.below(3)];
         match run.open(shutdown) {
             Ok(_) => {
                 opened += 1;

@@ -77,8 +77,12 @@ impl Workload {
         let manifest = Manifest::unknown(TOPIC, PartitionIndex(0));
         let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, OPTIONS, WallMillis(0))
             .expect("create failed");
-        let checkpoint =
-            RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(0) };
+        let checkpoint = RecoveryParams {
+            shutdown: LastShutdown::Crash,
+            recovery_point: Offset(0),
+            log_start: Offset(0),
+            txn_indexes: 0,
+        };
         let (rng, owner, history) = (Rng::new(seed), TxnTracker::default(), BTreeMap::new());
         let (ends, transactions) = (BTreeMap::new(), BTreeMap::new());
         let (end, max_end, cleaned_to) = (Offset(0), Offset(0), Offset(0));

@@ -349,7 +349,8 @@ impl Model {
     }
 
     fn reopen(&mut self, shutdown: LastShutdown) -> Option<TruncatedTail> {
-        let params = RecoveryParams { shutdown, recovery_point: self.recovery_point, log_start: self.log_start };
+        let params =
+            RecoveryParams { shutdown, recovery_point: self.recovery_point, log_start: self.log_start, txn_indexes: 0 };
         let mut visitor = RecordingVisitor::default();
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let RecoveredLog { log, truncated } =

@@ -38,7 +38,7 @@ fn append(log: &mut Log) -> Result<(), LogError> {
 }
 
 fn recover(disk: &MemoryDisk, dir: &Path, recovery_point: Offset) -> Log {
-    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point, log_start: Offset(0) };
+    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point, log_start: Offset(0), txn_indexes: 0 };
     let mut producers = TxnTracker::default();
     Log::open(Arc::new(disk.clone()), dir, LogOptions::default(), params, &mut producers, NOW).unwrap().log
 }

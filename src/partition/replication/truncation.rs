@@ -93,6 +93,13 @@ impl Partition {
         self.finish_truncation(changed)
     }
 
+    /// Returns whether a truncation to `offset` would remove all records of some leader epoch.
+    pub(crate) fn has_epoch_from(&self, offset: Offset) -> bool {
+        let state = self.lock();
+        let removed = offset..state.log.log_end();
+        state.log.epochs().iter().any(|epoch| removed.contains(&epoch.start))
+    }
+
     /// Returns whether a [`PartitionEffect::ResetLog`] is still due.
     pub(crate) fn needs_reset(&self, at: Offset, epoch: LeaderEpoch) -> bool {
         self.lock().needs_reset(at, epoch)

@@ -3,9 +3,10 @@
 //! The tests only start and stop nodes and change their files, so they need no privileges. Node 1 answers all queries.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use dohle::wire::ErrorCode;
 use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
@@ -13,7 +14,7 @@ use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::Value;
 
-use super::transactions::payload_counts;
+use super::transactions::{payload_counts, produce_and_abort};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::wire::{batch, produce_request};
@@ -267,20 +268,27 @@ fn fill_segments(cluster: &mut Cluster) -> PathBuf {
     segments(&cluster.partition_dir(1, "orders-0")).remove(1)
 }
 
-/// Fetches one batch from node 1. Returns the error code, or `None` if a failed read closed the connection.
-fn fetch(cluster: &Cluster, fetch_offset: i64) -> Option<ErrorCode> {
+fn fetch_request(fetch_offset: i64) -> FetchRequest {
     let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1_000, ..Default::default() }];
     let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
-    let request = FetchRequest { max_bytes: 1_000, topics, ..Default::default() };
-    let response = WireClient::connect(cluster.kafka(1)).try_call(4, &request)?;
+    FetchRequest { max_bytes: 1_000, topics, ..Default::default() }
+}
+
+fn base_offset(segment: &Path) -> i64 {
+    segment.file_stem().unwrap().to_str().unwrap().parse().unwrap()
+}
+
+/// Fetches one batch from node 1. Returns the error code, or `None` if a failed read closed the connection.
+fn fetch(cluster: &Cluster, fetch_offset: i64) -> Option<ErrorCode> {
+    let response = WireClient::connect(cluster.kafka(1)).try_call(4, &fetch_request(fetch_offset))?;
     Some(response.responses[0].partitions[0].error_code)
 }
 
 /// Reads from the second half of a damaged segment until node 1 reports the damage.
 fn read_damaged(cluster: &Cluster, segment: &Path) {
-    let base_offset: i64 = segment.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    let offset = base_offset(segment) + 8;
     let is_reported = || {
-        assert_ne!(fetch(cluster, base_offset + 8), Some(ErrorCode::None), "a damaged record should not be skipped");
+        assert_ne!(fetch(cluster, offset), Some(ErrorCode::None), "a damaged record should not be skipped");
         has_logged(cluster, "partition.damaged")
     };
     poll_until("node 1 reports the damage", is_reported, |is_reported| *is_reported);
@@ -350,6 +358,130 @@ fn damaged_single_replica_keeps_serving_what_is_readable() {
         assert_eq!(fetch(&cluster, offset), Some(ErrorCode::None), "offset {offset} is in an intact segment");
     }
     assert!(segment.exists() && !has_logged(&cluster, "partition.rebuilding"), "the last copy should stay in place");
+}
+
+#[test]
+fn damaged_replica_is_not_replaced_while_the_min_isr_needs_it() {
+    let mut cluster = start_with_one_controller(3, &[SMALL_SEGMENTS, MIN_ISR_OF_TWO]);
+    create_on(&cluster, TOPIC, &[1, 2, 3]);
+    let segment = fill_segments(&mut cluster);
+    cluster.stop(3);
+    wait_for_isr(&cluster, TOPIC, &[1, 2]);
+    overwrite(&segment);
+    read_damaged(&cluster, &segment);
+    poll_until("the intact replica leads", || wait_for_leader(&cluster, TOPIC), |leader| *leader == 2);
+    append(&cluster, TOPIC, 100..110);
+    assert!(!has_logged(&cluster, "partition.rebuilding"), "the records should still be in two places");
+
+    cluster.restart(3);
+    cluster.wait_for_event(1, "partition.rebuilding");
+    elect_node_1(&cluster);
+    assert_records(&cluster, LARGE_RECORDS + 10);
+}
+
+#[test]
+fn two_damaged_replicas_that_the_min_isr_needs_are_replaced_in_turn() {
+    let mut cluster = start_with_one_controller(3, &[SMALL_SEGMENTS, "min.insync.replicas=3"]);
+    create_on(&cluster, TOPIC, &[1, 2, 3]);
+    let first = fill_segments(&mut cluster);
+    cluster.stop(2);
+    cluster.restart(2);
+    wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
+    cluster.stop(3);
+    wait_for_isr(&cluster, TOPIC, &[1, 2]);
+    let second = cluster.partition_dir(2, "orders-0").join(first.file_name().unwrap());
+    for (node, segment) in [(1, first), (2, second)] {
+        overwrite(&segment);
+        let read = || WireClient::connect(cluster.kafka(node)).try_call(4, &fetch_request(base_offset(&segment) + 8));
+        let is_damaged = |_: &_| cluster.log(node).iter().any(|line| line.contains("partition.damaged"));
+        poll_until("the node reports the damage", read, is_damaged);
+    }
+
+    cluster.restart(3);
+    (1..=2).for_each(|node| drop(cluster.wait_for_event(node, "partition.rebuilding")));
+    elect_node_1(&cluster);
+    assert_records(&cluster, LARGE_RECORDS);
+}
+
+#[test]
+fn replica_is_healthy_again_once_its_read_errors_have_passed() {
+    let mut cluster = start(1, &[SMALL_SEGMENTS]);
+    create_on(&cluster, TOPIC, &[1]);
+    let segment = fill_segments(&mut cluster);
+    let away = segment.with_extension("away");
+    fs::rename(&segment, &away).unwrap();
+    read_damaged(&cluster, &segment);
+    let is_impaired = || dohle(&cluster, 1, "cluster status").1.contains("impaired replicas");
+    poll_until("the status shows the damage", is_impaired, |is_impaired| *is_impaired);
+
+    fs::rename(&away, &segment).unwrap();
+    poll_until("the damage is cleared", is_impaired, |is_impaired| !is_impaired);
+    assert_records(&cluster, LARGE_RECORDS);
+}
+
+#[test]
+fn aborted_records_stay_hidden_after_index_files_are_deleted() {
+    let mut cluster = start(1, &[SMALL_SEGMENTS]);
+    create_on(&cluster, TOPIC, &[1]);
+    produce_and_abort(&cluster.client(), TOPIC, 0..5);
+    fill_segments(&mut cluster);
+    for suffix in [".txnindex", "index"] {
+        cluster.stop(1);
+        let files = fs::read_dir(cluster.partition_dir(1, "orders-0")).unwrap().map(|entry| entry.unwrap().path());
+        let indexes: Vec<PathBuf> = files.filter(|path| path.to_string_lossy().ends_with(suffix)).collect();
+        assert!(indexes.iter().any(|path| path.extension().unwrap() == "txnindex"), "{indexes:?}");
+        indexes.iter().for_each(|path| fs::remove_file(path).unwrap());
+
+        cluster.restart(1);
+        assert_records(&cluster, LARGE_RECORDS + 5);
+        assert_eq!(payload_counts(&cluster.client(), TOPIC, "read_committed").len(), LARGE_RECORDS, "{suffix}");
+    }
+}
+
+#[test]
+fn aborted_records_stay_hidden_if_the_index_of_the_active_segment_is_lost_after_a_crash() {
+    let mut cluster = start(1, &[]);
+    create_on(&cluster, TOPIC, &[1]);
+    produce_and_abort(&cluster.client(), TOPIC, 0..5);
+    append(&cluster, TOPIC, 10..20);
+    cluster.stop(1);
+    cluster.restart(1);
+    cluster.kill(1);
+    fs::remove_file(segments(&cluster.partition_dir(1, "orders-0"))[0].with_extension("txnindex")).unwrap();
+
+    cluster.restart(1);
+    assert_records(&cluster, 15);
+    assert_eq!(payload_counts(&cluster.client(), TOPIC, "read_committed").len(), 10);
+}
+
+#[test]
+fn stray_is_not_adopted_while_a_failed_disk_may_hold_a_better_copy() {
+    let mut cluster = start(1, &[TWO_DISKS]);
+    let data = cluster.data_directory(1);
+    let backup = data.join("backup").display().to_string();
+    json(&cluster, 1, &format!("metadata backup {backup}"));
+    create_on(&cluster, TOPIC, &[1]);
+    place(&cluster, 1, TOPIC, "first");
+    append(&cluster, TOPIC, 0..10);
+    cluster.stop(1);
+    let (code, output) = dohle(&cluster, 1, &format!("metadata restore {backup} --data-dir {} --yes", data.display()));
+    assert_eq!(code, Some(0), "{output}");
+    fs::rename(data.join("second"), data.join("away")).unwrap();
+    fs::write(data.join("second"), "not a directory").unwrap();
+
+    cluster.restart(1);
+    let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
+    let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
+    let adopt = format!("stray adopt {}", strays[0]["topic_id"].as_str().unwrap());
+    let (code, output) = dohle(&cluster, 1, &adopt);
+    assert!(code != Some(0) && output.contains("second of node 1 has failed"), "{output}");
+
+    cluster.stop(1);
+    fs::remove_file(data.join("second")).unwrap();
+    fs::rename(data.join("away"), data.join("second")).unwrap();
+    cluster.restart(1);
+    poll_until("the topic is adopted", || dohle(&cluster, 1, &adopt), |(code, _)| *code == Some(0));
+    assert_records(&cluster, 10);
 }
 
 #[test]
@@ -475,4 +607,53 @@ fn retention_continues_on_the_other_disk_while_a_disk_hangs() {
         };
         poll_until("the segment expires", write_and_check, |exists| !exists);
     }
+}
+
+/// A process that holds a lease on a file. Opening the file for writing blocks until the lease ends, for at most the
+/// kernel's `lease-break-time` of 45 s.
+struct Lease(Child);
+
+impl Lease {
+    fn take(path: &Path) -> Self {
+        // 1024 is F_SETLEASE and 0 is F_RDLCK. The signal asks the holder to give the lease up.
+        let script =
+            "$SIG{IO} = 'IGNORE'; $| = 1; open(F, '<', $ARGV[0]) && fcntl(F, 1024, 0) or die $!; print 1; <STDIN>";
+        let mut command = Command::new("perl");
+        let mut child =
+            command.args(["-e", script]).arg(path).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("the lease should be granted");
+        Self(child)
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        // Waiting closes the standard input, which ends the script.
+        self.0.wait().unwrap();
+    }
+}
+
+#[test]
+fn broker_that_a_hung_call_keeps_from_applying_metadata_is_fenced_and_returns() {
+    let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO, "dohle.log.dir.stall.timeout.ms=1000"]);
+    create_on(&cluster, TOPIC, &[2, 1, 3]);
+    append(&cluster, TOPIC, 0..10);
+    // A log that has been moved writes its leader epochs when it becomes the leader, on the thread that applies metadata.
+    place(&cluster, 1, TOPIC, "first");
+    let epochs = place(&cluster, 1, TOPIC, "second").join("orders-0/leader-epoch-checkpoint.tmp");
+    fs::write(&epochs, "").unwrap();
+    let lease = Lease::take(&epochs);
+    cluster.stop(2);
+    cluster.restart(2);
+
+    // A broker that stayed active would get the leadership of new partitions, and could not take it up.
+    let state = || json_at(cluster.admin(3), "node list")[0]["state"].clone();
+    poll_until("node 1 is fenced", state, |state| *state == "fenced");
+    assert!(epochs.exists(), "the call should still hang");
+    assert!(describe(&cluster, 3, TOPIC)["leader"].as_u64() > Some(1));
+
+    drop(lease);
+    wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
+    assert_records(&cluster, 10);
+    assert!(!has_logged(&cluster, "partition.rebuilding"), "a hang should not cause a rebuild");
 }

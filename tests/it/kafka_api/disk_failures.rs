@@ -1,5 +1,5 @@
 //! Tests of replicas whose flushed data is corrupt or whose directory is missing. The broker must leave the files
-//! untouched, report the replica as offline, and keep serving its other replicas.
+//! untouched, report the replica, and keep serving what it can.
 
 use std::process::Command;
 
@@ -9,6 +9,7 @@ use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use dohle::wire::messages::describe_log_dirs::DescribeLogDirsRequest;
 use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
+use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::wire::messages::produce::PartitionProduceResponse;
 
@@ -20,22 +21,65 @@ use crate::process::{DOHLE, poll_until};
 const TOPIC: &str = "spoilt";
 
 #[test]
-fn corrupt_replica_is_left_untouched_and_reported_offline() {
+fn corrupt_last_copy_keeps_serving_and_reuses_no_offset() {
+    let flip_last_byte = |bytes: &mut Vec<u8>| *bytes.last_mut().unwrap() ^= 1;
+    let cut_last_batch = |bytes: &mut Vec<u8>| bytes.truncate(bytes.len() - 10);
+    let damages: [fn(&mut Vec<u8>); 2] = [flip_last_byte, cut_last_batch];
+    let mut cluster = Cluster::start(1, &["log.retention.ms=-1"]); // the records have old timestamps
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let id = create(&mut wire, TOPIC, 2);
+    for partition in [0, 0, 1, 1] {
+        wire.produce(id, partition, b"durable");
+    }
+    cluster.stop(1);
+    let mut damaged = Vec::new();
+    for (partition, damage) in damages.into_iter().enumerate() {
+        let log = cluster.partition_dir(1, &format!("{TOPIC}-{partition}")).join("00000000000000000000.log");
+        let mut bytes = std::fs::read(&log).unwrap();
+        damage(&mut bytes);
+        std::fs::write(&log, &bytes).unwrap();
+        damaged.push((log, bytes));
+    }
+    cluster.restart(1);
+
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    for (partition, (log, bytes)) in (0..).zip(damaged) {
+        let send = || append(&mut wire, id, partition);
+        let appended = poll_until("the log accepts writes", send, |it| it.error_code == ErrorCode::None);
+        assert_eq!(appended.base_offset, 2, "partition {partition}");
+        assert!(std::fs::read(&log).unwrap().starts_with(&bytes), "the corrupt log should not be truncated");
+        let partitions = vec![FetchPartition { partition, partition_max_bytes: 1, ..Default::default() }];
+        let topics = vec![FetchTopic { topic_id: id, partitions, ..Default::default() }];
+        let mut response = wire.call_latest(&FetchRequest { max_bytes: 1, topics, ..Default::default() });
+        let records = response.responses[0].partitions[0].records.take().unwrap();
+        assert!(records.bytes().ends_with(b"durable\0"), "the intact record should be readable");
+    }
+    let status = || cluster_status(&cluster);
+    poll_until("the status shows the damage", status, |status| status.contains("impaired replicas"));
+}
+
+/// After a crash, nothing shows how many records follow a corrupt batch header.
+#[test]
+fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() {
+    const MAGIC_BYTE: usize = 16;
     let mut cluster = Cluster::start(1, &["log.retention.ms=-1"]); // the records have old timestamps
     let mut wire = WireClient::connect(&cluster.bootstrap());
     let id = create(&mut wire, TOPIC, 2);
     (0..2).for_each(|partition| wire.produce(id, partition, b"durable"));
     cluster.stop(1);
+    cluster.restart(1);
+    cluster.kill(1);
     let dir = cluster.partition_dir(1, "spoilt-0");
     let log = dir.join("00000000000000000000.log");
     let mut bytes = std::fs::read(&log).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
+    bytes[MAGIC_BYTE] ^= 0x40;
     std::fs::write(&log, &bytes).unwrap();
     cluster.restart(1);
 
     let mut wire = WireClient::connect(&cluster.bootstrap());
     assert_eq!(produce_error(&mut wire, id, 0), ErrorCode::KafkaStorageError);
-    assert_eq!(produce_error(&mut wire, id, 1), ErrorCode::None, "the other partition should still accept writes");
+    let send = || produce_error(&mut wire, id, 1);
+    poll_until("the other partition accepts writes", send, |code| *code == ErrorCode::None);
     assert_eq!(std::fs::read(&log).unwrap(), bytes, "the corrupt log should not be truncated");
     let status = cluster_status(&cluster);
     let names_the_file = |line: &str| line.contains("spoilt-0 on this node: ") && line.contains(log.to_str().unwrap());

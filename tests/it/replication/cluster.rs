@@ -184,8 +184,12 @@ impl Cluster {
         let mut producers = ProducerLoader::new(broker.parts.context.moment());
         let (disk, options) = (Arc::clone(&broker.parts.context.world.disk), self.settings.log);
         let log = if path.exists() {
-            let recovery =
-                RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(0) };
+            let recovery = RecoveryParams {
+                shutdown: LastShutdown::Crash,
+                recovery_point: Offset(0),
+                log_start: Offset(0),
+                txn_indexes: 0,
+            };
             Log::open(disk, &path, options, recovery, &mut producers, WallMillis(0)).unwrap().log
         } else {
             let manifest = Manifest::unknown(TOPIC, PartitionIndex(index));

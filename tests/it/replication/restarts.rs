@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use dohle::base::disk::Disk;
+use dohle::base::disk::{Disk, OpenMode};
 use dohle::base::ids::{LogState, Offset};
 use dohle::log::LogOptions;
 use dohle::metadata::Image;
@@ -109,4 +109,33 @@ fn removing_an_empty_disk_leaves_the_logs_of_the_other_disk_intact() {
 
     let node = Setup::new("/", &["a"]).start(machine.boot_process(), &node.image);
     assert_eq!((state(&node), node.replica(TOPIC).log_ends().end), (LogState::Intact, END));
+}
+
+#[test]
+fn a_truncation_that_a_killed_process_did_not_sync_is_synced_by_recovery() {
+    let machine = new_machine(1);
+    let node = start(&machine);
+    let (partition, segment) = (node.replica(TOPIC), Path::new("/a/orders-0/00000000000000000000.log"));
+    lead_and_append(&partition, 0, 1);
+    let kept_bytes = partition.size();
+    lead_and_append(&partition, 2, 1);
+    flush(&partition);
+
+    // These are the steps of a truncation that removes epoch 2, up to its sync.
+    node.log_dirs.lower_recovery_point(&partition, Offset(1)).unwrap();
+    machine.disk.new_process_handle().open(segment, OpenMode::Write).unwrap().set_len(kept_bytes).unwrap();
+
+    start(&machine);
+    let mut durable_bytes = 0;
+    machine.disk.visit_durable_files(segment, |_, bytes| durable_bytes = bytes.len() as u64);
+    assert_eq!(durable_bytes, kept_bytes, "a power loss could bring the removed epoch back");
+}
+
+#[test]
+fn a_disk_failure_is_remembered_even_if_the_record_of_the_run_cannot_be_replaced() {
+    let (machine, node) = start_with_records();
+    node.checkpoint();
+    machine.disk.set_free_space(0);
+    node.fail_disk(0, "injected failure");
+    assert_eq!(state(&start(&machine)), LogState::Truncated, "the failed disk may have dropped records");
 }

@@ -71,13 +71,16 @@ pub(super) struct SavedOffsets {
     pub recovery_point: Offset,
     pub high_watermark: Offset,
     pub cleaned_to: Offset,
+    /// The number of transaction indexes between the log start and the recovery point, which shows if one gets lost.
+    pub txn_indexes: usize,
 }
 
 impl SavedOffsets {
     /// Returns the current offsets of an open replica. Takes the partition lock.
     pub fn of(partition: &Partition) -> Self {
         let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
-        Self { log_start, recovery_point, high_watermark, cleaned_to }
+        let txn_indexes = partition.count_txn_indexes(log_start..recovery_point);
+        Self { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes }
     }
 }
 

@@ -4,7 +4,7 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <origin> <end epoch>/<end offset>/<bytes>
+//!     <high watermark> <cleaned to> <transaction indexes> <origin> <end epoch>/<end offset>/<bytes>
 //! crc <checksum>
 //! ```
 //!
@@ -19,7 +19,7 @@ use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, Parti
 use crate::log::{LastShutdown, LogError, Manifest};
 
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
-    [(LastShutdown::CleanStop, "closed"), (LastShutdown::Crash, "open"), (LastShutdown::DiskFailure, "failed")];
+    [(LastShutdown::CleanStop, "closed"), (LastShutdown::Crash, "open"), (LastShutdown::MissedSync, "failed")];
 
 /// The run of the broker that wrote a checkpoint.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -55,8 +55,8 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     let name = if entry.name.contains(char::is_whitespace) { "?" } else { &entry.name };
     write!(text, "{name} {partition} {topic} {generation} {} {shutdown}", entry.state.name())?;
 
-    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to } = entry.offsets;
-    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
+    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes } = entry.offsets;
+    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to} {txn_indexes}")?;
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
         None => text.push_str(" -"),
@@ -101,7 +101,8 @@ fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> 
 
 fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let fields: Vec<&str> = line.split(' ').collect();
-    let [name, partition, topic, generation, state, shutdown, offsets @ .., origin, end] = &fields[..] else {
+    let [name, partition, topic, generation, state, shutdown, offsets @ .., txn_indexes, origin, end] = &fields[..]
+    else {
         return None;
     };
     let manifest = Manifest::unknown(topic.parse().ok()?, PartitionIndex(partition.parse().ok()?));
@@ -112,7 +113,8 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
 
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
     let [log_start, recovery_point, high_watermark, cleaned_to] = offsets[..] else { return None };
-    entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to };
+    let txn_indexes = txn_indexes.parse().ok()?;
+    entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes };
     if *origin != "-" {
         entry.origin = Some(origin.parse().ok()?);
     }

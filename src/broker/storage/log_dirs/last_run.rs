@@ -88,7 +88,7 @@ impl PreviousRun {
     }
 }
 
-/// The infos from which the state of one log after a restart follows.
+/// The evidence that determines the state of one log after a restart.
 #[derive(Clone, Copy)]
 struct Evidence {
     /// The log's disk missed a part of the last run, or the whole node is an older copy.
@@ -101,10 +101,11 @@ struct Evidence {
 /// Lowers the state of a log to what the evidence allows, and chooses its recovery.
 fn assess(entry: &mut Entry, evidence: Evidence) {
     if evidence.is_outdated {
-        entry.shutdown = LastShutdown::DiskFailure;
+        entry.shutdown = LastShutdown::MissedSync;
         return entry.distrust(LogState::Truncated);
     }
-    if entry.shutdown == LastShutdown::CleanStop || evidence.is_synced || Mutant::MachineCrashUnnoticed.is_enabled() {
+    let planted_bug = if evidence.is_same_boot { Mutant::RemountUnnoticed } else { Mutant::MachineCrashUnnoticed };
+    if entry.shutdown == LastShutdown::CleanStop || evidence.is_synced || planted_bug.is_enabled() {
         return;
     }
     entry.distrust(if evidence.is_same_boot { LogState::MaybeTruncated } else { LogState::Truncated });
@@ -290,7 +291,7 @@ pub(super) fn log_open_failure(dir: &Path, error: &LogError) {
 mod tests {
     use super::*;
     use crate::base::ids::PartitionIndex;
-    use LastShutdown::{CleanStop, Crash, DiskFailure};
+    use LastShutdown::{CleanStop, Crash, MissedSync};
     use LogState::{Intact, MaybeTruncated, Missing, Truncated};
 
     #[test]
@@ -302,7 +303,7 @@ mod tests {
             ((Intact, Crash), none, (MaybeTruncated, Crash)),
             ((Intact, Crash), reboot, (Truncated, Crash)),
             ((Intact, Crash), Evidence { is_synced: true, ..reboot }, (Intact, Crash)),
-            ((Intact, CleanStop), Evidence { is_outdated: true, is_synced: true, ..none }, (Truncated, DiskFailure)),
+            ((Intact, CleanStop), Evidence { is_outdated: true, is_synced: true, ..none }, (Truncated, MissedSync)),
             ((MaybeTruncated, CleanStop), none, (MaybeTruncated, CleanStop)),
             ((Truncated, Crash), Evidence { is_synced: true, ..none }, (Truncated, Crash)),
             ((Missing, Crash), reboot, (Missing, Crash)),

@@ -126,28 +126,39 @@ impl LogDirs {
             let reason = "the metadata was rolled back to a leader epoch older than the log's; see docs/recovery.md";
             return Err(OpenError::Unusable(reason.to_owned()));
         }
-        if ends.log_start > entry.offsets.log_start {
-            let (from, until) = (entry.offsets.log_start, ends.log_start);
-            partition.report_damage(format_args!("the segments with the offsets from {from} to {until} are missing"));
-        }
         Ok(partition)
     }
 
+    /// Opens a log. A damaged one is opened only if it is the last copy. Any other is better copied from a leader,
+    /// because it could win an election and then have gaps that its followers cannot get past.
     fn recover(&self, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, LogError> {
         let (path, offsets) = (self.locate(entry).path, entry.offsets);
         let params = RecoveryParams {
             shutdown: entry.shutdown,
             recovery_point: offsets.recovery_point,
             log_start: offsets.log_start,
+            txn_indexes: offsets.txn_indexes,
         };
         let (disk, now) = (self.dirs[entry.disk].disk(), self.world.clock.now());
         let mut found = ProducerLoader::new(request.context.moment());
-        let mut opened = Log::open(disk, &path, request.settings.log, params, &mut found, now)?;
-        // The log start offset is checkpointed before any segment is deleted. If a log without its first segments led,
-        // its followers would delete those records too. A single replica has none, and serves the rest.
-        if opened.log.log_start() > offsets.log_start && request.assigned.replicas.len() > 1 {
+        let is_last_copy = request.assigned.is_only_copy(self.me);
+        let mut damage = None;
+        let mut opened = match Log::open(Arc::clone(&disk), &path, request.settings.log, params, &mut found, now) {
+            Err(error @ LogError::Corrupt { .. }) if is_last_copy => {
+                damage = Some(error);
+                found = ProducerLoader::new(request.context.moment());
+                Log::salvage(disk, &path, request.settings.log, params, &mut found, now)?
+            }
+            opened => opened?,
+        };
+        // The log start offset is checkpointed before any segment is deleted.
+        if opened.log.log_start() > offsets.log_start {
             let reason = format!("the segments below offset {} are missing", opened.log.log_start());
-            return Err(LogError::Corrupt { path, position: 0, reason });
+            let error = LogError::Corrupt { path: path.clone(), position: 0, reason };
+            if !is_last_copy {
+                return Err(error);
+            }
+            damage.get_or_insert(error);
         }
         opened.log.set_cleaned_to(offsets.cleaned_to);
         if request.settings.cleanup.compact.is_some() {
@@ -158,7 +169,11 @@ impl LogDirs {
             let partition = path.display();
             info!(event = "log.tail_truncated", %partition, %end, bytes, reason, "truncated an incomplete log tail");
         }
-        Ok(request.host(opened.log, found, offsets.high_watermark))
+        let partition = request.host(opened.log, found, offsets.high_watermark);
+        if let Some(error) = damage {
+            partition.report_loss(error);
+        }
+        Ok(partition)
     }
 
     /// Creates an empty log for a replica that has no live copy, if that is safe.

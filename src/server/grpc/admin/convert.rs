@@ -180,7 +180,8 @@ pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatu
         let (state, own) = (&partition.state, partition.only(id));
         let min_isr = partition.effective_min_isr(image.configs().min_insync_replicas(topic.id));
         let falls_below = state.isr.len() >= min_isr && state.isr.without(own).len() < min_isr;
-        let mut others = partition.members(state.isr.with(state.elr).without(own).without(state.offline));
+        // An ELR member may have lost records since it left the ISR, so only the ISR is sure to have a successor.
+        let mut others = partition.members(state.isr.without(own).without(state.offline));
         let goes_offline = state.leader == Some(id) && !others.any(|node| image.nodes().is_active(node));
         impact.under_min_isr += u64::from(falls_below);
         impact.offline += u64::from(goes_offline);

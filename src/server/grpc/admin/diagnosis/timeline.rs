@@ -229,7 +229,7 @@ fn cause_in_partition(watch: &Watch, change: &Change, old: &Partition, new: &Par
         ("AlterPartition", Some(node)) if !is_own(node) => Cause::Lagged,
         // These commands move the leadership off a node that should not have it, once another replica can take it.
         ("AlterPartition", Some(node)) if node.state == NodeState::ShuttingDown => Cause::ShutDown(node.id),
-        ("AlterPartition" | "ReportFull", Some(node)) if node.is_full() => Cause::DiskFull(node.id),
+        ("AlterPartition" | "ReportLogDirs", Some(node)) if node.is_full() => Cause::DiskFull(node.id),
         ("AlterPartition", Some(node)) if node.draining => Cause::Drained(node.id),
         _ => Cause::Other,
     }
