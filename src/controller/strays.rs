@@ -67,7 +67,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
         )));
     }
     if let Some((node, dir)) = image.nodes().iter().find_map(|node| Some((node.id, node.failed_log_dirs.first()?))) {
-        return Err(RejectionCode::BrokerNotAvailable.because(format!(
+        return Err(RejectionCode::InvalidRequest.because(format!(
             "the log directory {dir} of node {node} has failed and may hold a more complete replica: repair it or \
              remove it from log.dirs, and restart the node first"
         )));

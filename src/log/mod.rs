@@ -69,7 +69,7 @@ mod epochs;
 pub use epochs::{EpochStart, LogEpochEnd};
 
 mod txn_index;
-pub use txn_index::AbortedSearch;
+pub use txn_index::{AbortedSearch, TxnIndexCount};
 
 mod gate;
 pub use gate::{CallStats, DiskCall, DiskGate, DiskStats};

@@ -30,7 +30,7 @@ use super::reader::{ReadRequest, Wait};
 use super::segment::Segment;
 use super::segment::dir::{DirListing, FileKind, SegmentDir};
 use super::segment::scan::{BatchDefect, BatchScanner};
-use super::txn_index::count_complete;
+use super::txn_index::TxnIndexCount;
 use super::{Log, LogError, LogOptions, ProducerEntry, checkpoint};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File};
@@ -67,13 +67,13 @@ pub struct RecoveryParams {
     /// The checkpointed recovery point and log start offset, or 0 if there is no checkpoint entry.
     pub recovery_point: Offset,
     pub log_start: Offset,
-    /// The checkpointed result of [`Log::count_txn_indexes`] for the offsets between those two.
-    pub txn_indexes: usize,
+    /// The transaction indexes that the log had at the checkpoint.
+    pub txn_indexes: TxnIndexCount,
 }
 
 /// A visitor that rebuilds producer state from a snapshot and the batches after it.
 pub trait ProducerVisitor {
-    /// Receives the producer state as of `offset` (empty if there is no snapshot). Called once, before any batch.
+    /// Receives the producer state as of `offset` (empty if there is no snapshot), which replaces any earlier state.
     fn visit_snapshot(&mut self, offset: Offset, producers: Vec<ProducerEntry>);
 
     /// Receives a batch header and its transaction marker, if any. On an abort, returns the aborted transaction.
@@ -139,15 +139,18 @@ impl Log {
             files = dir.list_files()?;
         }
         let mut recovery = Recovery { on_damage, ..Recovery::new(&dir, options, params, &files, now)? };
-        recovery.prepare_txn_indexes(&mut files)?;
+        recovery.find_unindexed_abort(&files)?;
         recovery.validate(&files, now)?;
         if params.shutdown == LastShutdown::MissedSync {
             recovery.sync_tail()?;
         }
-        let truncated = recovery.truncated.take();
+        let (truncated, unindexed_abort) = (recovery.truncated.take(), recovery.unindexed_abort);
         let mut log = recovery.finish(files.snapshots, now)?;
-        let replayed_from = log.replay(visitor)?;
-        log.sync_txn_indexes(replayed_from)?;
+        // A replay from an older snapshot only rebuilds the indexes, because the latest one may know more producers.
+        for not_after in unindexed_abort.into_iter().chain([log.log_end]) {
+            let replayed_from = log.replay(not_after, visitor)?;
+            log.sync_txn_indexes(replayed_from)?;
+        }
         Ok(RecoveredLog { log, truncated })
     }
 
@@ -162,11 +165,8 @@ impl Log {
             if segment.has_aborted() {
                 let synced = segment.sync_files(&self.dir);
                 // Only the active segment's index is written again before the next snapshot.
-                if index == active {
-                    ignore_retriable(synced)?
-                } else {
-                    synced?
-                }
+                let synced = if index == active { ignore_retriable(synced) } else { synced };
+                synced?;
                 segment.release(true);
             }
         }
@@ -175,12 +175,12 @@ impl Log {
 
     /// Replays the latest producer snapshot and all later batches into `visitor`. Used after truncating.
     pub(crate) fn visit_producers(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
-        self.replay(visitor).map(drop)
+        self.replay(Offset(i64::MAX), visitor).map(drop)
     }
 
-    /// Like [`Self::visit_producers`], but returns the offset of the snapshot.
-    fn replay(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<Offset, LogError> {
-        let (from, producers) = self.latest_snapshot()?.unwrap_or((self.log_start, Vec::new()));
+    /// Like [`Self::visit_producers`], but ignores the snapshots beyond `not_after`. Returns the snapshot's offset.
+    fn replay(&mut self, not_after: Offset, visitor: &mut dyn ProducerVisitor) -> Result<Offset, LogError> {
+        let (from, producers) = self.snapshot_at_or_before(not_after)?.unwrap_or((self.log_start, Vec::new()));
         visitor.visit_snapshot(from, producers);
         self.since_snapshot = 0;
         if from >= self.log_end {
@@ -191,15 +191,16 @@ impl Log {
             let begin = view.find_batch(from, Wait::Yes)?.map_err(LogError::io(&view.path))?;
             let Some((position, _)) = begin else { continue };
             let mut scan = BatchScanner::new(Arc::clone(&view.file), position, view.size);
+            let mut aborted = Vec::new();
             while let Some(header) = scan.header().map_err(LogError::io(&view.path))? {
                 let header = header.map_err(|defect| view.corrupt(scan.position(), defect))?;
                 let marker = scan.marker(&header).map_err(LogError::io(&view.path))?;
-                if let Some(aborted) = visitor.visit_batch(&header, marker) {
-                    self.add_aborted(aborted)?;
-                }
+                aborted.extend(visitor.visit_batch(&header, marker));
                 self.since_snapshot += header.size() as u64;
                 scan.skip(&header);
             }
+            // An index that a kill left half rebuilt would look complete, so its entries are written together.
+            self.add_all_aborted(&aborted)?;
         }
         Ok(from)
     }
@@ -226,6 +227,8 @@ struct Recovery<'a> {
     end: Option<Offset>,
     /// The offset of the first transaction marker that may be missing from the transaction index.
     first_marker: Option<Offset>,
+    /// The offset of the first abort marker in a flushed segment whose transaction index may have been lost.
+    unindexed_abort: Option<Offset>,
     /// Whether the last batch was kept despite its checksum. Its length may be wrong, and so explain the next defect.
     is_after_corrupt_batch: bool,
     truncated: Option<TruncatedTail>,
@@ -279,29 +282,28 @@ impl<'a> Recovery<'a> {
             rebuild,
             end,
             first_marker: None,
+            unindexed_abort: None,
             is_after_corrupt_batch: false,
             truncated: None,
         })
     }
 
-    /// Makes the producer replay rebuild the lost transaction indexes of flushed segments, by deleting later snapshots.
+    /// Looks for a flushed segment that has lost its transaction index.
     ///
-    /// A segment without aborted transactions has no such index either, and scanning all of them would be slow. They are
-    /// scanned only if their other indexes are gone too, or if there are fewer files than the checkpoint has counted.
-    fn prepare_txn_indexes(&mut self, files: &mut DirListing) -> Result<(), LogError> {
-        let RecoveryParams { shutdown, recovery_point, log_start, txn_indexes } = self.params;
-        let is_closed = shutdown == LastShutdown::CleanStop;
-        let is_any_lost = count_complete(&self.segments, log_start..recovery_point, is_closed) < txn_indexes;
+    /// A segment without aborted transactions has no such index either, and scanning all of them would be slow. They
+    /// are scanned only if their other indexes are gone too, or if there are fewer files than the checkpoint counted.
+    fn find_unindexed_abort(&mut self, files: &DirListing) -> Result<(), LogError> {
+        let RecoveryParams { shutdown, recovery_point, log_start, txn_indexes: saved } = self.params;
+        let found = TxnIndexCount::of(&self.segments, log_start..recovery_point);
+        let is_last_lost = shutdown == LastShutdown::CleanStop && found.in_last < saved.in_last;
+        let is_any_lost = is_last_lost || found.sealed < saved.sealed;
         let is_suspect = |segment: &&mut Segment| {
             let is_unindexed = segment.base() < recovery_point && segment.last_aborted().is_none();
             is_unindexed && (is_any_lost || lacks_index(files, segment.base()))
         };
         let mut markers = self.segments.iter_mut().filter(is_suspect).map(|segment| find_abort(segment, self.dir));
-        let Some(marker) = markers.find_map(Result::transpose).transpose()? else { return Ok(()) };
-        for snapshot in files.snapshots.extract_if(.., |offset| *offset > marker) {
-            self.dir.remove(snapshot, FileKind::Snapshot)?;
-        }
-        self.dir.sync()
+        self.unindexed_abort = markers.find_map(Result::transpose).transpose()?;
+        Ok(())
     }
 
     fn validate(&mut self, files: &DirListing, now: WallMillis) -> Result<(), LogError> {
@@ -438,10 +440,8 @@ impl<'a> Recovery<'a> {
             if self.params.shutdown == LastShutdown::MissedSync && header.next_offset() > self.params.recovery_point {
                 scan.rewrite(&header)?;
             }
-            // The checkpoint does not count the index of a segment that was still growing, so its loss shows only here.
-            let is_unindexed = self.segments[index].last_aborted().is_none() && is_abort(scan, &header)?;
-            if is_unindexed || (header.attributes.is_control() && header.base_offset >= self.params.recovery_point) {
-                self.first_marker.get_or_insert(header.base_offset);
+            if header.attributes.is_control() {
+                self.note_marker(index, scan, &header)?;
             }
             self.segments[index].track_batch(&header, &self.options);
             self.epochs.add_batch(header.leader_epoch, header.base_offset, header.next_offset());
@@ -449,6 +449,21 @@ impl<'a> Recovery<'a> {
             scan.skip(&header);
         }
         Ok(None)
+    }
+
+    /// Remembers a transaction marker that may be missing from the transaction index of the segment at `index`.
+    fn note_marker(&mut self, index: usize, scan: &mut BatchScanner, header: &BatchHeader) -> io::Result<()> {
+        let offset = header.base_offset;
+        if offset >= self.params.recovery_point {
+            self.first_marker.get_or_insert(offset);
+            return Ok(());
+        }
+        // After a crash, the checkpoint's count does not cover the segment that was still growing.
+        let is_unindexed = self.params.shutdown.may_have_lost_writes() && self.segments[index].last_aborted().is_none();
+        if is_unindexed && is_abort(scan, header)? {
+            self.unindexed_abort = Some(self.unindexed_abort.map_or(offset, |earlier| earlier.min(offset)));
+        }
+        Ok(())
     }
 
     fn check_batch(&mut self, header: &BatchHeader) -> Result<(), BatchDefect> {

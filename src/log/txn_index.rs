@@ -73,20 +73,25 @@ struct TxnIndexView {
 impl Log {
     /// Indexes an aborted transaction after its marker was appended. Does nothing if it is already indexed.
     pub(crate) fn add_aborted(&mut self, transaction: AbortedTransaction) -> Result<(), LogError> {
+        self.add_all_aborted(&[transaction])
+    }
+
+    /// Indexes aborted transactions whose markers are in the same segment, with a single write.
+    pub(super) fn add_all_aborted(&mut self, transactions: &[AbortedTransaction]) -> Result<(), LogError> {
+        let Some(first) = transactions.first() else { return Ok(()) };
         self.check_usable()?;
-        let index = self.segment_index(transaction.last);
+        let index = self.segment_index(first.last);
         let segment = &mut self.segments[index];
         self.dir_changes += u64::from(!segment.has_aborted());
-        segment.add_aborted(transaction);
+        transactions.iter().for_each(|transaction| segment.add_aborted(*transaction));
         let stored = segment.store_aborted(&self.dir);
         // If the disk is full, the entry stays in memory and is written before the next producer snapshot.
         stored.or_else(|error| if error.is_retriable() { Ok(()) } else { self.guard_write(|_| Err(error)) })
     }
 
-    /// Returns the number of transaction indexes that recovery must find, given the checkpointed range of flushed records.
-    pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> usize {
-        let is_closed = self.failed.is_some();
-        count_complete(&self.segments, flushed, is_closed)
+    /// Counts the transaction indexes that recovery must find, given the checkpointed range of flushed records.
+    pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> TxnIndexCount {
+        TxnIndexCount::of(&self.segments, flushed)
     }
 
     /// Prepares a search for the aborted transactions that overlap the offsets `from..until`.
@@ -107,11 +112,22 @@ impl Log {
     }
 }
 
-/// Counts the transaction indexes in use whose segments are flushed and can no longer grow. No crash changes the count.
-pub(super) fn count_complete(segments: &[Segment], flushed: Range<Offset>, is_closed: bool) -> usize {
-    let started = segments.partition_point(|segment| segment.base() <= flushed.end);
-    let complete = if is_closed { started } else { started.saturating_sub(1) };
-    segments[..complete].iter().filter_map(Segment::last_aborted).filter(|last| last.last >= flushed.start).count()
+/// The number of transaction indexes in the flushed part of a log. Recovery notices a lost file by counting again.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct TxnIndexCount {
+    /// The indexes of segments that can no longer grow. No crash changes their number.
+    pub sealed: usize,
+    /// 1 if the segment at the recovery point has an index, and otherwise 0. This is reliable only for a closed log.
+    pub in_last: usize,
+}
+
+impl TxnIndexCount {
+    pub(super) fn of(segments: &[Segment], flushed: Range<Offset>) -> Self {
+        let started = &segments[..segments.partition_point(|segment| segment.base() <= flushed.end)];
+        let Some((last, sealed)) = started.split_last() else { return Self::default() };
+        let is_indexed = |segment: &Segment| segment.last_aborted().is_some_and(|entry| entry.last >= flushed.start);
+        Self { sealed: sealed.iter().filter(|it| is_indexed(it)).count(), in_last: usize::from(is_indexed(last)) }
+    }
 }
 
 /// Access to a segment's transaction index. The index is created when the first entry is added.

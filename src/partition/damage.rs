@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::state::Damage;
 use super::{Partition, PartitionEffect, PartitionError};
 use crate::base::executor::Worker;
 use crate::base::ids::Offset;
 use crate::base::read_origin::{FileOwner, is_unreadable};
-use crate::base::time::Millis;
 use crate::log::{Compaction, CompactionStep, LogError, LogSlice, ReadRequest};
 use crate::record::{Batch, check};
 
@@ -25,19 +25,6 @@ use crate::record::{Batch, check};
 const RECHECK_PAUSE_MS: u64 = 5_000;
 /// How much of a log is read again in one step. The disk's other maintenance runs between the steps.
 const RECHECK_STEP_BYTES: usize = 8 << 20;
-
-/// The kind of a replica's damage.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) enum Damage {
-    /// Records are corrupt or gone, which does not change by waiting.
-    Lost,
-    /// A read has failed, and the next step of reading the log again is due at `due`.
-    Unreadable {
-        /// The offsets that remain to be read, or `None` before the first step. Later records need no check.
-        unchecked: Option<Range<Offset>>,
-        due: Millis,
-    },
-}
 
 /// The result of [`Partition::recheck_damage`].
 pub(crate) enum Recheck {

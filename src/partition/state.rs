@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::oneshot;
 
 use super::context::BrokerContext;
-use super::damage::Damage;
 use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
 use super::replication::send_queue::StreamQueues;
@@ -16,7 +15,7 @@ use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::time::Millis;
-use crate::log::Log;
+use crate::log::{Log, TxnIndexCount};
 use crate::replica::follower::{Follower, FollowerEffects, Watermarks};
 use crate::replica::leader::{Leader, LeaderAssignment, LeaderEffects};
 use crate::replica::producers::Producers;
@@ -44,6 +43,19 @@ pub struct Partition {
     /// Keeps flushes from overlapping, because only one of two concurrent syncs would see an I/O error. Truncations
     /// hold it too. This lock must be acquired before `state`.
     flush_lock: Mutex<()>,
+}
+
+/// The kind of a replica's damage.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Damage {
+    /// Records are corrupt or gone, which does not change by waiting.
+    Lost,
+    /// A read has failed, and the next step of reading the log again is due at `due`.
+    Unreadable {
+        /// The offsets that remain to be read, or `None` before the first step. Later records need no check.
+        unchecked: Option<Range<Offset>>,
+        due: Millis,
+    },
 }
 
 /// The mutable state of a partition, protected by the partition lock.
@@ -288,7 +300,7 @@ impl Partition {
     }
 
     /// Returns the number of transaction indexes to checkpoint together with this range of flushed records.
-    pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> usize {
+    pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> TxnIndexCount {
         self.lock().log.count_txn_indexes(flushed)
     }
 

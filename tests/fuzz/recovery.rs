@@ -20,7 +20,7 @@ use dohle::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, Produ
 use dohle::base::{self, clock::WallMillis, time::Millis};
 use dohle::log::{
     LastShutdown, Log, LogError, LogOptions, Manifest, ProducerEntry, ReadOutcome, ReadRequest, RecoveredLog,
-    RecoveryParams,
+    RecoveryParams, TxnIndexCount,
 };
 use dohle::partition::{Moment, ProducerLoader};
 use dohle::record::{Batch, BatchBuilder, BatchHeader, EndTxnMarker, TxnOutcome, check};
@@ -57,7 +57,7 @@ fn run(input: &[u8]) {
         shutdown: SHUTDOWNS[usize::from(*shutdown) % SHUTDOWNS.len()],
         recovery_point: Offset((*recovery_point).into()),
         log_start: Offset((*log_start).into()),
-        txn_indexes: usize::from(*shutdown) / 128,
+        txn_indexes: TxnIndexCount { sealed: usize::from(*shutdown) / 128, in_last: 0 },
     };
     let is_fully_verified = params.shutdown != LastShutdown::CleanStop && params.recovery_point == Offset(0);
     let disk = create_disk(files);
@@ -109,8 +109,12 @@ fn check_append(disk: &Arc<dyn Disk>, mut log: Log, mut batches: Vec<Batch>) {
     log.append(&mut new, epoch, NOW).expect("a recovered log accepts writes");
     batches.extend(new);
     log.close().unwrap().run().unwrap();
-    let params =
-        RecoveryParams { shutdown: LastShutdown::CleanStop, recovery_point: log.log_end(), log_start: log.log_start(), txn_indexes: 0 };
+    let params = RecoveryParams {
+        shutdown: LastShutdown::CleanStop,
+        recovery_point: log.log_end(),
+        log_start: log.log_start(),
+        txn_indexes: TxnIndexCount::default(),
+    };
     let mut log = open(disk, params).expect("a closed log can be opened").log;
     assert_eq!(read_all(&mut log).expect("a closed log is readable"), batches, "the restart changed the log");
 }
@@ -186,7 +190,12 @@ fn repair_batches(mut bytes: &mut [u8]) {
 /// Returns the initial fuzz inputs: snapshots of a growing log with several epochs, segments and transactions.
 fn seeds() -> Vec<Vec<u8>> {
     let disk = create_disk(&[]);
-    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point: Offset(0), log_start: Offset(0), txn_indexes: 0 };
+    let params = RecoveryParams {
+        shutdown: LastShutdown::Crash,
+        recovery_point: Offset(0),
+        log_start: Offset(0),
+        txn_indexes: TxnIndexCount::default(),
+    };
     let mut seeds = Vec::new();
     for round in 0..4 {
         let mut log = open(&disk, params).unwrap().log;

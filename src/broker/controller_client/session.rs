@@ -362,8 +362,8 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
 /// Withholds heartbeats while a stalled disk keeps this broker from applying metadata, so that it gets fenced.
 ///
 /// A call that hangs under a partition's lock blocks the next change of that partition, and all later metadata waits
-/// behind it. The broker could then neither take up a leadership nor shrink an ISR, even on its healthy disks. The last
-/// active broker keeps serving what it can.
+/// behind it. The broker could then neither take up a leadership nor shrink an ISR, even on its healthy disks. A broker
+/// that knows of no other active one keeps serving what it can.
 async fn wait_while_blocked(broker: &Broker) {
     let is_successor = |node: &Node| node.id != broker.node() && node.is_broker() && node.is_active();
     if broker.0.log_dirs.is_any_stalled() && broker.image().nodes().iter().any(is_successor) {

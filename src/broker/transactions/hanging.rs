@@ -91,7 +91,7 @@ impl Broker {
     }
 
     /// Returns the outcomes of the transactions that some coordinator knows, by their positions. Also returns whether
-    /// every coordinator has responded. Set `confirm_leadership` to act on the fact that none knows a transaction.
+    /// every coordinator has responded. Set `confirm_leadership` before acting on a transaction that none knows.
     async fn query_coordinators(
         &self,
         open: &[LocalTransaction],

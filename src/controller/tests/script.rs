@@ -233,12 +233,10 @@ impl ScriptRunner {
             "fence" => Command::Fence(Fence { node: args.node(), epoch: epoch_of(args.node()) }),
             "shutdown" => Command::ShutDown { node: args.node(), epoch: epoch_of(args.node()) },
             "drain" | "undrain" => Command::Drain { node: args.node(), draining: verb == "drain" },
-            "full" => Command::ReportLogDirs(ReportLogDirs {
-                node: args.node(),
-                epoch: epoch_of(args.node()),
-                full: args.plain[1..].iter().map(|dir| (*dir).to_owned()).collect(),
-                failed: Vec::new(),
-            }),
+            "full" => {
+                let (node, full) = (args.node(), args.plain[1..].iter().map(|dir| (*dir).to_owned()).collect());
+                Command::ReportLogDirs(ReportLogDirs { node, epoch: epoch_of(node), full, failed: Vec::new() })
+            }
             "disks" => {
                 let node = args.node();
                 Command::ReportDiskSize { node, epoch: epoch_of(node), bytes: args.number("bytes")? }

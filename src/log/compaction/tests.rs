@@ -9,7 +9,9 @@ use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::compaction::offset_map::SLOT_BYTES;
 use crate::log::tests::txn_tracker::TxnTracker;
-use crate::log::{LastShutdown, LogOptions, LogRead, Manifest, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams};
+use crate::log::{
+    LastShutdown, LogOptions, LogRead, Manifest, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams, TxnIndexCount,
+};
 use crate::record::compression::Compression;
 use crate::record::{Batch, BatchBuilder, Codec, EndTxnMarker, TxnOutcome};
 
@@ -183,7 +185,7 @@ impl TestLog {
             shutdown,
             recovery_point: self.log.recovery_point(),
             log_start: self.log.log_start(),
-            txn_indexes: 0,
+            txn_indexes: TxnIndexCount::default(),
         };
         let disk = Arc::new(self.disk.clone());
         let opened = Log::open(disk, Path::new(DIR), OPTIONS, known, &mut self.owner, self.now);
@@ -659,8 +661,12 @@ fn crash_at_any_point_loses_no_retained_record() {
                     test.disk.lose_power(&mut Rng::new(seed * 1_000 + call as u64));
                     // The last record was never flushed, so losing it is allowed.
                     let shutdown = LastShutdown::Crash;
-                    let known =
-                        RecoveryParams { shutdown, recovery_point: Offset(41), log_start: Offset(0), txn_indexes: 0 };
+                    let known = RecoveryParams {
+                        shutdown,
+                        recovery_point: Offset(41),
+                        log_start: Offset(0),
+                        txn_indexes: TxnIndexCount::default(),
+                    };
                     let disk = Arc::new(test.disk.clone());
                     let opened = Log::open(disk, Path::new(DIR), OPTIONS, known, &mut TxnTracker::default(), test.now);
                     test.log = opened.unwrap_or_else(|error| panic!("call {call}, seed {seed}: {error}")).log;

@@ -11,7 +11,7 @@ use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::segment::Segment;
 use crate::log::{
     FoundManifest, LastShutdown, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadOutcome, ReadRequest,
-    RecoveredLog, RecoveryParams, Retention, TimestampSearch, TruncatedTail,
+    RecoveredLog, RecoveryParams, Retention, TimestampSearch, TruncatedTail, TxnIndexCount,
 };
 use crate::record::{AbortedTransaction, BatchBuilder, BatchHeader, EndTxnMarker, HEADER_LEN, TxnOutcome};
 
@@ -63,8 +63,12 @@ fn open(
     shutdown: LastShutdown,
     recovery_point: i64,
 ) -> Result<(Log, Option<TruncatedTail>, RecordingVisitor), LogError> {
-    let params =
-        RecoveryParams { shutdown, recovery_point: Offset(recovery_point), log_start: Offset(0), txn_indexes: 0 };
+    let params = RecoveryParams {
+        shutdown,
+        recovery_point: Offset(recovery_point),
+        log_start: Offset(0),
+        txn_indexes: TxnIndexCount::default(),
+    };
     let mut visitor = RecordingVisitor::default();
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let opened = Log::open(disk, Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW);
@@ -250,7 +254,12 @@ fn empty_log_can_start_inside_a_batch() {
         if loses_power {
             disk.lose_power(&mut Rng::new(call as u64));
         }
-        let params = RecoveryParams { shutdown, recovery_point: Offset(0), log_start: Offset(155), txn_indexes: 0 };
+        let params = RecoveryParams {
+            shutdown,
+            recovery_point: Offset(0),
+            log_start: Offset(155),
+            txn_indexes: TxnIndexCount::default(),
+        };
         let (disk, mut visitor) = (Arc::new(disk), RecordingVisitor::default());
         let opened = Log::open(disk, Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW);
         let mut log = opened.expect("a crash can only lose the log tail").log;
@@ -530,7 +539,7 @@ fn deleted_segments_leave_no_files_after_a_crash() {
         shutdown: LastShutdown::Crash,
         recovery_point: Offset(0),
         log_start: Offset(3),
-        txn_indexes: 0,
+        txn_indexes: TxnIndexCount::default(),
     };
     let mut visitor = RecordingVisitor::default();
     let opened = Log::open(Arc::new(disk.clone()), Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW);
@@ -644,8 +653,12 @@ fn recovery_after_a_failed_sync_makes_the_cached_records_durable() {
 }
 
 fn salvage(disk: &MemoryDisk, shutdown: LastShutdown, recovery_point: i64) -> Result<Log, LogError> {
-    let params =
-        RecoveryParams { shutdown, recovery_point: Offset(recovery_point), log_start: Offset(0), txn_indexes: 0 };
+    let params = RecoveryParams {
+        shutdown,
+        recovery_point: Offset(recovery_point),
+        log_start: Offset(0),
+        txn_indexes: TxnIndexCount::default(),
+    };
     let (disk, mut visitor) = (Arc::new(disk.clone()), RecordingVisitor::default());
     Log::salvage(disk, Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW).map(|opened| opened.log)
 }

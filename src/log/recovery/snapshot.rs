@@ -69,9 +69,12 @@ impl Log {
         self.guard_write(|log| log.remove_snapshots(|at| at < recent && kept.binary_search(&at).is_err()))
     }
 
-    /// Returns the offset and contents of the newest valid snapshot.
-    pub(crate) fn latest_snapshot(&self) -> Result<Option<(Offset, Vec<ProducerEntry>)>, LogError> {
-        for &at in self.snapshots.iter().rev() {
+    /// Returns the offset and contents of the newest valid snapshot that is not beyond `limit`.
+    pub(super) fn snapshot_at_or_before(
+        &self,
+        limit: Offset,
+    ) -> Result<Option<(Offset, Vec<ProducerEntry>)>, LogError> {
+        for &at in self.snapshots.iter().rev().filter(|at| **at <= limit) {
             let path = self.dir.file_path(at, FileKind::Snapshot);
             if let Some(producers) = self.dir.read(&path)?.as_deref().and_then(decode) {
                 return Ok(Some((at, producers)));

@@ -19,7 +19,7 @@ use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
     CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, FoundManifest, LastShutdown, Log, LogError, LogOptions,
-    Manifest, ReadRequest, RecoveredLog, RecoveryParams,
+    Manifest, ReadRequest, RecoveredLog, RecoveryParams, TxnIndexCount,
 };
 use crate::log::{LogRead, ReadOutcome};
 use crate::record::{Batch, BatchBuilder, EndTxnMarker, TxnOutcome};
@@ -81,7 +81,7 @@ impl Workload {
             shutdown: LastShutdown::Crash,
             recovery_point: Offset(0),
             log_start: Offset(0),
-            txn_indexes: 0,
+            txn_indexes: TxnIndexCount::default(),
         };
         let (rng, owner, history) = (Rng::new(seed), TxnTracker::default(), BTreeMap::new());
         let (ends, transactions) = (BTreeMap::new(), BTreeMap::new());

@@ -14,6 +14,7 @@ use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
     LastShutdown, Log, LogEpochEnd, LogError, LogOptions, LogRead, LogSlice, Manifest, ProducerEntry, ProducerVisitor,
     ReadLocation, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams, TimestampSearch, TruncatedTail,
+    TxnIndexCount,
 };
 use crate::record::{AbortedTransaction, Batch, BatchBuilder, BatchHeader, EndTxnMarker, TxnOutcome};
 
@@ -40,6 +41,7 @@ struct RecordingVisitor {
 impl ProducerVisitor for RecordingVisitor {
     fn visit_snapshot(&mut self, at: Offset, producers: Vec<ProducerEntry>) {
         self.from = at;
+        self.batches.clear();
         self.txns.visit_snapshot(at, producers);
     }
 
@@ -349,8 +351,12 @@ impl Model {
     }
 
     fn reopen(&mut self, shutdown: LastShutdown) -> Option<TruncatedTail> {
-        let params =
-            RecoveryParams { shutdown, recovery_point: self.recovery_point, log_start: self.log_start, txn_indexes: 0 };
+        let params = RecoveryParams {
+            shutdown,
+            recovery_point: self.recovery_point,
+            log_start: self.log_start,
+            txn_indexes: TxnIndexCount::default(),
+        };
         let mut visitor = RecordingVisitor::default();
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let RecoveredLog { log, truncated } =

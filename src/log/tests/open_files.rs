@@ -10,7 +10,9 @@ use crate::base::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::segment::dir::{FileKind, SegmentDir};
-use crate::log::{DiskGate, LastShutdown, Log, LogError, LogOptions, LogRead, ReadRequest, RecoveryParams};
+use crate::log::{
+    DiskGate, LastShutdown, Log, LogError, LogOptions, LogRead, ReadRequest, RecoveryParams, TxnIndexCount,
+};
 use crate::record::{AbortedTransaction, BatchBuilder};
 
 const NOW: WallMillis = WallMillis(1_000);
@@ -38,7 +40,12 @@ fn append(log: &mut Log) -> Result<(), LogError> {
 }
 
 fn recover(disk: &MemoryDisk, dir: &Path, recovery_point: Offset) -> Log {
-    let params = RecoveryParams { shutdown: LastShutdown::Crash, recovery_point, log_start: Offset(0), txn_indexes: 0 };
+    let params = RecoveryParams {
+        shutdown: LastShutdown::Crash,
+        recovery_point,
+        log_start: Offset(0),
+        txn_indexes: TxnIndexCount::default(),
+    };
     let mut producers = TxnTracker::default();
     Log::open(Arc::new(disk.clone()), dir, LogOptions::default(), params, &mut producers, NOW).unwrap().log
 }

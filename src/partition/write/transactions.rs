@@ -299,6 +299,7 @@ impl ProducerLoader {
 
 impl ProducerVisitor for ProducerLoader {
     fn visit_snapshot(&mut self, at: Offset, entries: Vec<ProducerEntry>) {
+        *self = Self::new(self.moment);
         self.producers.begin_import(at);
         for entry in entries {
             self.producers.import(&entry_to_row(&entry), self.moment.to_monotonic(entry.timestamp));

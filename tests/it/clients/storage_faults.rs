@@ -638,7 +638,7 @@ fn broker_that_a_hung_call_keeps_from_applying_metadata_is_fenced_and_returns() 
     let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO, "dohle.log.dir.stall.timeout.ms=1000"]);
     create_on(&cluster, TOPIC, &[2, 1, 3]);
     append(&cluster, TOPIC, 0..10);
-    // A log that has been moved writes its leader epochs when it becomes the leader, on the thread that applies metadata.
+    // A log that was moved writes its leader epochs when it becomes the leader, on the thread that applies metadata.
     place(&cluster, 1, TOPIC, "first");
     let epochs = place(&cluster, 1, TOPIC, "second").join("orders-0/leader-epoch-checkpoint.tmp");
     fs::write(&epochs, "").unwrap();

@@ -17,7 +17,7 @@ use dohle::base::ids::{
     PartitionIndex, TopicId, Uuid,
 };
 use dohle::config::Roles;
-use dohle::log::{CompactionStep, LastShutdown, Log, LogOptions, Manifest, RecoveryParams};
+use dohle::log::{CompactionStep, LastShutdown, Log, LogOptions, Manifest, RecoveryParams, TxnIndexCount};
 use dohle::metadata::nodes::{BootKind, Registration};
 use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Image, MetadataRecord};
@@ -188,7 +188,7 @@ impl Cluster {
                 shutdown: LastShutdown::Crash,
                 recovery_point: Offset(0),
                 log_start: Offset(0),
-                txn_indexes: 0,
+                txn_indexes: TxnIndexCount::default(),
             };
             Log::open(disk, &path, options, recovery, &mut producers, WallMillis(0)).unwrap().log
         } else {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::base::ids::{BootstrapId, LogEnd, LogState, Offset, TopicId};
 use crate::broker::storage::copies::PartitionKey;
-use crate::log::{LastShutdown, Manifest};
+use crate::log::{LastShutdown, Manifest, TxnIndexCount};
 use crate::partition::Partition;
 
 /// The position of a log directory in `log.dirs`.
@@ -71,8 +71,7 @@ pub(super) struct SavedOffsets {
     pub recovery_point: Offset,
     pub high_watermark: Offset,
     pub cleaned_to: Offset,
-    /// The number of transaction indexes between the log start and the recovery point, which shows if one gets lost.
-    pub txn_indexes: usize,
+    pub txn_indexes: TxnIndexCount,
 }
 
 impl SavedOffsets {

@@ -4,7 +4,8 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <transaction indexes> <origin> <end epoch>/<end offset>/<bytes>
+//!     <high watermark> <cleaned to> <sealed txn indexes> <txn indexes in last>
+//!     <origin> <end epoch>/<end offset>/<bytes>
 //! crc <checksum>
 //! ```
 //!
@@ -16,7 +17,7 @@ use std::path::Path;
 
 use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
-use crate::log::{LastShutdown, LogError, Manifest};
+use crate::log::{LastShutdown, LogError, Manifest, TxnIndexCount};
 
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
     [(LastShutdown::CleanStop, "closed"), (LastShutdown::Crash, "open"), (LastShutdown::MissedSync, "failed")];
@@ -56,7 +57,8 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     write!(text, "{name} {partition} {topic} {generation} {} {shutdown}", entry.state.name())?;
 
     let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes } = entry.offsets;
-    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to} {txn_indexes}")?;
+    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
+    write!(text, " {} {}", txn_indexes.sealed, txn_indexes.in_last)?;
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
         None => text.push_str(" -"),
@@ -101,7 +103,7 @@ fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> 
 
 fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let fields: Vec<&str> = line.split(' ').collect();
-    let [name, partition, topic, generation, state, shutdown, offsets @ .., txn_indexes, origin, end] = &fields[..]
+    let [name, partition, topic, generation, state, shutdown, offsets @ .., sealed, in_last, origin, end] = &fields[..]
     else {
         return None;
     };
@@ -113,7 +115,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
 
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
     let [log_start, recovery_point, high_watermark, cleaned_to] = offsets[..] else { return None };
-    let txn_indexes = txn_indexes.parse().ok()?;
+    let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
     entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes };
     if *origin != "-" {
         entry.origin = Some(origin.parse().ok()?);

@@ -207,7 +207,8 @@ impl Scan<'_> {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
             let (log_start, recovery_point) = files.segment_range(path)?.unwrap_or_default();
             let (high_watermark, cleaned_to) = (log_start, log_start);
-            entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes: 0 };
+            entry.offsets =
+                SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, ..SavedOffsets::default() };
             entry.distrust(LogState::Truncated);
         }
         self.add(found, entry);

@@ -251,7 +251,7 @@ impl PendingFetch {
 
 /// Returns the `preferred_read_replica` of an error that names the partition's leader, or -1.
 ///
-/// A consumer in another rack that knows the current leader epoch, and still asks this broker, takes it for its
+/// A consumer in another rack that knows the current leader epoch, and still comes here, takes it for its
 /// preferred replica. librdkafka gets into that state by a race when its follower becomes the leader. An error then
 /// only makes it refresh its metadata, which has not changed, so it would retry here for ever.
 fn find_redirect(params: &FetchParams, known: Option<LeaderEpoch>, leader: Option<(NodeId, LeaderEpoch)>) -> i32 {
