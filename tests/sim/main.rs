@@ -9,6 +9,7 @@
 //!     cargo sim --once …, --twice …    Run every seed once, or every seed twice
 //!     cargo sim --from 7               Rerun one seed
 //!     cargo sim --trace 7              Print the event trace of one seed
+//!     cargo sim --mixed …              Combine all workloads and operator actions at random
 //!     cargo sim --transactions …       Simulate clusters with transactional clients
 //!     cargo sim --queues …             Add share groups, fetches from followers and moves between disks
 //!     cargo sim --security …           Simulate locked clusters; even seeds lock an open one
@@ -33,6 +34,10 @@ mod scale;
 mod world;
 
 use std::process::ExitCode;
+
+/// The server's allocator. A run spends a sixth of its time in glibc's.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

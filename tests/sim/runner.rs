@@ -12,9 +12,10 @@ use std::time::Instant;
 
 use dohle::base::mutants::Mutant;
 
-use crate::cluster::Workload;
+use crate::cluster::{Processing, Protection, Workload};
 use crate::failure::{self, Failure, trace_excerpt};
 use crate::quorum::Nondeterminism;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 use crate::{accidents, bootstrap, clock, cluster, quorum, scale};
 
@@ -27,6 +28,8 @@ const REPEATED_SEEDS: u64 = 10;
 /// A kind of simulation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Suite {
+    /// Complete nodes with a random combination of all the workloads below, and with all operator actions.
+    Mixed,
     /// Complete nodes with Kafka clients.
     Cluster,
     /// Complete nodes with clients that process records in transactions.
@@ -80,11 +83,14 @@ impl Suite {
     fn run(self, seed: u64, defect: Option<Nondeterminism>, trace: Trace) -> Report {
         clock::freeze();
         let run = AssertUnwindSafe(|| match self {
-            Self::Cluster => cluster::run(seed, Workload::Records, trace),
-            Self::Transactions => cluster::run(seed, Workload::Transactions, trace),
-            Self::Queues => cluster::run(seed, Workload::Queues, trace),
-            Self::Security if seed.is_multiple_of(2) => cluster::run(seed, Workload::Conversion, trace),
-            Self::Security => cluster::run(seed, Workload::Locked, trace),
+            Self::Mixed => cluster::run(seed, Workload::mixed(&SharedRng::new(!seed)), trace),
+            Self::Cluster => cluster::run(seed, Workload::records(seed.is_multiple_of(4)), trace),
+            Self::Transactions => cluster::run(seed, Workload::only(Processing::Transactions), trace),
+            Self::Queues => cluster::run(seed, Workload::only(Processing::Queues), trace),
+            Self::Security => {
+                let protection = if seed.is_multiple_of(2) { Protection::Conversion } else { Protection::Locked };
+                cluster::run(seed, Workload::secured(protection), trace)
+            }
             Self::Quorum => quorum::run(seed, defect, trace),
             Self::Bootstrap => bootstrap::run(seed, trace),
             Self::Accidents => accidents::run(seed, trace),
@@ -96,6 +102,7 @@ impl Suite {
 
     fn coverage(self) -> Coverage {
         match self {
+            Self::Mixed => cluster::MIXED_COVERAGE,
             Self::Cluster => cluster::COVERAGE,
             Self::Transactions => cluster::TXN_COVERAGE,
             Self::Queues => cluster::QUEUE_COVERAGE,
@@ -109,6 +116,7 @@ impl Suite {
 
     fn flag(self) -> &'static str {
         match self {
+            Self::Mixed => "--mixed",
             Self::Cluster => "--cluster",
             Self::Transactions => "--transactions",
             Self::Queues => "--queues",
@@ -182,6 +190,7 @@ impl Action {
         while let Some(argument) = rest.next() {
             let mut value = || rest.next().ok_or_else(|| format!("{argument} needs a value"));
             match argument.as_str() {
+                "--mixed" => suite = Suite::Mixed,
                 "--cluster" => suite = Suite::Cluster,
                 "--transactions" => suite = Suite::Transactions,
                 "--queues" => suite = Suite::Queues,
@@ -373,8 +382,9 @@ fn describe_difference(first: &[u8], second: &[u8]) -> String {
 fn quick_sets() -> Vec<SeedSet> {
     vec![
         // Two seeds cannot have every kind of fault. `--all-faults` checks that.
-        SeedSet { must_cover_all: false, ..SeedSet::first(Suite::Cluster, 2, 1) },
-        SeedSet::first(Suite::Queues, 1, 1),
+        SeedSet { must_cover_all: false, ..SeedSet::first(Suite::Mixed, 2, 1) },
+        SeedSet::first(Suite::Cluster, 1, 0),
+        SeedSet::first(Suite::Queues, 1, 0),
         SeedSet::first(Suite::Quorum, 1, 1),
         SeedSet::first(Suite::Security, 2, 0),
         SeedSet::first(Suite::Transactions, 1, 0),
@@ -387,6 +397,7 @@ fn quick_sets() -> Vec<SeedSet> {
 /// Returns enough seeds of each suite to cover every kind of fault.
 fn sets_with_all_faults() -> Vec<SeedSet> {
     vec![
+        SeedSet::first(Suite::Mixed, 64, 4),
         SeedSet::first(Suite::Cluster, 32, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
         SeedSet::first(Suite::Queues, 4, 1),
@@ -413,13 +424,10 @@ fn run_sets(sets: &[SeedSet]) -> Vec<Failure> {
             let seed_started = Instant::now();
             let (failure, stats) = sets[index].run_seed(seed);
             let seconds = seed_started.elapsed().as_secs();
-            let outcome = failure.as_ref().map_or("passed".to_owned(), |it| {
-                format!(
-                    "FAILED
-{}",
-                    it.violations.trim_end()
-                )
-            });
+            let outcome = match &failure {
+                Some(failure) => format!("FAILED\n{}", failure.violations.trim_end()),
+                None => "passed".to_owned(),
+            };
             let mut results = results.lock().expect("lock poisoned");
             results.insert((index, seed), (failure, stats));
             println!("sim: [{}/{total}] {:?} seed {seed} ({seconds} s) {outcome}", results.len(), sets[index].suite);
@@ -576,6 +584,11 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::FetchSessionOwnerIgnored
         | Mutant::PrincipalNotForwarded
         | Mutant::ExpiredLoginAccepted => Suite::Security,
+        Mutant::RemountUnnoticed
+        | Mutant::OldestCopyChosen
+        | Mutant::StalledDiskIgnored
+        | Mutant::AbsentMarkerDropped
+        | Mutant::TombstoneNotAwaited => Suite::Mixed,
         _ => Suite::Cluster,
     }
 }

@@ -18,8 +18,8 @@ use super::history::RecordId;
 use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
 use super::{
-    Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, queues, recreated_topic, restored_topic, schemas,
-    security,
+    Cluster, PARTITIONS, Phase, Plan, Processing, TOPIC, UNCLEAN, Workload, members, queues, recreated_topic,
+    restored_topic, schemas, security,
 };
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub const OPTIONS: ProducerOptions =
     ProducerOptions { delivery_timeout: TIMEOUT, request_timeout: Duration::from_secs(5), batch_bytes: 16 * 1024 };
 
-pub fn client(machine: &Machine, name: &str) -> Client {
+fn client(machine: &Machine, name: &str) -> Client {
     Client::new(ClientRuntime::from(&machine.boot_process()), bootstrap_addresses(), name)
 }
 
@@ -56,6 +56,14 @@ fn start_offsets() -> impl Iterator<Item = (TopicPartition, Offset)> {
     (0..PARTITIONS).map(partition).map(|partition| (partition, Offset(0)))
 }
 
+/// Waits until clients can use the cluster without having to change how they connect.
+async fn wait_for_access(cluster: &Cluster) {
+    let awaits_logins = || cluster.workload.is_secured() && !cluster.security.offers_logins();
+    while cluster.phase() < Phase::Faults || awaits_logins() && cluster.phase() != Phase::Done {
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
 /// Creates the test topics and produces to them while faults are injected, and for a while after they are repaired.
 pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
     let client = trusted_client(&cluster, &machine, "writer");
@@ -66,44 +74,75 @@ pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> t
     cluster.enter(Phase::Faults);
     let writers = (0..WRITERS).map(|writer| run_writer(&cluster, &client, writer, rng.fork()));
     let writers = writers.collect::<FuturesUnordered<_>>().collect::<Vec<()>>();
-    if cluster.workload != Workload::Records {
-        cluster.recreated().is_done = true;
-        writers.await;
-        if cluster.workload == Workload::Conversion {
-            // The plaintext producers have stopped. New ones log in on the same addresses.
+    let later_writers = async {
+        if cluster.workload.is_converted() {
+            // The plaintext producers stop. New ones log in on the same addresses.
+            wait_for_access(&cluster).await;
             let client = trusted_client(&cluster, &machine, "writer");
             join_all((WRITERS..2 * WRITERS).map(|writer| run_writer(&cluster, &client, writer, rng.fork()))).await;
         }
-        return Ok(());
-    }
+    };
     tokio::join!(
         writers,
-        recreated_topic::create_and_delete(&cluster, &client, rng.fork()),
-        write_unclean_topic(&cluster, &client, rng.fork()),
-        restored_topic::delete_and_restore(&cluster, &client, rng.fork()),
+        later_writers,
+        Box::pin(change_topics(&cluster, &machine, &rng)),
         schemas::register_and_delete(&cluster, &machine, rng.fork())
     );
     Ok(())
 }
 
+async fn change_topics(cluster: &Cluster, machine: &Machine, rng: &SharedRng) {
+    if !cluster.workload.has_topic_changes {
+        cluster.recreated().is_done = true;
+        return;
+    }
+    wait_for_access(cluster).await;
+    let client = trusted_client(cluster, machine, "writer");
+    tokio::join!(
+        recreated_topic::create_and_delete(cluster, &client, rng.fork()),
+        write_unclean_topic(cluster, &client, rng.fork()),
+        restored_topic::delete_and_restore(cluster, &client, rng.fork()),
+    );
+}
+
 async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientError> {
+    let (workload, plan) = (cluster.workload, &cluster.plan);
     client.wait_for_brokers(NAMES.len(), TIMEOUT).await?;
-    let other = match cluster.workload {
-        Workload::Records => Some((UNCLEAN, 1, Plan::unclean_configs())),
-        Workload::Transactions | Workload::Queues => Some((OUTPUT, OUTPUT_PARTITIONS, cluster.plan.topic_configs())),
-        Workload::Locked | Workload::Conversion => None,
-    };
-    let schemas = cluster.plan.has_schema_registry.then(|| (SCHEMAS.name, 1, Plan::schemas_configs()));
-    let has_queues = cluster.workload == Workload::Queues;
-    let dead_letters = has_queues.then(|| (queues::DEAD_LETTERS, 1, cluster.plan.dead_letter_configs()));
-    if has_queues {
+    if workload.has_queues() {
         queues::configure(cluster).await;
     }
-    let topics = [Some((TOPIC, PARTITIONS, cluster.plan.topic_configs())), other, schemas, dead_letters];
-    for (name, partitions, configs) in topics.into_iter().flatten() {
+    let topics = [
+        (true, TOPIC, PARTITIONS, plan.topic_configs()),
+        (workload.has_topic_changes, UNCLEAN, 1, Plan::unclean_configs()),
+        (workload.has_transactions(), OUTPUT, OUTPUT_PARTITIONS, plan.topic_configs()),
+        (workload.has_schema_registry, SCHEMAS.name, 1, Plan::schemas_configs()),
+        (workload.has_queues(), queues::DEAD_LETTERS, 1, plan.dead_letter_configs()),
+    ];
+    for (_, name, partitions, configs) in topics.into_iter().filter(|(is_used, ..)| *is_used) {
         let (name, replication_factor) = (Text::from_static(name), NAMES.len() as i16);
         client.create_topic(&TopicSpec { name, partitions, replication_factor, configs }, TIMEOUT).await?;
     }
+    Ok(())
+}
+
+/// Runs the clients that process the main topic, and those of the security checks.
+pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
+    let (cluster, security_rng) = (&*cluster, rng.fork());
+    let processors = async {
+        wait_for_access(cluster).await;
+        let client = trusted_client(cluster, &machine, "group");
+        match cluster.workload.processing {
+            Processing::None => {}
+            Processing::Group => members::run_group(cluster, &client, &rng).await,
+            Processing::Transactions | Processing::Queues => transactions::process(cluster, &client, &rng).await,
+        }
+    };
+    let users = async {
+        if cluster.workload.is_secured() {
+            security::run(cluster, &machine, security_rng).await;
+        }
+    };
+    tokio::join!(Box::pin(processors), Box::pin(users));
     Ok(())
 }
 
@@ -134,8 +173,8 @@ async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: Shared
     let mut sequence = 0;
     // Produce less if there is other work to simulate, so that all runs take about the same time.
     let max_pause_ms = match cluster.workload {
-        Workload::Records if cluster.plan.has_schema_registry => 80,
-        Workload::Records => 40,
+        Workload { processing: Processing::Group, is_mixed: false, has_schema_registry: false, .. } => 40,
+        Workload { processing: Processing::Group, is_mixed: false, .. } => 80,
         _ => 150,
     };
     let is_plaintext = !cluster.security.offers_logins();
@@ -174,20 +213,16 @@ async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: Shared
 
 /// Consumes the topic from the start of the run, then rereads all of it with a new consumer at the end.
 pub async fn read(cluster: Arc<Cluster>, machine: Machine) -> turmoil::Result {
-    let awaits_logins = || cluster.workload.is_secured() && !cluster.security.offers_logins();
-    while cluster.phase() < Phase::Faults || awaits_logins() && cluster.phase() != Phase::Done {
-        sleep(Duration::from_millis(50)).await;
-    }
+    wait_for_access(&cluster).await;
     let client = trusted_client(&cluster, &machine, "reader");
     let read_topic = async {
         run_reader(&cluster, Consumer::assign(&client, start_offsets()), LIVE_READER).await;
         run_reader(&cluster, Consumer::assign(&client, start_offsets()), FINAL_READER).await;
     };
-    match cluster.workload {
-        Workload::Records | Workload::Locked | Workload::Conversion => read_topic.await,
-        Workload::Transactions | Workload::Queues => {
-            tokio::join!(read_topic, transactions::read(&cluster, &client));
-        }
+    if cluster.workload.has_transactions() {
+        tokio::join!(read_topic, transactions::read(&cluster, &client));
+    } else {
+        read_topic.await;
     }
     cluster.enter(Phase::Done);
     Ok(())

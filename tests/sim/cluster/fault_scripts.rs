@@ -2,10 +2,10 @@
 
 use dohle::base::ids::NodeId;
 
-use super::PARTITIONS;
 use super::faults::{Action, Schedule};
 use super::monitor::{Monitor, host_of};
 use super::node::NAMES;
+use super::{PARTITIONS, TOPIC};
 use crate::world::rng::SharedRng;
 
 /// Delays a leader's request to add a follower to the ISR (KIP-903). Meanwhile the follower's machine crashes and loses
@@ -135,12 +135,12 @@ pub fn swapped_replica(rng: &SharedRng, added: usize, removed: usize) -> Schedul
     let dies = rng.between(200, 600);
     let swap = dies + rng.between(100, 600);
     vec![
-        (0, Action::RemoveReplica(partition, added)),
+        (0, reassign(partition, Some(added))),
         (dies, Action::Kill(down)),
-        (swap, Action::RemoveReplica(partition, removed)),
+        (swap, reassign(partition, Some(removed))),
         (swap + rng.between(50, 2_000), Action::CancelMove(partition)),
         (swap + rng.between(300, 1_500), Action::Start(down)),
-        (swap + 2_500, Action::RestoreReplicas(partition)),
+        (swap + 2_500, reassign(partition, None)),
     ]
 }
 
@@ -168,12 +168,16 @@ pub fn clock_jump(rng: &SharedRng, host: usize) -> Schedule {
 /// Moves a replica off a node, and later back again.
 pub fn move_replica(rng: &SharedRng, host: usize, duration_ms: u64) -> Schedule {
     let partition = rng.below(PARTITIONS as u64) as usize;
-    vec![(0, Action::RemoveReplica(partition, host)), (duration_ms, Action::RestoreReplicas(partition))]
+    vec![(0, reassign(partition, Some(host))), (duration_ms, reassign(partition, None))]
 }
 
 pub fn full_disk(rng: &SharedRng, host: usize, duration_ms: u64) -> Schedule {
     let free_bytes = *rng.pick(&[0, 1_000, 20_000]);
     vec![(0, Action::FillDisk(host, free_bytes)), (duration_ms, Action::FreeDisk(host))]
+}
+
+fn reassign(partition: usize, without: Option<usize>) -> Action {
+    Action::Reassign { topic: TOPIC, partition, without }
 }
 
 fn active_controller(monitor: &Monitor) -> Option<usize> {

@@ -2,7 +2,7 @@
 //!
 //! Processes and machines crash. Disks fail, fill up or are wiped. Links are cut, slowed or held, in one or both
 //! directions. Clocks jump, processes pause, and leaders and replicas move. `faults/disks.rs` has the faults of
-//! single disks.
+//! single disks, and `faults/operator.rs` those of the mixed suite.
 //!
 //! Each fault is a schedule of actions, whose last actions undo the first. Faults can overlap. Each seed weights the
 //! kinds of fault differently, because otherwise two faults of the same kind would rarely overlap.
@@ -13,12 +13,15 @@
 //! become a controller again before the next wipe.
 
 mod disks;
+mod operator;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{BrokerEpoch, NodeId, PartitionIndex};
 use dohle::base::limits::VOTER_REPLACEMENT_WAIT;
+use dohle::metadata::Image;
 use dohle::metadata::configs::{ConfigScope, QUORUM_MEMBER};
 use dohle::metadata::partitions::Partition;
 use turmoil::Sim;
@@ -26,11 +29,12 @@ use turmoil::Sim;
 use super::fault_scripts;
 use super::monitor::{Loss, Monitor, host_of};
 use super::node::{AdminOp, NAMES};
-use super::{CLIENTS, Cluster, MIN_INSYNC, Workload};
+use super::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, Workload};
 use crate::world::disk::DiskOp;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 use disks::{DiskAction, DiskFault};
+use operator::LastingFault;
 
 /// A directed network link, as the host names `(from, to)`.
 pub type Link = (&'static str, &'static str);
@@ -74,12 +78,17 @@ pub enum Action {
     RemoveVoter(usize),
     /// Allows the node to become a voter again.
     AddVoter(usize),
-    /// Reassigns a partition (first field) to all nodes except one (second field).
-    RemoveReplica(usize, usize),
-    /// Reassigns the partition to all nodes.
-    RestoreReplicas(usize),
-    /// Cancels the partition's reassignment.
+    /// Reassigns a partition to all nodes except `without`.
+    Reassign {
+        topic: &'static str,
+        partition: usize,
+        without: Option<usize>,
+    },
+    /// Cancels the reassignment of this partition of the main topic.
     CancelMove(usize),
+    RepairAll,
+    /// Stops all nodes, and recovers the metadata on this one.
+    Recover(usize),
 }
 
 /// The actions of a fault, each with its delay from now in milliseconds.
@@ -128,6 +137,11 @@ enum FaultKind {
     /// Slows down all links between nodes.
     SlowNetwork,
     Disk(DiskFault),
+    RemountedLeader,
+    RepairedDisk,
+    /// Like `Move`, for any other topic.
+    OtherMove,
+    Recovery,
 }
 
 /// The relative weight of each kind of fault. A seed may double a weight or set it to zero.
@@ -170,6 +184,14 @@ const WEIGHTS: [(u64, FaultKind); 36] = [
     (4, FaultKind::Disk(DiskFault::LogDirsChange)),
 ];
 
+/// The weights of the faults that only the mixed suite has.
+const MIXED_WEIGHTS: [(u64, FaultKind); 4] = [
+    (8, FaultKind::RemountedLeader),
+    (8, FaultKind::RepairedDisk),
+    (6, FaultKind::OtherMove),
+    (10, FaultKind::Recovery),
+];
+
 /// The faults that delay handshakes, logins and ACL changes. They are more frequent in a secured cluster.
 const DELAYS: [FaultKind; 3] = [FaultKind::Freeze, FaultKind::SlowDisks, FaultKind::SlowNetwork];
 const SECURED_DELAY_PERCENT: u64 = 25;
@@ -187,6 +209,7 @@ pub struct FaultInjector {
     trace: Trace,
     weights: Vec<(u64, FaultKind)>,
     pending: Vec<(Duration, Action)>,
+    started_at: Duration,
     next: Duration,
     /// The hosts that may be missing committed records after a crash or disk fault, each with its broker epoch at that
     /// time. A host is removed once its broker has registered with a newer epoch and is in sync.
@@ -198,25 +221,32 @@ pub struct FaultInjector {
     link_faults: BTreeSet<(Link, LinkFault)>,
     /// The hosts on which a disk has hung, and which may therefore log that it stalled.
     hung_hosts: BTreeSet<usize>,
+    /// The metadata as of the operator's last backup.
+    backup: Option<Arc<Image>>,
+    lasting: Option<LastingFault>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
 impl FaultInjector {
-    pub fn new(rng: SharedRng, trace: Trace, start: Duration) -> Self {
+    pub fn new(rng: SharedRng, trace: Trace, workload: Workload, start: Duration) -> Self {
         let next = start + Duration::from_millis(rng.between(1_000, 4_000));
         let scale = |(weight, kind)| (weight * *rng.pick(&[0, 1, 1, 2]), kind);
-        let mut weights: Vec<_> = WEIGHTS.into_iter().map(scale).collect();
+        let mixed = MIXED_WEIGHTS.into_iter().filter(|_| workload.is_mixed);
+        let mut weights: Vec<_> = WEIGHTS.into_iter().chain(mixed).map(scale).collect();
         weights[0].0 = weights[0].0.max(1); // keep the total weight above zero
         Self {
             rng,
             trace,
             weights,
             pending: Vec::new(),
+            started_at: start,
             next,
             lossy: BTreeMap::new(),
             held_one_way: Vec::new(),
             link_faults: BTreeSet::new(),
             hung_hosts: BTreeSet::new(),
+            backup: None,
+            lasting: None,
             counts: BTreeMap::new(),
         }
     }
@@ -234,7 +264,7 @@ impl FaultInjector {
     }
 
     /// Repairs all active faults and restarts the nodes that are down.
-    pub fn heal(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor) {
+    fn heal(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor) {
         self.log(sim, "healing all faults");
         let pending = std::mem::take(&mut self.pending);
         let repairs = pending.into_iter().map(|(_, action)| action).filter(|action| action.is_repair());
@@ -277,9 +307,13 @@ impl FaultInjector {
         let other = (host + 1 + self.rng.below(NAMES.len() as u64 - 1) as usize) % NAMES.len();
         let duration_ms = *self.rng.pick(&[self.rng.between(100, 1_000), self.rng.between(500, 8_000)]);
         self.log(sim, format_args!("{kind:?} {} ({}), for {duration_ms} ms", NAMES[host], NAMES[other]));
-        let actions = self.schedule_for(kind, cluster, monitor, (host, other), duration_ms);
+        let actions = self.schedule_for(kind, sim, cluster, monitor, (host, other), duration_ms);
+        if cluster.workload.is_mixed && kind != FaultKind::Recovery {
+            self.take_backup(monitor);
+        }
         // Detecting stale metadata or a leader on a hung disk takes several otherwise fault-free seconds.
-        let needs_quiet = matches!(kind, FaultKind::LostLeader | FaultKind::Disk(DiskFault::LeaderHang));
+        let needs_quiet =
+            matches!(kind, FaultKind::LostLeader | FaultKind::Disk(DiskFault::LeaderHang) | FaultKind::Recovery);
         let quiet = actions.iter().map(|(delay_ms, _)| *delay_ms).max().filter(|_| needs_quiet);
         for (delay_ms, action) in actions {
             match delay_ms {
@@ -304,6 +338,7 @@ impl FaultInjector {
     fn schedule_for(
         &self,
         kind: FaultKind,
+        sim: &Sim<'_>,
         cluster: &Cluster,
         monitor: &Monitor,
         (host, other): (usize, usize),
@@ -368,6 +403,10 @@ impl FaultInjector {
             FaultKind::SlowNetwork => fault_scripts::slow_network(&self.rng, duration_ms),
             FaultKind::LostLeader => fault_scripts::lost_leader(&self.rng, monitor),
             FaultKind::Disk(fault) => self.schedule_disk_fault(fault, cluster, monitor, host, duration_ms),
+            FaultKind::RemountedLeader => disks::remounted_leader(&self.rng, monitor),
+            FaultKind::RepairedDisk => disks::repaired_disk(&self.rng, cluster, monitor),
+            FaultKind::OtherMove => self.schedule_other_move(monitor, host, duration_ms),
+            FaultKind::Recovery => self.schedule_recovery(sim, cluster, host),
         }
     }
 
@@ -379,7 +418,7 @@ impl FaultInjector {
             Action::Kill(host) => self.kill(sim, cluster, host),
             Action::CrashMachine(host) => self.crash_machine(sim, cluster, monitor, host),
             // A converted node keeps its secret file and its stage on its disk. After a wipe it would need new flags.
-            Action::Wipe(host) if cluster.workload == Workload::Conversion => self.kill(sim, cluster, host),
+            Action::Wipe(host) if cluster.workload.is_converted() => self.kill(sim, cluster, host),
             Action::Wipe(host) => self.wipe(sim, cluster, monitor, host),
             Action::Start(host) => {
                 self.kill(sim, cluster, host);
@@ -423,13 +462,13 @@ impl FaultInjector {
             Action::AddVoter(host) => add_voter(cluster, monitor, host),
             Action::Drain(host) => submit(cluster, monitor, AdminOp::Drain { node: node_at(host), draining: true }),
             Action::Undrain(host) => submit(cluster, monitor, AdminOp::Drain { node: node_at(host), draining: false }),
-            Action::RemoveReplica(partition, host) => reassign(cluster, monitor, partition, Some(host)),
-            Action::CancelMove(partition) => submit(
-                cluster,
-                monitor,
-                AdminOp::Reassign { partition: PartitionIndex(partition as i32), replicas: None },
-            ),
-            Action::RestoreReplicas(partition) => reassign(cluster, monitor, partition, None),
+            Action::Reassign { topic, partition, without } => reassign(cluster, monitor, topic, partition, without),
+            Action::CancelMove(partition) => {
+                let partition = PartitionIndex(partition as i32);
+                submit(cluster, monitor, AdminOp::Reassign { topic: TOPIC, partition, replicas: None });
+            }
+            Action::RepairAll => self.heal(sim, cluster, monitor),
+            Action::Recover(host) => self.recover(sim, cluster, monitor, host),
         }
     }
 
@@ -527,7 +566,8 @@ impl FaultInjector {
     fn can_lose_data(&mut self, monitor: &Monitor, host: usize) -> bool {
         self.lossy.retain(|lossy, before| !has_recovered(monitor, *lossy, *before));
         let is_complete = |node: NodeId| host_of(node) != host && !self.lossy.contains_key(&host_of(node));
-        monitor.durable_partitions().all(|it| it.isr().chain(it.elr()).any(is_complete))
+        // After a recovery of the metadata, the ELR may name replicas that have fallen behind since.
+        monitor.durable_partitions().all(|it| !it.state.awaits_recovery && it.isr().chain(it.elr()).any(is_complete))
     }
 
     /// Delivers the messages in the open direction of links blocked one way. Turmoil can only block both directions.
@@ -555,7 +595,7 @@ impl FaultInjector {
             Action::Hold(_) | Action::HoldOneWay(_) => "held links",
             Action::Drain(_) => "drains",
             Action::RemoveVoter(_) => "voter removals",
-            Action::RemoveReplica(..) => "reassignments",
+            Action::Reassign { without: Some(_), .. } => "reassignments",
             Action::CancelMove(_) => "cancelled moves",
             Action::FillDisk(..) => "full disks",
             _ => return,
@@ -599,7 +639,7 @@ fn on_all_hosts(action: fn(usize) -> Action, delay_ms: u64) -> impl Iterator<Ite
 /// Submits an admin operation through a running broker, preferably the one on the active controller's node.
 fn submit(cluster: &Cluster, monitor: &Monitor, op: AdminOp) {
     let active = monitor.newest().cluster().controller.map(|controller| host_of(controller.node));
-    let hosts = active.into_iter().chain(0..NAMES.len());
+    let hosts = active.into_iter().chain(0..NAMES.len()).filter(|host| Some(*host) != cluster.excused());
     if let Some(host) = hosts.map(|host| &cluster.hosts[host]).find(|host| host.node().is_some()) {
         host.submit(op);
     }
@@ -615,18 +655,18 @@ pub fn add_voter(cluster: &Cluster, monitor: &Monitor, host: usize) {
 }
 
 /// Reassigns a partition to all hosts except `without`. Each partition gets a different preferred leader.
-pub fn reassign(cluster: &Cluster, monitor: &Monitor, partition: usize, without: Option<usize>) {
+pub fn reassign(cluster: &Cluster, monitor: &Monitor, topic: &'static str, partition: usize, without: Option<usize>) {
     let hosts = (0..NAMES.len()).map(|host| (host + partition) % NAMES.len());
     let replicas = Some(hosts.filter(|host| Some(*host) != without).map(node_at).collect());
-    submit(cluster, monitor, AdminOp::Reassign { partition: PartitionIndex(partition as i32), replicas });
+    submit(cluster, monitor, AdminOp::Reassign { topic, partition: PartitionIndex(partition as i32), replicas });
 }
 
-/// Returns whether every node is a voting controller with the latest metadata.
+/// Returns whether every node without a lasting fault is a voting controller with the latest metadata.
 ///
 /// This avoids querying when a peer was last contacted, because outside a simulated host that reads the real clock.
 pub fn all_nodes_vote(cluster: &Cluster, monitor: &Monitor) -> bool {
     let newest = monitor.newest().applied();
-    cluster.hosts.iter().all(|host| {
+    cluster.healthy_hosts().iter().all(|host| {
         let node = host.node();
         let controller = node.as_ref().and_then(|node| node.controller.get().ok());
         controller.is_some_and(|it| it.voters().len() == NAMES.len() && it.is_voter() && it.image().applied() >= newest)

@@ -6,7 +6,6 @@
 //! In the transactional workload, members also process the records and commit their offsets in the same transaction as
 //! the results (KIP-447). A partition's next owner must then wait until the previous owner's transaction has ended.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex, Uuid};
@@ -21,11 +20,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::clients::client;
 use super::groups::{Positions, SESSION_TIMEOUT};
 use super::transactions::{GROUP_KEY_TYPE, GroupIdentity, InputRange, TxnWriter, find_coordinator};
 use super::{Cluster, GroupProtocol, Phase, TOPIC};
-use crate::world::Machine;
 use crate::world::rng::SharedRng;
 
 pub(super) const GROUP: Text = Text::from_static("group");
@@ -41,16 +38,6 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// The timeouts for requests that the coordinator handles immediately, and for those that wait for a rebalance.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Waits for the topics to be created, then runs the consumer group until it has consumed every record.
-pub async fn consume(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
-    let client = client(&machine, "group");
-    while cluster.phase() < Phase::Faults {
-        sleep(Duration::from_millis(50)).await;
-    }
-    run_group(&cluster, &client, &rng).await;
-    Ok(())
-}
 
 /// Runs up to `SLOTS` group members concurrently until the group has consumed every record.
 pub async fn run_group(cluster: &Cluster, client: &Client, rng: &SharedRng) {

@@ -9,7 +9,7 @@ use dohle::quorum::{SegmentDecoder, Step};
 use super::node::NodeHost;
 
 /// Returns an error if a history is wrong, or else a message if a history has not caught up yet.
-pub fn check(hosts: &[NodeHost]) -> Result<Option<String>, String> {
+pub fn check(hosts: &[&NodeHost]) -> Result<Option<String>, String> {
     for host in hosts {
         let problem = |reason: &str| format!("the metadata history of {} {reason}", host.name);
         let Some(image) = host.node().and_then(|node| node.controller.get().ok().map(|it| it.image())) else {

@@ -12,11 +12,13 @@
 //! third is deleted and restored (`restored_topic.rs`). Every fourth seed also uses the schema registry (`schemas.rs`).
 //!
 //! Other workloads replace the group with transactions (`transactions/`) or with restricted users (`security/`). The
-//! queue workload adds a share group to the transactions (`queues/`).
+//! queue workload adds a share group to the transactions (`queues/`). The mixed suite combines all of these at random,
+//! adds recoveries of the metadata (`recovery.rs`), and may leave one fault in place (`faults/operator.rs`).
 
 mod classic_member;
 mod clients;
 mod consumer_member;
+mod convergence;
 mod fault_scripts;
 mod faults;
 mod groups;
@@ -29,6 +31,7 @@ mod node;
 mod plan;
 mod propagation;
 mod queues;
+mod recovery;
 mod recreated_topic;
 mod replicas;
 mod restored_topic;
@@ -36,13 +39,13 @@ mod schemas;
 mod security;
 mod transactions;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::ClientError;
 use dohle::config::internal_topics::SCHEMAS;
-use dohle::metadata::partitions::Partition as PartitionInfo;
+use dohle::metadata::Image;
 use dohle::metadata::security::SecurityStage;
 use turmoil::Sim;
 
@@ -57,7 +60,7 @@ use history::{History, RecordId};
 use liveness::LivenessChecker;
 use monitor::Monitor;
 use node::{NAMES, NodeHost};
-pub use plan::{GroupProtocol, Plan, Workload};
+pub use plan::{GroupProtocol, Plan, Processing, Protection, Workload};
 use propagation::PropagationChecker;
 pub use queues::COVERAGE as QUEUE_COVERAGE;
 use queues::DeliveryChecker;
@@ -97,7 +100,6 @@ const MIN_RECOVERY: Duration = Duration::from_secs(3);
 const OTHER_COUNTERS: [&str; 3] = ["leader changes", "simulated seconds", "group generations"];
 /// The longest time for which clients may make no progress after the faults have healed.
 const MAX_STALL: Duration = Duration::from_secs(15);
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between checks of the logs on disk.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -135,15 +137,20 @@ pub struct Cluster {
     ends: Mutex<Positions>,
     /// The end offset of each partition of the topic that transactions write to, taken after they have all ended.
     output_ends: Mutex<Positions>,
+    /// The host that has a lasting fault, and need not converge.
+    excused: Mutex<Option<usize>>,
+    /// The newest metadata from before a recovery, if the run has had one.
+    replaced_metadata: OnceLock<Arc<Image>>,
     violations: Mutex<Vec<String>>,
 }
 
 impl Cluster {
-    fn new(seed: u64, rng: &SharedRng, trace: &Trace, workload: Workload) -> Self {
-        let hosts = NAMES.map(|name| NodeHost::new(name, Machine::new(name, &rng.fork(), trace).with_disk_stalls()));
-        let plan = Plan::random(rng, workload == Workload::Records && seed.is_multiple_of(4));
+    fn new(rng: &SharedRng, trace: &Trace, workload: Workload) -> Self {
+        let machines = NAMES.map(|name| Machine::new(name, &rng.fork(), trace).with_disk_stalls());
+        let plan = Plan::random(rng, workload);
+        trace.with_source("plan").event_at(0, format_args!("{workload:?}, {plan:?}"));
         Self {
-            hosts: hosts.into(),
+            hosts: machines.into_iter().enumerate().map(|(index, machine)| NodeHost::new(index, machine)).collect(),
             workload,
             group: Mutex::new(GroupChecker::new(plan.group_protocol)),
             plan,
@@ -158,6 +165,8 @@ impl Cluster {
             deliveries: Mutex::default(),
             ends: Mutex::default(),
             output_ends: Mutex::default(),
+            excused: Mutex::default(),
+            replaced_metadata: OnceLock::new(),
             violations: Mutex::default(),
         }
     }
@@ -178,6 +187,28 @@ impl Cluster {
     fn enter_at(&self, phase: Phase, now: Duration) {
         self.trace.with_source("phase").event_at(now.as_micros(), format_args!("{phase:?}"));
         *self.phase.lock().expect("lock poisoned") = (phase, now);
+    }
+
+    pub fn excused(&self) -> Option<usize> {
+        *self.excused.lock().expect("lock poisoned")
+    }
+
+    fn excuse(&self, host: Option<usize>) {
+        *self.excused.lock().expect("lock poisoned") = host;
+    }
+
+    /// Returns the hosts that have no lasting fault.
+    pub fn healthy_hosts(&self) -> Vec<&NodeHost> {
+        let excused = self.excused();
+        self.hosts.iter().filter(|host| Some(host.index) != excused).collect()
+    }
+
+    fn on_recovery(&self, replaced: Arc<Image>) {
+        assert!(self.replaced_metadata.set(replaced).is_ok(), "a run has at most one recovery");
+    }
+
+    pub fn replaced_metadata(&self) -> Option<&Arc<Image>> {
+        self.replaced_metadata.get()
     }
 
     pub fn history(&self) -> MutexGuard<'_, History> {
@@ -298,10 +329,34 @@ pub const TXN_COVERAGE: Coverage = Coverage {
     required_in_set: &["aborted transactions", "machine crashes", "segment rolls"],
 };
 
+/// The minimum activity of the mixed suite. Each run must also reach the minimums of the workloads that it has drawn.
+pub const MIXED_COVERAGE: Coverage = Coverage {
+    min_per_run: &[("acknowledged", 200), ("leader changes", 1)],
+    required_in_set: &[
+        "offset commits",
+        "committed transactions",
+        "dead letters",
+        "deleted schemas",
+        "denied requests",
+        "remounts",
+        "hung disks",
+        "lasting disk failures",
+        "removed disks",
+        "rebuilt replicas",
+        "log moves",
+        "restored topics",
+        "transactions of deleted topics",
+        "quorum recoveries",
+        "restored backups",
+        "adopted topics",
+        "faults at the end",
+    ],
+};
+
 pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
     let rng = SharedRng::new(seed);
     let alarms = logs::capture(&trace);
-    let cluster = Arc::new(Cluster::new(seed, &rng, &trace, workload));
+    let cluster = Arc::new(Cluster::new(&rng, &trace, workload));
     let mut sim = turmoil::Builder::new()
         .rng_seed(rng.next_u64())
         .simulation_duration(Duration::from_secs(600))
@@ -317,16 +372,7 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
     let client = |name: &str| Machine::new(name, &rng.fork(), &trace);
     sim.client(CLIENTS[0], clients::write(Arc::clone(&cluster), client(CLIENTS[0]), rng.fork()));
     sim.client(CLIENTS[1], clients::read(Arc::clone(&cluster), client(CLIENTS[1])));
-    let (machine, group_rng) = (client(CLIENTS[2]), rng.fork());
-    match workload {
-        Workload::Records => sim.client(CLIENTS[2], members::consume(Arc::clone(&cluster), machine, group_rng)),
-        Workload::Transactions | Workload::Queues => {
-            sim.client(CLIENTS[2], transactions::process(Arc::clone(&cluster), machine, group_rng))
-        }
-        Workload::Locked | Workload::Conversion => {
-            sim.client(CLIENTS[2], security::run(Arc::clone(&cluster), machine, group_rng))
-        }
-    }
+    sim.client(CLIENTS[2], clients::process(Arc::clone(&cluster), client(CLIENTS[2]), rng.fork()));
     let mut driver = Driver {
         cluster: Arc::clone(&cluster),
         alarms,
@@ -387,8 +433,14 @@ impl Driver {
             if host.process().has_exited && sim.is_host_running(host.name) {
                 sim.crash(host.name);
             }
+            if std::mem::take(&mut host.process().wants_restart) {
+                sim.bounce(host.name);
+            }
         }
         self.check(sim);
+        if let Some(faults) = self.faults.as_mut().filter(|_| self.cluster.phase() <= Phase::Draining) {
+            faults.review_lasting_fault(sim, &self.cluster, &mut self.monitor);
+        }
         let elapsed = now - self.cluster.phase_start();
         match self.cluster.phase() {
             Phase::Bootstrap if elapsed > BOOTSTRAP_TIMEOUT => {
@@ -398,18 +450,7 @@ impl Driver {
             Phase::Recovery if elapsed >= MIN_RECOVERY && elapsed.as_millis().is_multiple_of(100) => {
                 self.finish_workload(sim)
             }
-            Phase::Draining if self.restore_replicas(elapsed) || self.restore_voters(elapsed) => {}
-            Phase::Draining => match self.convergence_blocker() {
-                None => match metadata_history::check(&self.cluster.hosts) {
-                    Ok(None) => self.start_final_read(sim),
-                    Ok(Some(_)) if elapsed <= CONVERGENCE_TIMEOUT => {}
-                    Ok(Some(reason)) | Err(reason) => self.abort(sim, &reason),
-                },
-                Some(reason) if elapsed > CONVERGENCE_TIMEOUT => {
-                    self.abort(sim, &format!("the cluster did not converge: {reason}"))
-                }
-                Some(_) => {}
-            },
+            Phase::Draining => self.await_convergence(sim, elapsed),
             Phase::FinalRead if elapsed > FINAL_READ_TIMEOUT => {
                 self.abort(sim, "timed out reading the topics to the end")
             }
@@ -420,13 +461,15 @@ impl Driver {
     /// Tells the producers to stop once the clients have reached the required numbers of acknowledged records and
     /// commits. Fails the run if the clients stall before that.
     fn finish_workload(&mut self, sim: &Sim<'_>) {
-        let coverage = match self.cluster.workload {
-            Workload::Records => COVERAGE,
-            Workload::Transactions => TXN_COVERAGE,
-            Workload::Queues => QUEUE_COVERAGE,
-            Workload::Locked | Workload::Conversion => SECURITY_COVERAGE,
+        let workload = self.cluster.workload;
+        let processing = match workload.processing {
+            Processing::None => &[],
+            Processing::Group => COVERAGE.min_per_run,
+            Processing::Transactions => TXN_COVERAGE.min_per_run,
+            Processing::Queues => QUEUE_COVERAGE.min_per_run,
         };
-        let minimums = coverage.min_per_run.iter().filter(|(name, _)| !OTHER_COUNTERS.contains(name));
+        let security = if workload.is_secured() { SECURITY_COVERAGE.min_per_run } else { &[] };
+        let minimums = processing.iter().chain(security).filter(|(name, _)| !OTHER_COUNTERS.contains(name));
         let Some(shortfall) = find_shortfall(minimums, &self.counters(sim)) else {
             return self.cluster.enter_at(Phase::Draining, sim.elapsed());
         };
@@ -440,36 +483,14 @@ impl Driver {
         }
     }
 
-    /// Reassigns partitions with too few replicas to all nodes. Returns whether to keep waiting for the reassignments.
-    ///
-    /// Retries every second, because a request may find no controller. Ongoing reassignments must finish by themselves.
-    fn restore_replicas(&self, elapsed: Duration) -> bool {
-        let is_moved =
-            |partition: &PartitionInfo| partition.replicas.len() < NAMES.len() && !partition.is_reassigning();
-        let moved: Vec<_> =
-            self.monitor.partitions().filter(|(_, partition)| is_moved(partition)).map(|(index, _)| index).collect();
-        if elapsed.as_millis().is_multiple_of(1_000) {
-            moved.iter().for_each(|index| faults::reassign(&self.cluster, &self.monitor, index.0 as usize, None));
-        }
-        !moved.is_empty() && elapsed <= CONVERGENCE_TIMEOUT
-    }
-
-    /// Once per second, asks to add every node to the Raft voters. Returns true until all are voters or time is up.
-    fn restore_voters(&self, elapsed: Duration) -> bool {
-        let all_vote = faults::all_nodes_vote(&self.cluster, &self.monitor);
-        if !all_vote && elapsed.as_millis().is_multiple_of(1_000) {
-            (0..NAMES.len()).for_each(|host| faults::add_voter(&self.cluster, &self.monitor, host));
-        }
-        !all_vote && elapsed <= CONVERGENCE_TIMEOUT
-    }
-
     fn inject_faults(&mut self, sim: &mut Sim<'_>, elapsed: Duration) {
         let start = sim.elapsed() - elapsed;
-        let trace = self.cluster.trace.with_source("faults");
-        let faults = self.faults.get_or_insert_with(|| FaultInjector::new(self.rng.fork(), trace, start));
+        let faults = self.faults.get_or_insert_with(|| {
+            FaultInjector::new(self.rng.fork(), self.cluster.trace.with_source("faults"), self.cluster.workload, start)
+        });
         let duration = if self.cluster.workload.is_secured() { SECURED_FAULT_DURATION } else { FAULT_DURATION };
         let stage = self.monitor.newest().security_stage();
-        if std::mem::replace(&mut self.stage, stage) < stage && self.cluster.workload == Workload::Conversion {
+        if std::mem::replace(&mut self.stage, stage) < stage && self.cluster.workload.is_converted() {
             faults.crash_during_stage_change(sim);
         }
         if elapsed == duration - LEADER_CRASH_BEFORE_END && self.monitor.leader_changes() == 0 {
@@ -485,7 +506,7 @@ impl Driver {
         if elapsed < duration {
             return faults.step(sim, &self.cluster, &mut self.monitor);
         }
-        faults.heal(sim, &self.cluster, &mut self.monitor);
+        faults.finish(sim, &self.cluster, &mut self.monitor);
         self.cluster.enter_at(Phase::Recovery, sim.elapsed());
     }
 
@@ -513,7 +534,9 @@ impl Driver {
         if sim.elapsed() >= self.next_log_check {
             self.next_log_check = sim.elapsed() + LOG_CHECK_INTERVAL;
             violations.extend(self.committed.check(&self.cluster, &self.monitor));
-            violations.extend(self.cluster.recreated().check(&self.cluster.hosts, &self.monitor));
+            if self.cluster.replaced_metadata().is_none() {
+                violations.extend(self.cluster.recreated().check(&self.cluster.hosts, &self.monitor));
+            }
         }
         for (name, message) in self.alarms.take() {
             if !self.is_expected_error(&name, &message) {
@@ -529,117 +552,6 @@ impl Driver {
         let has_hung = self.faults.as_ref().is_some_and(|faults| faults.has_hung(host));
         let may_fail = self.cluster.hosts[host].process().may_fail;
         may_fail || has_hung && message.contains("log_dir.stalled")
-    }
-
-    /// Returns why the cluster has not converged yet, or `None` if it has.
-    fn convergence_blocker(&self) -> Option<String> {
-        let outstanding = self.cluster.history().in_flight;
-        if outstanding > 0 {
-            return Some(format!("{outstanding} records are still in flight"));
-        }
-        if !self.cluster.recreated().is_done {
-            return Some("a topic is still being created or deleted".to_owned());
-        }
-        if self.cluster.restores().is_running {
-            let partition = self.monitor.restored().next();
-            return Some(format!("the records of the restored topic have not been read: {partition:?}"));
-        }
-        if self.cluster.schemas().is_running {
-            return Some("the schema registry's clients have not finished".to_owned());
-        }
-        if !faults::all_nodes_vote(&self.cluster, &self.monitor) {
-            return Some("not every node is a quorum voter".to_owned());
-        }
-        let newest = self.monitor.newest().applied();
-        for host in &self.cluster.hosts {
-            let Some(node) = host.node() else { return Some(format!("{} is not running", host.name)) };
-            if node.broker.image().applied() < newest {
-                return Some(format!("{} has stale metadata", host.name));
-            }
-        }
-        for (index, partition) in self.monitor.partitions() {
-            if partition.state.leader.is_none() || partition.state.isr.len() < NAMES.len() || partition.is_reassigning()
-            {
-                let replicas = [0, 1, 2].map(|host| self.monitor.replica(host, index));
-                return Some(format!("partition {index} is not healthy: {:?}, {replicas:#?}", partition.state));
-            }
-            let replicas: Vec<_> = (0..NAMES.len()).map(|host| self.monitor.replica(host, index)).collect();
-            let end = replicas[0].map(|replica| replica.end);
-            let is_caught_up = |replica: &Option<monitor::ReplicaState>| {
-                replica.is_some_and(|replica| Some(replica.end) == end && Some(replica.high_watermark) == end)
-            };
-            if !replicas.iter().all(is_caught_up) {
-                return Some(format!("the replicas of partition {index} have not caught up: {replicas:?}"));
-            }
-        }
-        let has_group = match self.cluster.workload {
-            Workload::Records => true,
-            Workload::Transactions | Workload::Queues => self.cluster.plan.uses_group,
-            Workload::Locked | Workload::Conversion => false,
-        };
-        let group = || self.cluster.group().convergence_blocker(&self.ends()).filter(|_| has_group);
-        let output = || match self.cluster.workload {
-            Workload::Records => self.unclean_topic_blocker(),
-            Workload::Locked | Workload::Conversion => None,
-            Workload::Transactions | Workload::Queues => {
-                let open = || transactions::convergence_blocker(&self.cluster.hosts, self.monitor.newest());
-                let unprocessed = || self.cluster.outcomes().convergence_blocker(&self.ends());
-                self.commit_order.incomplete().or_else(unprocessed).or_else(open).or_else(|| self.queue_blocker())
-            }
-        };
-        // Brokers remove directories in the background.
-        let strays = || recreated_topic::find_strays(&self.cluster.hosts, &self.monitor).pop();
-        output().or_else(group).or_else(strays)
-    }
-
-    /// Returns why the share group has not finished every record yet. Call this only after all transactions have ended.
-    fn queue_blocker(&self) -> Option<String> {
-        if self.cluster.workload != Workload::Queues {
-            return None;
-        }
-        let (outcomes, ends) =
-            (self.cluster.outcomes(), transactions::ends(&self.cluster.hosts[0], self.monitor.newest()));
-        if ends.iter().any(|(index, end)| outcomes.next(clients::LIVE_READER, *index) < *end) {
-            return Some("the output of the transactions has not been read".to_owned());
-        }
-        self.cluster.deliveries().convergence_blocker([&self.ends(), &ends], &outcomes.results)
-    }
-
-    /// Returns the end offset of each partition. Call this only after all replicas have caught up.
-    fn ends(&self) -> Positions {
-        let end = |index| self.monitor.replica(0, index).expect("all replicas have caught up").end;
-        self.monitor.partitions().map(|(index, _)| (index, end(index))).collect()
-    }
-
-    /// Returns why the topic with unclean elections has not converged yet, or `None` if it has.
-    fn unclean_topic_blocker(&self) -> Option<String> {
-        let topic = self.monitor.newest().topics().named(UNCLEAN)?;
-        let ends = |host: &NodeHost| {
-            let partition = host.node()?.broker.partition(topic.id, PartitionIndex(0)).ok()?;
-            Some((partition.log_ends().end, partition.checkpoint()[0]))
-        };
-        let ends: Vec<_> = self.cluster.hosts.iter().map(ends).collect();
-        let end = ends[0].map(|(end, _)| end);
-        let state = topic.partition(PartitionIndex(0)).map(|partition| partition.state);
-        let is_isr_full = state.is_some_and(|state| state.isr.len() == NAMES.len());
-        let is_caught_up =
-            ends.iter().all(|it| it.is_some_and(|(log_end, committed)| Some(log_end.min(committed)) == end));
-        (!is_isr_full || !is_caught_up).then(|| format!("topic {UNCLEAN} has state {state:?} and end offsets {ends:?}"))
-    }
-
-    fn start_final_read(&mut self, sim: &Sim<'_>) {
-        if let Err(reason) = replicas::check_identical(&self.cluster.hosts) {
-            self.report_violation(sim, reason);
-        }
-        recreated_topic::find_strays(&self.cluster.hosts, &self.monitor)
-            .into_iter()
-            .for_each(|reason| self.report_violation(sim, reason));
-        *self.cluster.ends.lock().expect("lock poisoned") = self.ends();
-        if self.cluster.workload.has_transactions() {
-            let ends = transactions::ends(&self.cluster.hosts[0], self.monitor.newest());
-            *self.cluster.output_ends.lock().expect("lock poisoned") = ends;
-        }
-        self.cluster.enter_at(Phase::FinalRead, sim.elapsed());
     }
 
     fn abort(&self, sim: &Sim<'_>, reason: &str) {
@@ -684,6 +596,9 @@ impl Driver {
             ("deleted topics", self.cluster.recreated().deleted),
             ("restored topics", restores.restored),
             ("rejected restores", restores.rejected),
+            ("adopted topics", restores.adopted),
+            ("transactions of deleted topics", restores.transactions),
+            ("faults at the end", u64::from(self.cluster.excused().is_some())),
             ("registered schemas", schemas.names.len() as u64),
             ("deleted schemas", schemas.deleted),
             ("compacted schema logs", replicas::count_compacted(&self.cluster.hosts, SCHEMAS.name) as u64),

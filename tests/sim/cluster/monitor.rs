@@ -42,6 +42,10 @@ const FENCING_WINDOW: Duration = Duration::from_secs(1);
 /// The longest time that a response may take to reach a client.
 const MAX_RESPONSE_DELAY: Duration = Duration::from_secs(3);
 
+/// The topics that are never deleted, and must not lose committed records.
+pub const DURABLE_TOPICS: [&str; 7] =
+    [TOPIC, OUTPUT, DEAD_LETTERS, CONSUMER_OFFSETS.name, TRANSACTION_STATE.name, SHARE_GROUP_STATE.name, SCHEMAS.name];
+
 /// What a host has lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
@@ -141,11 +145,7 @@ impl Monitor {
     /// Returns the partitions that must not lose committed records. These belong to the clients' topics,
     /// to the topic that is deleted and restored, and to the internal topics.
     pub fn durable_partitions(&self) -> impl Iterator<Item = &PartitionInfo> {
-        let internal = [CONSUMER_OFFSETS.name, TRANSACTION_STATE.name, SHARE_GROUP_STATE.name, SCHEMAS.name];
-        let topics = [TOPIC, OUTPUT, DEAD_LETTERS]
-            .into_iter()
-            .chain(internal)
-            .filter_map(|name| self.newest.topics().named(name));
+        let topics = DURABLE_TOPICS.into_iter().filter_map(|name| self.newest.topics().named(name));
         topics.flat_map(Topic::partitions).map(|(_, partition)| partition).chain(self.restored())
     }
 
@@ -202,6 +202,9 @@ impl Monitor {
         let Some(partition) = topic.partition(index) else { return false };
         let Some(node) = self.newest.nodes().iter().find(|node| host_of(node.id) == host) else { return false };
         let state = &partition.state;
+        if state.awaits_recovery {
+            return false; // the ELR may be older than the logs
+        }
         let key = (topic.id, index);
         let is_suspect = self.suspects.get(&host).is_some_and(|suspect| !suspect.rejoined.contains(&key));
         let report = node.log_reports.get(&key).filter(|report| report.leader_epoch == state.leader_epoch);
@@ -235,7 +238,7 @@ impl Monitor {
         let undetected = (0..NAMES.len()).filter(|host| self.has_undetected_loss(*host));
         let undetected: Vec<_> = undetected.map(|host| (host, now)).collect();
         self.undetected_at.extend(undetected);
-        let nodes: Vec<(usize, NodeHandle)> =
+        let nodes: Vec<(usize, Arc<NodeHandle>)> =
             hosts.iter().enumerate().filter_map(|(i, host)| Some((i, host.node()?))).collect();
         for (host, node) in &nodes {
             self.on_metadata(*host, &node.broker.image());
@@ -299,7 +302,9 @@ impl Monitor {
         let Some(topic) = image.topics().named(TOPIC) else { return };
         for (index, now) in topic.partitions() {
             let before = older.topics().named(TOPIC).and_then(|topic| topic.partition(index));
-            for message in check_partition(now, before, image) {
+            // A recovery of the metadata does not derive the partition from its previous version.
+            let is_recovered = before.is_some_and(|it| now.state.leader_epoch.0 - it.state.leader_epoch.0 > 1_000);
+            for message in check_partition(now, before.filter(|_| !is_recovered), image) {
                 self.report_violation(format!("metadata index {}, partition {index}: {message}", image.applied()));
             }
             let removed = before.iter().flat_map(|it| it.replicas.iter()).filter(|node| now.position(**node).is_none());
@@ -333,7 +338,9 @@ impl Monitor {
             let (id, epoch, boot) = (node.id, node.epoch, node.registration.boot);
             let event = format!("{applied}: node {id} with epoch {epoch} and boot {boot:?} is {:?}", node.state);
             self.trace.event_at(self.now.as_micros(), event);
-            if node.is_fenced() {
+            // The reports of a node that is waiting to be unfenced change it too.
+            let was_fenced = older.nodes().get(id).is_some_and(|it| it.is_fenced() && it.epoch == epoch);
+            if node.is_fenced() && !was_fenced {
                 self.on_fenced(node.id);
             }
         }
@@ -486,7 +493,7 @@ impl Monitor {
         }
     }
 
-    fn check_joined(&mut self, nodes: &[(usize, NodeHandle)]) {
+    fn check_joined(&mut self, nodes: &[(usize, Arc<NodeHandle>)]) {
         for (index, epoch, host) in std::mem::take(&mut self.joined) {
             let Some(replica) = self.live_replica(nodes, host, index) else { continue };
             let end = if self.is_fsync { replica.flushed_end } else { replica.end };
@@ -502,7 +509,7 @@ impl Monitor {
 
     /// Reports a violation if a leader advanced its high watermark while an ISR member was still in an older leader
     /// epoch. Only acknowledgements from the current epoch may commit records.
-    fn check_committing(&mut self, nodes: &[(usize, NodeHandle)]) {
+    fn check_committing(&mut self, nodes: &[(usize, Arc<NodeHandle>)]) {
         for (index, epoch, leader) in std::mem::take(&mut self.committing) {
             let Some(node) = nodes.iter().find(|(host, _)| *host == leader).map(|(_, node)| node) else { continue };
             let isr_in = |image: &Image| -> BTreeSet<usize> {
@@ -524,7 +531,7 @@ impl Monitor {
     }
 
     /// Checks that the members of each ISR and ELR have all committed records, unless they are excused.
-    fn check_isr(&mut self, nodes: &[(usize, NodeHandle)]) {
+    fn check_isr(&mut self, nodes: &[(usize, Arc<NodeHandle>)]) {
         let mut violations = Vec::new();
         for (index, _) in self.partitions() {
             let committed = self.committed.get(&index).copied().unwrap_or_default();
@@ -543,7 +550,12 @@ impl Monitor {
 
     /// Returns a replica's state if it was read in the current simulation step. Returns `None` if its node is down or
     /// its disk has failed.
-    fn live_replica(&self, nodes: &[(usize, NodeHandle)], host: usize, index: PartitionIndex) -> Option<ReplicaState> {
+    fn live_replica(
+        &self,
+        nodes: &[(usize, Arc<NodeHandle>)],
+        host: usize,
+        index: PartitionIndex,
+    ) -> Option<ReplicaState> {
         let node = nodes.iter().find(|(i, _)| *i == host).map(|(_, node)| node)?;
         self.replica(host, index)
             .filter(|replica| replica.incarnation == node.incarnation && replica.seen_at == self.now)

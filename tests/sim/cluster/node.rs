@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dohle::base::World;
-use dohle::base::ids::{NodeId, PartitionIndex};
+use dohle::base::ids::{ClusterIdentity, NodeId, PartitionIndex};
 use dohle::broker::{Broker, SubmitError};
 use dohle::config::problem::has_errors;
 use dohle::config::{NodeConfig, RawSetting};
@@ -19,10 +19,12 @@ use dohle::node::RunningNode;
 use dohle::quorum::{Controller, SetOnce};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{Cluster, Plan, TOPIC, Workload, queues, security};
+use super::recovery::{self, Recovery};
+use super::{Cluster, queues, security};
 use crate::world::Machine;
 
 pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+pub const DATA_DIR: &str = "/data";
 pub const KAFKA_PORT: u16 = 9092;
 pub const PEER_PORT: u16 = 9093;
 pub const ADMIN_PORT: u16 = 9094;
@@ -34,11 +36,15 @@ pub const SPARE_LOG_DIR: &str = "/data/log/c";
 
 /// A simulated machine that runs a node, with the state of its current process.
 pub struct NodeHost {
+    /// The position of this host in `NAMES`.
+    pub index: usize,
     pub name: &'static str,
     pub machine: Machine,
     /// The value of `log.dirs` for the next process.
     log_dirs: Mutex<Vec<&'static str>>,
     process: Mutex<ProcessState>,
+    /// The recovery that the operator runs before the next process starts.
+    pub recovery: Mutex<Option<Recovery>>,
 }
 
 /// The state of the current process on a host.
@@ -47,11 +53,13 @@ pub struct ProcessState {
     /// The incarnation number, which counts the processes started on this host.
     pub incarnation: u64,
     /// The node, while it is up.
-    pub node: Option<NodeHandle>,
+    pub node: Option<Arc<NodeHandle>>,
     /// Whether a disk fault was injected. If so, this process is allowed to log errors and exit.
     pub may_fail: bool,
     /// Whether the process has exited without being killed, or failed to start.
     pub has_exited: bool,
+    /// Whether the process has exited with a request to be restarted, which a service manager would follow.
+    pub wants_restart: bool,
     stop: Arc<Notify>,
     admin_ops: Option<mpsc::Sender<QueuedCommand>>,
 }
@@ -60,9 +68,9 @@ pub struct ProcessState {
 type QueuedCommand = (Command, oneshot::Sender<Result<Reply, SubmitError>>);
 
 /// A handle through which the simulation's invariant checks inspect a running node.
-#[derive(Clone)]
 pub struct NodeHandle {
     pub incarnation: u64,
+    pub identity: ClusterIdentity,
     pub broker: Broker,
     /// The node's controller, set when it starts. After a disk wipe, a node runs without a controller at first.
     pub controller: SetOnce<Controller>,
@@ -77,8 +85,8 @@ pub enum AdminOp {
     /// Sets whether a node may be a voter in the controller quorum. If `votes` is false, the node is removed from the
     /// voters. If it is true, the node may be added again when the quorum needs another voter.
     Vote { node: NodeId, votes: bool },
-    /// Reassigns a partition of the test topic `TOPIC` to these replicas. `None` cancels its reassignment.
-    Reassign { partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
+    /// Reassigns a partition to these replicas. `None` cancels its reassignment.
+    Reassign { topic: &'static str, partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
 }
 
 impl AdminOp {
@@ -96,8 +104,8 @@ impl AdminOp {
                     vec![ConfigAlteration { target: ConfigTarget::Node(node), operations, replace_all: false }];
                 vec![Command::AlterConfigs(AlterConfigs { resources, validate_only: false })]
             }
-            Self::Reassign { partition, replicas } => {
-                let change = Reassignment { topic: TOPIC.to_owned(), partition, replicas };
+            Self::Reassign { topic, partition, replicas } => {
+                let change = Reassignment { topic: topic.to_owned(), partition, replicas };
                 let partitions = vec![change];
                 vec![Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: false })]
             }
@@ -106,8 +114,9 @@ impl AdminOp {
 }
 
 impl NodeHost {
-    pub fn new(name: &'static str, machine: Machine) -> Self {
-        Self { name, machine, log_dirs: Mutex::new(LOG_DIRS.to_vec()), process: Mutex::default() }
+    pub fn new(index: usize, machine: Machine) -> Self {
+        let log_dirs = Mutex::new(LOG_DIRS.to_vec());
+        Self { index, name: NAMES[index], machine, log_dirs, process: Mutex::default(), recovery: Mutex::default() }
     }
 
     pub fn log_dirs(&self) -> Vec<&'static str> {
@@ -122,7 +131,7 @@ impl NodeHost {
         self.process.lock().expect("lock poisoned")
     }
 
-    pub fn node(&self) -> Option<NodeHandle> {
+    pub fn node(&self) -> Option<Arc<NodeHandle>> {
         self.process().node.clone()
     }
 
@@ -168,11 +177,14 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
         if cluster.workload.is_secured() { host.machine.boot_tls_process() } else { host.machine.boot_process() };
     let result = Box::pin(run_node(&cluster, index, &world, &stop)).await;
     trace.event(format_args!("process exited: {result:?}"));
+    let is_recovered = cluster.replaced_metadata().is_some();
+    let wants_restart = is_recovered && result.as_ref().is_err_and(|it| it.ends_with("Restart this node to rejoin"));
     let may_fail = {
         let mut process = host.process();
         process.node = None;
         process.has_exited = true;
-        process.may_fail
+        process.wants_restart = wants_restart;
+        process.may_fail || wants_restart
     };
     if let Err(reason) = result
         && !may_fail
@@ -185,11 +197,12 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
 async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify) -> Result<(), String> {
     let host = &cluster.hosts[index];
     let mut flags = security::prepare_node(world, cluster.workload).map_err(|error| error.to_string())?;
-    if cluster.workload == Workload::Queues {
+    if cluster.workload.has_queues() {
         flags
             .extend(queues::node_settings(host.name).map(|it| RawSetting::from_set_arg(&it).expect("invalid setting")));
     }
-    let config = config(host, &cluster.plan, flags);
+    Box::pin(recovery::run_pending(cluster, host, world)).await;
+    let config = config(host, cluster, flags);
     let starting = RunningNode::start(world, &config);
     let node = tokio::select! {
         biased;
@@ -200,11 +213,12 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
     let (admin_ops, receiver) = mpsc::channel(MAX_QUEUED_OPS);
     {
         let mut process = host.process();
-        process.node = Some(NodeHandle {
+        process.node = Some(Arc::new(NodeHandle {
             incarnation: process.incarnation,
+            identity: node.membership().cluster,
             broker: broker.clone(),
             controller: node.controller().clone(),
-        });
+        }));
         process.admin_ops = Some(admin_ops);
     }
     tokio::select! {
@@ -233,16 +247,16 @@ const MAX_QUEUED_OPS: usize = 16;
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds a node's configuration from the flags that the command line would pass.
-fn config(host: &NodeHost, plan: &Plan, workload_flags: Vec<RawSetting>) -> NodeConfig {
-    let name = host.name;
+fn config(host: &NodeHost, cluster: &Cluster, workload_flags: Vec<RawSetting>) -> NodeConfig {
+    let (name, plan) = (host.name, &cluster.plan);
     let seeds = NAMES.map(|name| format!("{name}:{PEER_PORT}")).join(",");
     let mut flags = vec![
-        RawSetting::flag("--data-dir", "/data"),
+        RawSetting::flag("--data-dir", DATA_DIR),
         RawSetting::flag("--seeds", &seeds),
         RawSetting::flag("--advertise", &format!("{name}:{KAFKA_PORT}")),
     ];
     flags.extend(workload_flags);
-    if plan.has_schema_registry {
+    if cluster.workload.has_schema_registry {
         flags.push(RawSetting::flag("--schema-registry-listen", &format!(":{REGISTRY_PORT}")));
     }
     // Use short intervals, so that silent followers leave the ISR, logs are compacted and hung disks are noticed within
@@ -255,7 +269,7 @@ fn config(host: &NodeHost, plan: &Plan, workload_flags: Vec<RawSetting>) -> Node
     // Make committed offsets as durable as the workload's records, and compact their log during the run. Use short
     // session timeouts, so that silent members expire within a run.
     let durability = format!("dohle.durability={}", plan.durability());
-    let grace = format!("dohle.topic.delete.grace.ms={}", plan.delete_grace_ms());
+    let grace = format!("dohle.topic.delete.grace.ms={}", plan.delete_grace_ms);
     let snapshots = format!("dohle.quorum.snapshot.entries={}", plan.snapshot_entries);
     for setting in [
         &durability,

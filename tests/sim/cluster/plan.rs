@@ -5,28 +5,84 @@ use std::collections::BTreeMap;
 use super::MIN_INSYNC;
 use crate::world::rng::SharedRng;
 
-/// The work that the simulated clients do.
+/// The work that the simulated clients do, in addition to producing and consuming records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Workload {
-    /// Clients produce and consume records, run a consumer group, and create, delete and restore topics.
-    Records,
-    /// Clients produce records, process them in transactions, and read the results.
+pub struct Workload {
+    pub processing: Processing,
+    /// Whether topics are created, deleted and restored, and one topic allows unclean elections.
+    pub has_topic_changes: bool,
+    pub has_schema_registry: bool,
+    pub protection: Protection,
+    /// Whether the run also draws from all operator actions, and may end with a fault still present.
+    pub is_mixed: bool,
+}
+
+/// The clients that process the main topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Processing {
+    None,
+    /// A consumer group reads the records and commits its offsets.
+    Group,
+    /// Clients process the records in transactions, and read the results.
     Transactions,
     /// Like `Transactions`, with a share group, consumers on followers, and moves between log directories.
     Queues,
-    /// The cluster is locked. Clients log in, and attempt operations while ACLs and passwords change.
+}
+
+/// The security of the cluster. Unless it is open, clients attempt operations while ACLs and passwords change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protection {
+    Open,
     Locked,
-    /// Like `Locked`, but the cluster starts open and is locked during the run.
+    /// The cluster starts open and is locked during the run.
     Conversion,
 }
 
 impl Workload {
+    /// Returns a workload for an open cluster whose topics do not change.
+    pub fn only(processing: Processing) -> Self {
+        let protection = Protection::Open;
+        Self { processing, has_topic_changes: false, has_schema_registry: false, protection, is_mixed: false }
+    }
+
+    pub fn records(has_schema_registry: bool) -> Self {
+        Self { has_topic_changes: true, has_schema_registry, ..Self::only(Processing::Group) }
+    }
+
+    pub fn secured(protection: Protection) -> Self {
+        Self { protection, ..Self::only(Processing::None) }
+    }
+
+    /// Draws each part independently, so that any two features meet in some seeds.
+    pub fn mixed(rng: &SharedRng) -> Self {
+        use Processing::{Group, Queues, Transactions};
+        let processing = *rng.pick(&[Group, Transactions, Queues, Queues]);
+        let secured = *rng.pick(&[Protection::Locked, Protection::Conversion]);
+        let protection = if rng.chance(12) { secured } else { Protection::Open };
+        // The registry's clients do not log in.
+        let has_schema_registry = rng.chance(25) && protection == Protection::Open;
+        Self { processing, has_topic_changes: rng.chance(80), has_schema_registry, protection, is_mixed: true }
+    }
+
     pub fn has_transactions(self) -> bool {
-        matches!(self, Self::Transactions | Self::Queues)
+        matches!(self.processing, Processing::Transactions | Processing::Queues)
+    }
+
+    pub fn has_queues(self) -> bool {
+        self.processing == Processing::Queues
     }
 
     pub fn is_secured(self) -> bool {
-        matches!(self, Self::Locked | Self::Conversion)
+        self.protection != Protection::Open
+    }
+
+    pub fn is_converted(self) -> bool {
+        self.protection == Protection::Conversion
+    }
+
+    /// Returns whether disks are remounted, hang, stay failed, and are added or removed.
+    pub fn has_disk_faults(self) -> bool {
+        self.is_mixed || self.processing == Processing::Group
     }
 }
 
@@ -41,6 +97,7 @@ pub enum GroupProtocol {
 }
 
 /// The randomly chosen settings of one simulation run.
+#[derive(Debug)]
 pub struct Plan {
     pub is_fsync: bool,
     pub max_padding: u64,
@@ -53,30 +110,33 @@ pub struct Plan {
     pub uses_group: bool,
     /// The number of metadata entries between two Raft snapshots.
     pub snapshot_entries: u64,
-    pub has_schema_registry: bool,
+    /// How long deleted topics are kept. The short period lets some of them expire during a run.
+    pub delete_grace_ms: u64,
 }
 
 impl Plan {
-    pub fn random(rng: &SharedRng, has_schema_registry: bool) -> Self {
+    pub fn random(rng: &SharedRng, workload: Workload) -> Self {
+        let is_fsync = rng.chance(50);
+        let max_padding = *rng.pick(&[20, 500, 4_000]);
+        let delete_grace_ms = match (workload.is_mixed, max_padding) {
+            (true, _) => *rng.pick(&[0, 3_000, 3_000, 1_000_000_000]),
+            (false, 500) => 3_000,
+            (false, _) => 0,
+        };
         Self {
-            is_fsync: rng.chance(50),
-            max_padding: *rng.pick(&[20, 500, 4_000]),
+            is_fsync,
+            max_padding,
             segment_ms: *rng.pick(&[2_000, 6_000, 3_600_000]),
             is_compacted: rng.chance(40),
             group_protocol: *rng.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer, GroupProtocol::Mixed]),
             uses_group: rng.chance(50),
             snapshot_entries: *rng.pick(&[1, 3, 10_000]),
-            has_schema_registry,
+            delete_grace_ms,
         }
     }
 
     pub fn durability(&self) -> &'static str {
         if self.is_fsync { "fsync" } else { "replicated" }
-    }
-
-    /// Returns how long deleted topics are kept. A third of the plans keep them, briefly enough to purge some in a run.
-    pub fn delete_grace_ms(&self) -> u64 {
-        if self.max_padding == 500 { 3_000 } else { 0 }
     }
 
     pub fn unclean_configs() -> BTreeMap<&'static str, String> {

@@ -2,6 +2,7 @@
 //! five seconds must have applied all metadata that was committed five seconds ago.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::MetadataIndex;
@@ -39,12 +40,12 @@ impl PropagationChecker {
             self.known.pop_front();
         }
         let (due, recent) = (self.known_for(PROPAGATION_TIMEOUT, now), self.known_for(MAX_CONTROLLER_LAG, now));
-        let nodes: Vec<Option<NodeHandle>> = hosts.iter().map(healthy_node).collect();
+        let nodes: Vec<Option<Arc<NodeHandle>>> = hosts.iter().map(healthy_node).collect();
         let mut violations = Vec::new();
         for (host, broker) in nodes.iter().enumerate() {
             let mut reachable = None;
             for (other, source) in nodes.iter().enumerate().filter(|(other, _)| *other != host) {
-                let is_source = |source: &&NodeHandle| {
+                let is_source = |source: &&Arc<NodeHandle>| {
                     let controller = source.controller.get();
                     controller.is_ok_and(|it| it.image().applied() >= recent)
                         && faults.is_link_healthy(NAMES[host], NAMES[other])
@@ -82,7 +83,7 @@ impl PropagationChecker {
 }
 
 /// Returns the host's node if it is running, is not paused and has no disk fault.
-fn healthy_node(host: &NodeHost) -> Option<NodeHandle> {
+fn healthy_node(host: &NodeHost) -> Option<Arc<NodeHandle>> {
     let process = host.process();
     process.node.clone().filter(|_| !process.may_fail && !host.machine.gate.is_closed())
 }

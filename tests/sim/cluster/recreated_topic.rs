@@ -2,9 +2,12 @@
 //!
 //! - A log holds only records of its own topic, never those of an earlier topic with the same name.
 //! - The compacted part of a log holds each key at most once.
-//! - While no writes are in flight, every replica that is eligible to lead has the latest value of every key.
+//! - While no writes are in flight, every replica that is eligible to lead has the latest value of every key, and no
+//!   value of a deleted key. Tombstones expire quickly, so a replica that was away for a few seconds could miss them.
 //!
 //! At the end of the run, no disk may hold files of a deleted topic, unless it can still be restored.
+//!
+//! A recovery of the metadata ends these checks, because it can bring back a deleted topic and forget a newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -30,8 +33,7 @@ const NAME: &str = "again";
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The number of distinct record keys. Some seeds shrink the log cleaner's buffer so that not all keys fit.
 const KEYS: u64 = 80;
-/// Keeps tombstones for a year, so that no simulated clock jump expires them before every replica has them.
-const DELETE_RETENTION_MS: &str = "31536000000";
+const DELETE_RETENTION_MS: &str = "500";
 
 /// The expected state of the topic that is repeatedly deleted and recreated.
 #[derive(Default)]
@@ -48,13 +50,15 @@ pub struct RecreatedTopic {
 struct ExpectedContents {
     generation: u32,
     end: Offset,
-    values: BTreeMap<Bytes, Option<Bytes>>,
+    /// The latest value of each key that is not deleted.
+    values: BTreeMap<Bytes, Bytes>,
 }
 
 /// Repeatedly creates a compacted topic, writes records to it and deletes it, for as long as faults are injected.
 pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: SharedRng) {
+    let is_over = || cluster.phase() > Phase::Faults || cluster.replaced_metadata().is_some();
     for generation in 0.. {
-        if cluster.phase() > Phase::Faults {
+        if is_over() {
             break;
         }
         // Creation may fail, or the old topic may still exist. Either is acceptable.
@@ -63,13 +67,14 @@ pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: SharedRn
         }
         let producer = Producer::new(client, OPTIONS);
         let mut values = BTreeMap::new();
-        for _ in 0..rng.between(2, 6) {
-            if cluster.phase() > Phase::Faults || !write(cluster, &producer, &rng, generation, &mut values).await {
+        let max_rounds = *rng.pick(&[6, 6, 20]);
+        for _ in 0..rng.between(2, max_rounds) {
+            if is_over() || !write(cluster, &producer, &rng, generation, &mut values).await {
                 break;
             }
             sleep(Duration::from_millis(rng.between(300, 1_500))).await;
         }
-        if cluster.phase() <= Phase::Faults {
+        if !is_over() {
             cluster.recreated().on_delete();
             delete(client).await;
         }
@@ -98,7 +103,7 @@ async fn write(
     producer: &Producer,
     rng: &SharedRng,
     generation: u32,
-    values: &mut BTreeMap<Bytes, Option<Bytes>>,
+    values: &mut BTreeMap<Bytes, Bytes>,
 ) -> bool {
     cluster.recreated().expected = None;
     let deliveries = (0..rng.between(10, 100)).map(|_| {
@@ -111,9 +116,16 @@ async fn write(
     written.sort();
     let Some((last, ..)) = written.last() else { return true };
     let end = last.plus(1);
-    values.extend(written.into_iter().map(|(_, key, value)| (key, value)));
+    written.into_iter().for_each(|(_, key, value)| apply_record(values, key, value));
     cluster.recreated().expected = Some(ExpectedContents { generation, end, values: values.clone() });
     true
+}
+
+fn apply_record(values: &mut BTreeMap<Bytes, Bytes>, key: Bytes, value: Option<Bytes>) {
+    match value {
+        Some(value) => values.insert(key, value),
+        None => values.remove(&key),
+    };
 }
 
 impl RecreatedTopic {
@@ -154,7 +166,7 @@ impl RecreatedTopic {
         let Some(expected) = &self.expected else { return Ok(()) };
         let mut values = BTreeMap::new();
         for record in records.iter().filter(|record| (&record.key[..]).get_u32() == expected.generation) {
-            values.insert(record.key.clone(), record.value.clone());
+            apply_record(&mut values, record.key.clone(), record.value.clone());
         }
         if values == expected.values {
             return Ok(());
@@ -204,9 +216,9 @@ fn read_records(host: &NodeHost, dir: &Path) -> Vec<DiskRecord> {
 
 /// Returns a violation for each partition directory that belongs to a deleted topic. A topic that has not been purged
 /// is exempt, because a clock jump can extend its grace period beyond the end of the run.
-pub fn find_strays(hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
+pub fn find_strays(hosts: &[&NodeHost], monitor: &Monitor) -> Vec<String> {
     let mut violations = BTreeSet::new();
-    for (i, host) in hosts.iter().enumerate() {
+    for host in hosts {
         host.machine.disk.visit_files(Path::new(LOG_ROOT), |path, _| {
             let dir = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
             let topic = dir.rsplit_once('-').map_or("", |(topic, _)| topic);
@@ -218,7 +230,7 @@ pub fn find_strays(hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
             let is_kept = is_kept || path.iter().any(|part| part == "truncated"); // only an operator deletes archives
             let stray_id = path.iter().skip_while(|part| *part != "stray").nth(1);
             let stray_id = stray_id.and_then(|id| id.to_str()?.parse::<TopicId>().ok());
-            let is_torn = stray_id.is_some_and(|id| monitor.may_be_torn_log(i, id));
+            let is_torn = stray_id.is_some_and(|id| monitor.may_be_torn_log(host.index, id));
             if !topic.is_empty() && monitor.newest().topics().named(topic).is_none() && !is_kept && !is_torn {
                 violations.insert(format!("{} still has directory {dir} of a deleted topic", host.name));
             }

@@ -120,13 +120,14 @@ fn merge_committed<'a>(
 }
 
 /// Checks that all replicas of a partition hold the same bytes. Call this only after all followers have caught up.
-pub fn check_identical(hosts: &[NodeHost]) -> Result<(), String> {
+pub fn check_identical(hosts: &[&NodeHost]) -> Result<(), String> {
     for (topic, partitions) in [(TOPIC, PARTITIONS), (UNCLEAN, 1)] {
         let logs: Vec<_> = hosts.iter().map(|host| logs_of(topic, &host.machine.disk)).collect();
         for index in (0..partitions).map(PartitionIndex) {
             for (i, log) in logs.iter().enumerate().skip(1) {
                 if bytes_of(log, index) != bytes_of(&logs[0], index) {
-                    return Err(format!("the logs of {topic}-{index} on {} and {} differ", NAMES[0], NAMES[i]));
+                    let (one, other) = (hosts[0].name, hosts[i].name);
+                    return Err(format!("the logs of {topic}-{index} on {one} and {other} differ"));
                 }
             }
         }

@@ -1,23 +1,28 @@
 //! Repeatedly writes to a topic, deletes it and restores it, and checks these invariants:
 //!
 //! - After each restore, and again after the faults end, every acknowledged record can be read at its offset.
+//! - A transaction that ends while the topic is deleted has the same outcome in the restored topic.
 //! - A restore fails only because the topic was purged or its name is in use. The client then starts a new topic.
+//!
+//! If a recovery of the metadata has forgotten the topic, the client adopts its logs, and the same checks apply.
 //!
 //! Restores are not part of the Kafka protocol, so a random broker submits the commands to the controller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex, TopicId};
 use dohle::broker::SubmitError;
-use dohle::client::{Consumer, KafkaCluster as Client, Producer, TopicPartition, TopicSpec};
-use dohle::controller::{Command, DeleteTopics, Rejection, RejectionCode, TopicNameOrId};
+use dohle::client::{KafkaCluster as Client, Producer, TopicSpec};
+use dohle::controller::{AdoptStrays, Command, DeleteTopics, Rejection, RejectionCode, TopicNameOrId};
+use dohle::record::Record;
 use dohle::wire::Text;
 use tokio::time::{sleep, timeout};
 
 use super::clients::OPTIONS;
 use super::node::NAMES;
+use super::transactions::{Requester, TxnProducer, VERSION_1, VERSION_2, fetch_committed};
 use super::{Cluster, Phase};
 use crate::world::rng::SharedRng;
 
@@ -26,6 +31,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// How long a read may return nothing before the client checks that the topic still exists.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+const TRANSACTION_TIMEOUT_MS: i32 = 4_000;
 
 /// The progress of the client that deletes and restores the topic.
 #[derive(Default)]
@@ -33,13 +39,16 @@ pub struct RestoreProgress {
     /// The number of restores after which all acknowledged records were read.
     pub restored: u64,
     pub rejected: u64,
+    pub adopted: u64,
+    /// The number of transactions that were confirmed to have ended after their topic was deleted.
+    pub transactions: u64,
     /// Whether the client has yet to finish its last read.
     pub is_running: bool,
 }
 
 /// Deletes and restores topics for as long as faults are injected. Does nothing if deleted topics are not kept.
 pub async fn delete_and_restore(cluster: &Cluster, client: &Client, rng: SharedRng) {
-    if cluster.plan.delete_grace_ms() == 0 {
+    if cluster.plan.delete_grace_ms == 0 {
         return;
     }
     let (name, configs) = (Text::from_static(NAME), cluster.plan.topic_configs());
@@ -47,8 +56,9 @@ pub async fn delete_and_restore(cluster: &Cluster, client: &Client, rng: SharedR
     cluster.restores().is_running = true;
     while cluster.phase() <= Phase::Faults {
         let Ok(view) = client.create_topic(&spec, CREATE_TIMEOUT).await else { continue };
-        let mut topic = TestTopic { cluster, client, rng: &rng, id: view.id, acknowledged: BTreeMap::new() };
-        let Err(rejection) = topic.run().await else { break };
+        let expected = ExpectedRecords::default();
+        let mut topic = TestTopic { cluster, client, rng: &rng, id: view.id, expected, producer: None };
+        let Err(rejection) = Box::pin(topic.run()).await else { break };
         topic.trace(format_args!("was not restored: {rejection}"));
         cluster.restores().rejected += 1;
         // A clock jump or a full disk can end the grace period early, and a delayed creation can take the name.
@@ -59,13 +69,46 @@ pub async fn delete_and_restore(cluster: &Cluster, client: &Client, rng: SharedR
     cluster.restores().is_running = false;
 }
 
+/// The records that a `read_committed` consumer must see, and those that it must not see. All values are unique.
+#[derive(Clone, Default)]
+struct ExpectedRecords {
+    acknowledged: BTreeMap<Offset, Bytes>,
+    committed: BTreeSet<Bytes>,
+    uncommitted: BTreeSet<Bytes>,
+}
+
+impl ExpectedRecords {
+    fn is_all_read(&self) -> bool {
+        self.acknowledged.is_empty() && self.committed.is_empty()
+    }
+
+    /// Checks the result of a fetch that ended at offset `next`, and removes the records that it has returned.
+    fn on_read(&mut self, records: &[Record], next: Offset) -> Result<(), String> {
+        for (offset, value) in self.acknowledged.extract_if(..next, |_, _| true) {
+            let read = records.iter().find(|record| record.offset == offset).map(|record| &record.value);
+            if read != Some(&Some(value.clone())) {
+                return Err(format!("topic {NAME} has {read:?} at offset {offset}, expected {value:?}"));
+            }
+        }
+        for value in records.iter().filter_map(|record| record.value.as_ref()) {
+            self.committed.remove(value);
+            if self.uncommitted.contains(value) {
+                return Err(format!("topic {NAME} shows {value:?} from a transaction that was not committed"));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// A topic and the records that it must contain.
 struct TestTopic<'a> {
     cluster: &'a Cluster,
     client: &'a Client,
     rng: &'a SharedRng,
     id: TopicId,
-    acknowledged: BTreeMap<Offset, Bytes>,
+    expected: ExpectedRecords,
+    /// The transactional producer. It is replaced after any failure.
+    producer: Option<TxnProducer<'a>>,
 }
 
 impl TestTopic<'_> {
@@ -74,22 +117,24 @@ impl TestTopic<'_> {
         while self.cluster.phase() <= Phase::Faults {
             let producer = Producer::new(self.client, OPTIONS);
             let mut deliveries = Vec::new();
+            let open = self.begin_transaction().await;
             for _ in 0..self.rng.between(3, 10) {
                 sleep(Duration::from_millis(self.rng.between(1, 300))).await;
-                // The keys are unique, so that compaction removes no record.
-                let value = Bytes::from(self.rng.next_u64().to_string());
-                let (name, key) = (Text::from_static(NAME), Some(value.clone()));
-                deliveries.push((producer.send(&name, PartitionIndex(0), key, Some(value.clone())), value));
+                let (name, value) = (Text::from_static(NAME), self.new_value());
+                let delivery = producer.send(&name, PartitionIndex(0), Some(value.clone()), Some(value.clone()));
+                deliveries.push((delivery, value));
             }
             // The last record is still in flight when the deletion starts.
-            let topics = vec![TopicNameOrId::Id(self.id)];
-            self.submit(Command::DeleteTopics(DeleteTopics { topics, validate_only: false })).await?;
+            self.delete(self.id).await?;
+            if let Some(value) = open {
+                self.end_transaction(value).await;
+            }
             // After a short pause, a broker may apply the deletion and the restore together.
             sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300, 1_500]))).await;
             self.restore().await?;
             for (delivery, value) in deliveries {
                 let Ok(offset) = delivery.await else { continue };
-                if self.acknowledged.insert(offset, value).is_some() {
+                if self.expected.acknowledged.insert(offset, value).is_some() {
                     self.cluster.report_violation(format!("topic {NAME} acknowledged offset {offset} twice"));
                 }
             }
@@ -99,42 +144,123 @@ impl TestTopic<'_> {
         self.check_records().await
     }
 
-    /// Reads all acknowledged records. If the log ends too early or gets no leader, the run fails to converge.
+    /// Returns a unique value. It is also used as the key, so that compaction removes no record.
+    fn new_value(&self) -> Bytes {
+        self.rng.next_u64().to_string().into()
+    }
+
+    /// In the mixed suite, writes one record in a new transaction. Returns its value if that succeeded.
+    async fn begin_transaction(&mut self) -> Option<Bytes> {
+        if !self.cluster.workload.is_mixed || self.rng.chance(30) {
+            return None;
+        }
+        let mut producer = match self.producer.take() {
+            Some(producer) => producer,
+            None => {
+                let versions = *self.rng.pick(&[VERSION_1, VERSION_2]);
+                TxnProducer::init(self.client, NAME.into(), versions, TRANSACTION_TIMEOUT_MS).await.ok()?
+            }
+        };
+        let value = self.new_value();
+        self.expected.uncommitted.insert(value.clone());
+        producer.produce(NAME, PartitionIndex(0), &[(value.clone(), value.clone())]).await.ok()?;
+        self.producer = Some(producer);
+        Some(value)
+    }
+
+    /// Commits or aborts the transaction that wrote `value`.
+    async fn end_transaction(&mut self, value: Bytes) {
+        let mut producer = self.producer.take().expect("a transaction is open");
+        let is_commit = self.rng.chance(50);
+        let result = producer.end(is_commit).await;
+        self.trace(format_args!("ended the transaction of {value:?}, commit {is_commit}: {result:?}"));
+        // A commit that failed may have taken effect.
+        if is_commit {
+            self.expected.uncommitted.remove(&value);
+        }
+        if result.is_ok() {
+            self.expected.committed.extend(is_commit.then_some(value));
+            self.producer = Some(producer);
+            self.cluster.restores().transactions += 1;
+        }
+    }
+
+    /// Reads all expected records. If the log ends too early or gets no leader, the run fails to converge.
     async fn check_records(&self) -> Result<(), Rejection> {
-        let partition = TopicPartition::new(&Text::from_static(NAME), PartitionIndex(0));
-        let mut consumer = Consumer::assign(self.client, [(partition, Offset(0))]);
-        let mut unread = self.acknowledged.clone();
-        while !unread.is_empty() && self.cluster.phase() != Phase::Done {
-            match timeout(READ_TIMEOUT, consumer.next()).await {
-                Ok(Ok(fetched)) => {
-                    for (offset, value) in unread.extract_if(..fetched.next, |_, _| true) {
-                        let read = fetched.records.iter().find(|it| it.offset == offset).map(|it| &it.value);
-                        if read != Some(&Some(value.clone())) {
-                            let message = format!("topic {NAME} has {read:?} at offset {offset}, expected {value:?}");
-                            self.cluster.report_violation(message);
-                        }
-                    }
+        let mut requester = Requester::new(self.client);
+        let (mut unread, mut from) = (self.expected.clone(), Offset(0));
+        while !unread.is_all_read() && self.cluster.phase() != Phase::Done {
+            match timeout(READ_TIMEOUT, fetch_committed(&mut requester, NAME, self.id, from)).await {
+                Ok(Ok((records, next))) => {
+                    self.cluster.check(unread.on_read(&records, next));
+                    from = next;
                 }
                 Ok(Err(error)) => {
                     self.cluster.report_violation(format!("failed to fetch from topic {NAME}: {error}"));
                     break;
                 }
                 // A delayed attempt of an earlier deletion may have deleted the topic again.
-                Err(_) => self.restore().await?,
+                Err(_) => {
+                    requester = Requester::new(self.client);
+                    self.restore().await?;
+                }
             }
         }
-        self.trace(format_args!("has {} acknowledged records, {} unread", self.acknowledged.len(), unread.len()));
+        self.trace(format_args!("was read up to offset {from}"));
         Ok(())
     }
 
+    async fn delete(&self, topic: TopicId) -> Result<(), Rejection> {
+        let topics = vec![TopicNameOrId::Id(topic)];
+        self.submit(Command::DeleteTopics(DeleteTopics { topics, validate_only: false })).await
+    }
+
     async fn restore(&self) -> Result<(), Rejection> {
-        self.submit(Command::RestoreTopic { topic: self.id, validate_only: false }).await
+        loop {
+            let restored = self.submit(Command::RestoreTopic { topic: self.id, validate_only: false }).await;
+            let Some(replaced) = self.cluster.replaced_metadata() else { return restored };
+            if replaced.topics().was_deleted(self.id) {
+                // Older metadata can bring back a purged topic, but not its records.
+                self.delete(self.id).await?;
+                return Err(Rejection { code: RejectionCode::UnknownTopicId, message: "the topic was purged".into() });
+            }
+            // A topic that the recovered metadata knows is purged or restored as usual.
+            let is_known = self.cluster.hosts.iter().filter_map(|host| host.node()).any(|node| {
+                let image = node.broker.image();
+                image.restorable().get(self.id).is_some() && image.applied() > replaced.applied()
+            });
+            if restored.is_ok() || is_known {
+                return restored;
+            }
+            match self.adopt().await {
+                Err(rejection) if rejection.code == RejectionCode::BrokerNotAvailable => sleep(RETRY_BACKOFF).await,
+                adopted => return adopted,
+            }
+        }
+    }
+
+    /// Adopts the topic's logs. First deletes any earlier topic with its name that a recovery has brought back.
+    async fn adopt(&self) -> Result<(), Rejection> {
+        let images = self.cluster.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
+        let newest = images.max_by_key(|image| image.applied()).unwrap_or_default();
+        if let Some(earlier) = newest.topics().named(NAME).filter(|topic| topic.id != self.id) {
+            self.delete(earlier.id).await?;
+        }
+        // Until all brokers are back, the logs may not have been reported.
+        if !newest.nodes().iter().all(|node| newest.nodes().is_active(node.id)) && self.cluster.phase() != Phase::Done {
+            return Err(Rejection { code: RejectionCode::BrokerNotAvailable, message: String::new() });
+        }
+        let configs = self.cluster.plan.topic_configs().into_iter().map(|(key, value)| (key.to_owned(), value));
+        let adoption = AdoptStrays { topic: self.id, name: None, configs: configs.collect() };
+        self.submit(Command::AdoptStrays(adoption)).await?;
+        self.cluster.restores().adopted += 1;
+        Ok(())
     }
 
     /// Submits a command through random brokers until its outcome is known or the run ends.
     async fn submit(&self, command: Command) -> Result<(), Rejection> {
         while self.cluster.phase() != Phase::Done {
-            let host = self.rng.pick(&self.cluster.hosts);
+            let host = *self.rng.pick(&self.cluster.healthy_hosts());
             let result = host.submit_command(command.clone()).await;
             self.trace(format_args!("submitted {command:?} through {}: {result:?}", host.name));
             match result {

@@ -36,7 +36,7 @@ pub struct SchemaHistory {
 
 /// Runs one client for each node until the faults end. Does nothing if the plan has no registry.
 pub async fn register_and_delete(cluster: &Cluster, machine: &Machine, rng: SharedRng) {
-    if !cluster.plan.has_schema_registry {
+    if !cluster.workload.has_schema_registry {
         return;
     }
     let network = machine.boot_process().network;
@@ -111,7 +111,8 @@ impl RegistryClient<'_> {
     }
 
     async fn look_up_with_retries(&self, node: &str, schema: &Registered) {
-        while !self.look_up(node, schema).await && self.cluster.phase() != Phase::Done {
+        let is_excused = || self.cluster.excused().is_some_and(|host| NAMES[host] == node);
+        while !is_excused() && !self.look_up(node, schema).await && self.cluster.phase() != Phase::Done {
             sleep(RETRY_BACKOFF).await;
         }
     }

@@ -356,15 +356,49 @@ impl FileContent {
     }
 }
 
+/// Adjusts an unsynced change for a `later` one that becomes durable first. Returns false if its directory is gone.
+///
+/// A change belongs to a directory, not to a path. It must not end up in another directory that takes the same name.
+fn follow(earlier: &mut NameChange, later: &NameChange) -> bool {
+    let (removed, moved) = match later {
+        NameChange::Add(..) => return true,
+        NameChange::Remove(path) => (path, None),
+        NameChange::Rename(from, to) => (to, Some(from)),
+    };
+    let is_inside = |path: &Path, dir: &Path| path != dir && path.starts_with(dir);
+    let paths = match earlier {
+        NameChange::Add(path, _) | NameChange::Remove(path) => vec![path],
+        NameChange::Rename(from, to) => vec![from, to],
+    };
+    if paths.iter().all(|path| is_inside(path, removed)) {
+        return false;
+    }
+    for path in paths {
+        if let Some(from) = moved.filter(|from| is_inside(path, from)) {
+            *path = removed.join(path.strip_prefix(from).expect("the path is inside the directory"));
+        }
+    }
+    true
+}
+
+/// Removes and returns `root` and all names below it. Paths sort by component, so these names are adjacent.
+fn remove_tree(names: &mut Names, root: &Path) -> Vec<(PathBuf, Node)> {
+    let below = names.range(root.to_owned()..).map(|(name, _)| name).take_while(|name| name.starts_with(root));
+    let below: Vec<PathBuf> = below.cloned().collect();
+    below.iter().filter_map(|name| names.remove_entry(name)).collect()
+}
+
 fn apply(names: &mut Names, change: NameChange) {
     match change {
         NameChange::Add(path, node) => {
             names.insert(path, node);
         }
-        NameChange::Remove(path) => names.retain(|name, _| !name.starts_with(&path)),
+        NameChange::Remove(path) => drop(remove_tree(names, &path)),
         NameChange::Rename(from, to) => {
-            let moved: Vec<_> = names.extract_if(.., |name, _| name.starts_with(&from)).collect();
-            names.retain(|name, _| moved.is_empty() || !name.starts_with(&to));
+            let moved = remove_tree(names, &from);
+            if !moved.is_empty() {
+                remove_tree(names, &to);
+            }
             for (name, node) in moved {
                 let rest = name.strip_prefix(&from).expect("the path starts with the rename's source");
                 names.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, node);
@@ -468,11 +502,13 @@ impl Disk for SimDisk {
             NameChange::Add(path, _) | NameChange::Remove(path) => path == dir || path.parent() == Some(dir),
             NameChange::Rename(from, to) => from.parent() == Some(dir) || to.parent() == Some(dir),
         };
-        let (durable, pending) = std::mem::take(&mut state.pending).into_iter().partition(touches);
-        state.pending = pending;
-        let durable: Vec<NameChange> = durable;
-        for change in durable {
-            apply(&mut state.durable_names, change);
+        for change in std::mem::take(&mut state.pending) {
+            if touches(&change) {
+                state.pending.retain_mut(|earlier| follow(earlier, &change));
+                apply(&mut state.durable_names, change);
+            } else {
+                state.pending.push(change);
+            }
         }
         Ok(())
     }

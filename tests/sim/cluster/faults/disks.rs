@@ -8,10 +8,11 @@ use std::path::Path;
 use turmoil::Sim;
 
 use super::{Action, FaultInjector, Schedule};
+use crate::cluster::Cluster;
 use crate::cluster::liveness::MAX_REACTION_TIME;
 use crate::cluster::monitor::{Loss, Monitor, host_of};
 use crate::cluster::node::{NAMES, SPARE_LOG_DIR};
-use crate::cluster::{Cluster, Workload};
+use crate::world::rng::SharedRng;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskFault {
@@ -53,7 +54,7 @@ impl FaultInjector {
         let dir = *self.rng.pick(&dirs);
         let restart_after = |action| vec![(0, Action::Disk(action)), (duration_ms, Action::Start(host))];
         match fault {
-            _ if cluster.workload != Workload::Records => {
+            _ if !cluster.workload.has_disk_faults() => {
                 vec![(0, Action::Kill(host)), (duration_ms, Action::Start(host))]
             }
             DiskFault::Remount => restart_after(DiskAction::Remount(host)),
@@ -71,7 +72,9 @@ impl FaultInjector {
                 hang(vec![disk], MAX_REACTION_TIME.as_millis() as u64 + 3_000)
             }
             DiskFault::LastingFailure => {
-                let repair_ms = duration_ms + self.rng.between(500, 4_000);
+                // In the mixed suite, the disk may stay failed through all later faults.
+                let max_delay_ms = if cluster.workload.is_mixed && self.rng.chance(50) { 40_000 } else { 4_000 };
+                let repair_ms = duration_ms + self.rng.between(500, max_delay_ms);
                 let mut schedule = restart_after(DiskAction::Fail(host, dir));
                 schedule.push((repair_ms, Action::Disk(DiskAction::Repair(host))));
                 schedule.push((repair_ms, Action::Start(host)));
@@ -158,6 +161,41 @@ impl FaultInjector {
         node_host.set_log_dirs(dirs);
         *self.counts.entry(if removed.is_some() { "removed disks" } else { "added disks" }).or_default() += 1;
     }
+}
+
+/// Remounts the volume of a leader whose only in-sync follower dies at the same time. The leader returns first, and
+/// must wait for that follower.
+pub fn remounted_leader(rng: &SharedRng, monitor: &Monitor) -> Schedule {
+    let leader = monitor.partitions().find_map(|(_, partition)| partition.state.leader);
+    let Some(leader) = leader.map(host_of) else { return Schedule::new() };
+    let (behind, complete) = ((leader + 1) % NAMES.len(), (leader + 2) % NAMES.len());
+    let crash = rng.between(500, 2_000);
+    vec![
+        (0, Action::Kill(behind)),
+        (crash, Action::Disk(DiskAction::Remount(leader))),
+        (crash, Action::Kill(complete)),
+        (crash + 200, Action::Start(leader)),
+        (crash + 200, Action::Start(behind)),
+        (crash + rng.between(2_000, 5_000), Action::Start(complete)),
+    ]
+}
+
+/// Fails a leader's disk, whose logs are then rebuilt on the other disk. The node stops while the ISR needs it, and
+/// returns with both copies. The next election depends on its choice between them.
+pub fn repaired_disk(rng: &SharedRng, cluster: &Cluster, monitor: &Monitor) -> Schedule {
+    let Some((host, dir)) = find_leader_disk(cluster, monitor) else { return Schedule::new() };
+    let (behind, complete) = ((host + 1) % NAMES.len(), (host + 2) % NAMES.len());
+    let rebuilt = rng.between(2_500, 5_500);
+    vec![
+        (0, Action::Disk(DiskAction::Fail(host, dir))),
+        (rebuilt, Action::Kill(behind)),
+        (rebuilt + 1_000, Action::Stop(host)),
+        (rebuilt + 1_500, Action::Kill(complete)),
+        (rebuilt + 2_000, Action::Disk(DiskAction::Repair(host))),
+        (rebuilt + 2_000, Action::Start(host)),
+        (rebuilt + 2_000, Action::Start(behind)),
+        (rebuilt + rng.between(4_000, 6_000), Action::Start(complete)),
+    ]
 }
 
 fn hang(disks: Vec<(usize, &'static str)>, duration_ms: u64) -> Schedule {

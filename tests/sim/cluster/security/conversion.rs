@@ -15,12 +15,12 @@ use super::credentials::{ADMIN_PASSWORD, trust, write_secret};
 use super::probes::grpc_channel;
 use super::{POLL_INTERVAL, Progress, TIMEOUT, is_running};
 use crate::cluster::node::{ADMIN_PORT, NAMES};
-use crate::cluster::{Cluster, Phase, Workload};
+use crate::cluster::{Cluster, Phase};
 use crate::world::rng::SharedRng;
 
 /// Copies the secret file to a running node of a cluster that starts open. The nodes get it one after the other.
 pub async fn copy_secret(cluster: &Cluster, host: usize, world: &World) {
-    if cluster.workload != Workload::Conversion {
+    if !cluster.workload.is_converted() {
         return;
     }
     while cluster.phase() < Phase::Faults {

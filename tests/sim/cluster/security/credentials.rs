@@ -19,8 +19,8 @@ use dohle::metadata::users::ScramMechanism;
 use rcgen::{CertificateParams, KeyPair};
 
 use super::LOGIN_LIFETIME;
-use crate::cluster::Workload;
 use crate::cluster::node::NAMES;
+use crate::cluster::{Protection, Workload};
 
 pub const MECHANISM: ScramMechanism = ScramMechanism::Sha256;
 pub const ADMIN_PASSWORD: &str = "sesame";
@@ -57,7 +57,7 @@ pub fn prepare_node(world: &World, workload: Workload) -> io::Result<Vec<RawSett
         format!("ssl.keystore.key={}", pem("PRIVATE KEY", key)),
         format!("connections.max.reauth.ms={}", LOGIN_LIFETIME.as_millis()),
     ];
-    if workload == Workload::Locked {
+    if workload.protection == Protection::Locked {
         write_secret(world, "/cluster.secret")?;
         settings.push("dohle.secret.file=/cluster.secret".to_owned());
     }

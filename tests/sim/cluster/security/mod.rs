@@ -18,7 +18,7 @@ mod probes;
 mod users;
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use dohle::base::World;
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::node::NAMES;
-use super::{Cluster, Phase, Workload};
+use super::{Cluster, Phase, Protection, Workload};
 use crate::runner::Coverage;
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
@@ -83,7 +83,7 @@ pub struct Security {
 
 impl Security {
     pub fn new(workload: Workload) -> Self {
-        let progress = if workload == Workload::Locked { Progress::Locked } else { Progress::Open };
+        let progress = if workload.protection == Protection::Locked { Progress::Locked } else { Progress::Open };
         Self { progress: watch::Sender::new(progress), model: Mutex::default() }
     }
 
@@ -91,7 +91,7 @@ impl Security {
         *self.progress.borrow() >= Progress::LoginsOffered
     }
 
-    fn is_locked(&self) -> bool {
+    pub fn is_locked(&self) -> bool {
         *self.progress.borrow() == Progress::Locked
     }
 
@@ -101,8 +101,8 @@ impl Security {
 }
 
 /// Runs the administrator, the restricted users, the probes and, in an open cluster, the conversion.
-pub async fn run(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
-    let (cluster, world) = (&*cluster, &machine.boot_process());
+pub async fn run(cluster: &Cluster, machine: &Machine, rng: SharedRng) {
+    let world = &machine.boot_process();
     while cluster.phase() < Phase::Faults {
         sleep(POLL_INTERVAL).await;
     }
@@ -116,7 +116,6 @@ pub async fn run(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> tur
     };
     let conversion = Box::pin(conversion::run(cluster, world, rng.fork()));
     tokio::join!(clients, conversion, probes::run(cluster, world, rng.fork()));
-    Ok(())
 }
 
 /// Runs next to a node for as long as its process lives. Passes the node's metadata log to the model, and copies the

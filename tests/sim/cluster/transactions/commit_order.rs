@@ -87,7 +87,8 @@ impl CommitOrder {
         for (partition, batch) in self.read_committed(hosts, image, TRANSACTION_STATE.name) {
             for (id, value) in transactions_in(&batch) {
                 // A coordinator may repeat a Prepare record, to confirm its leadership or to drop a deferred marker.
-                if ![PREPARE_COMMIT, PREPARE_ABORT].contains(&value.transaction_status) {
+                let prepared = self.prepared.get(&id).map(|prepared| prepared.decision);
+                if decision_in(&value) != prepared {
                     violations.extend(self.check_completion(&id));
                 }
                 self.record_decision(image, &partition, id, &value);
@@ -122,14 +123,7 @@ impl CommitOrder {
 
     /// Stores the commit or abort decision of a Prepare record. Ignores other records of the transaction log.
     fn record_decision(&mut self, image: &Image, log: &TopicPartition, id: Text, value: &TransactionLogValue) {
-        if ![PREPARE_COMMIT, PREPARE_ABORT].contains(&value.transaction_status) {
-            return;
-        }
-        let decision = Decision {
-            producer: ProducerId(value.producer_id),
-            epoch: ProducerEpoch(value.producer_epoch),
-            is_commit: value.transaction_status == PREPARE_COMMIT,
-        };
+        let Some(decision) = decision_in(value) else { return };
         let topics = value.transaction_partitions.iter().flatten();
         let partitions: Vec<_> = topics
             .flat_map(|it| it.partition_ids.iter().map(|index| (it.topic.clone(), PartitionIndex(*index))))
@@ -180,6 +174,15 @@ impl Cursor {
             self.last_epoch.is_some() && replicas.iter().any(|it| it.epoch_if_leader() == self.last_epoch);
         batches
     }
+}
+
+/// Returns the decision of a Prepare record.
+fn decision_in(value: &TransactionLogValue) -> Option<Decision> {
+    [PREPARE_COMMIT, PREPARE_ABORT].contains(&value.transaction_status).then_some(Decision {
+        producer: ProducerId(value.producer_id),
+        epoch: ProducerEpoch(value.producer_epoch),
+        is_commit: value.transaction_status == PREPARE_COMMIT,
+    })
 }
 
 fn marker_in(batch: &Batch) -> Option<Decision> {

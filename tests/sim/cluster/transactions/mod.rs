@@ -22,7 +22,6 @@ mod reader;
 mod requests;
 mod writer;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::PartitionIndex;
@@ -32,17 +31,16 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::clients::{FINAL_READER, LIVE_READER, client};
-use super::{Cluster, PARTITIONS, Phase, Workload, members, queues};
-use crate::world::Machine;
+use super::clients::{FINAL_READER, LIVE_READER};
+use super::{Cluster, PARTITIONS, Phase, members, queues};
 use crate::world::rng::SharedRng;
 pub use commit_order::CommitOrder;
 pub use convergence::{convergence_blocker, ends};
 pub use outcomes::{InputRange, STATE_PREFIX, TxnChecker};
 use processor::Processor;
-pub use producer::GroupIdentity;
-use producer::{TxnProducer, VERSION_1, VERSION_2};
-pub use requests::{GROUP_KEY_TYPE, find_coordinator};
+pub use producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};
+pub use reader::fetch_committed;
+pub use requests::{GROUP_KEY_TYPE, Requester, find_coordinator};
 pub use writer::TxnWriter;
 
 pub const OUTPUT: &str = "out";
@@ -54,25 +52,20 @@ const TIMEOUTS_MS: [i32; 3] = [1_000, 4_000, 60_000];
 const ABANDONED_TIMEOUT_MS: i32 = 3_000;
 
 /// Runs the consume-transform-produce clients until they have processed every record of the input topic.
-pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
-    let client = client(&machine, "group");
-    while cluster.phase() < Phase::Faults {
-        sleep(Duration::from_millis(50)).await;
-    }
+pub async fn process(cluster: &Cluster, client: &Client, rng: &SharedRng) {
     let processed = async {
         if cluster.plan.uses_group {
-            return members::run_group(&cluster, &client, &rng).await;
+            return members::run_group(cluster, client, rng).await;
         }
         let inputs = (0..PARTITIONS).map(PartitionIndex);
-        join_all(inputs.map(|input| run_processors(&cluster, &client, input, rng.fork()))).await;
+        join_all(inputs.map(|input| run_processors(cluster, client, input, rng.fork()))).await;
     };
     let queued = async {
-        if cluster.workload == Workload::Queues {
-            Box::pin(queues::run(&cluster, &client, rng.fork())).await;
+        if cluster.workload.has_queues() {
+            Box::pin(queues::run(cluster, client, rng.fork())).await;
         }
     };
-    tokio::join!(processed, abandon_transactions(&cluster, &client, rng.fork()), queued);
-    Ok(())
+    tokio::join!(processed, abandon_transactions(cluster, client, rng.fork()), queued);
 }
 
 /// Keeps a consume-transform-produce client running for one input partition. Sometimes starts a second one with the
@@ -113,7 +106,7 @@ async fn begin_and_abandon(client: &Client, id: Text, rng: &SharedRng) -> Result
     for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {
         // Reuse the key of the partition's first result, to check that compaction never lets an aborted record replace
         // it.
-        producer.produce(output, &[(format!("{output}:0").into(), "stray".into())]).await?;
+        producer.produce(OUTPUT, output, &[(format!("{output}:0").into(), "stray".into())]).await?;
     }
     Ok(())
 }

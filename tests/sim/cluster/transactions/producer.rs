@@ -25,7 +25,6 @@ use dohle::wire::messages::txn_offset_commit::{
 };
 use dohle::wire::{ErrorCode, Text};
 
-use super::OUTPUT;
 use super::requests::{RequestError, Requester, Target};
 use crate::cluster::TOPIC;
 use crate::world::process::SimClock;
@@ -141,10 +140,16 @@ impl<'a> TxnProducer<'a> {
         partition.map(|partition| Offset(partition.committed_offset.max(0))).ok_or(ClientError::NoResponse)
     }
 
-    /// Writes the records to an output partition as one batch.
-    pub async fn produce(&mut self, index: PartitionIndex, records: &[(Bytes, Bytes)]) -> Result<(), ClientError> {
+    /// Writes the records to a partition as one batch. A producer must always name the same topic.
+    pub async fn produce(
+        &mut self,
+        topic: &'static str,
+        index: PartitionIndex,
+        records: &[(Bytes, Bytes)],
+    ) -> Result<(), ClientError> {
+        let name = Text::from_static(topic);
         if self.versions.adds_explicitly && self.added.insert(index) {
-            self.add_partition(index).await?;
+            self.add_partition(name.clone(), index).await?;
         }
         let next = self.sequences.entry(index).or_default();
         let mut batch = BatchBuilder::transactional(self.producer, self.epoch, *next);
@@ -153,8 +158,7 @@ impl<'a> TxnProducer<'a> {
         *next += batch.count();
         let records: Bytes = batch.build().parts().map(|part| part.as_ref()).concat().into();
         let data = PartitionProduceData { index: index.0, records: Some(records.into()), ..Default::default() };
-        let topic =
-            TopicProduceData { name: Text::from_static(OUTPUT), partition_data: vec![data], ..Default::default() };
+        let topic = TopicProduceData { name: name.clone(), partition_data: vec![data], ..Default::default() };
         let request = ProduceRequest {
             transactional_id: Some(self.id.clone()),
             acks: ACKS_ALL,
@@ -162,7 +166,7 @@ impl<'a> TxnProducer<'a> {
             topic_data: vec![topic],
             ..Default::default()
         };
-        let leader = Target::Leader(TopicPartition::new(&Text::from_static(OUTPUT), index));
+        let leader = Target::Leader(TopicPartition::new(&name, index));
         let code = |response: &<ProduceRequest as dohle::wire::Request>::Response| {
             let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
             first_error(partitions.map(|partition| partition.error_code))
@@ -172,12 +176,8 @@ impl<'a> TxnProducer<'a> {
         Ok(())
     }
 
-    async fn add_partition(&mut self, index: PartitionIndex) -> Result<(), ClientError> {
-        let topic = AddPartitionsToTxnTopic {
-            name: Text::from_static(OUTPUT),
-            partitions: vec![index.0],
-            ..Default::default()
-        };
+    async fn add_partition(&mut self, name: Text, index: PartitionIndex) -> Result<(), ClientError> {
+        let topic = AddPartitionsToTxnTopic { name, partitions: vec![index.0], ..Default::default() };
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.id.clone(),
             v3_and_below_producer_id: self.producer.0,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dohle::base::ids::{Offset, PartitionIndex, ProducerId, Uuid};
+use dohle::base::ids::{Offset, PartitionIndex, ProducerId, TopicId, Uuid};
 use dohle::client::{ClientError, KafkaCluster as Client, TopicPartition};
 use dohle::record::{Batch, EndTxnMarker, Record, RecordError, TxnOutcome};
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
@@ -32,7 +32,8 @@ pub async fn run_reader(cluster: &Cluster, client: &Client, reader: &'static str
             sleep(RETRY_BACKOFF).await;
             continue;
         };
-        match requester.send_with_retry(&leader, i16::MAX, &request(topic.id.0, index, from), error_code).await {
+        match requester.send_with_retry(&leader, i16::MAX, &request(OUTPUT, topic.id.0, index, from), error_code).await
+        {
             Ok(response) => {
                 let data = partition_data(&response).expect("a successful response contains the partition");
                 cluster.check(check_response(cluster, reader, index, from, data));
@@ -47,11 +48,25 @@ pub async fn run_reader(cluster: &Cluster, client: &Client, reader: &'static str
     }
 }
 
+/// Fetches once from the first partition of a topic. Returns the committed records and the next offset to fetch.
+pub async fn fetch_committed(
+    requester: &mut Requester<'_>,
+    name: &'static str,
+    id: TopicId,
+    from: Offset,
+) -> Result<(Vec<Record>, Offset), ClientError> {
+    let index = PartitionIndex(0);
+    let leader = Target::Leader(TopicPartition::new(&Text::from_static(name), index));
+    let response = requester.send_with_retry(&leader, i16::MAX, &request(name, id.0, index, from), error_code).await?;
+    let data = partition_data(&response).expect("a successful response contains the partition");
+    Ok(committed_records(from, data).expect("the fetched batches should be valid"))
+}
+
 fn error_code(response: &FetchResponse) -> ErrorCode {
     partition_data(response).map_or(response.error_code, |data| data.error_code)
 }
 
-fn request(topic_id: Uuid, index: PartitionIndex, from: Offset) -> FetchRequest {
+fn request(name: &'static str, topic_id: Uuid, index: PartitionIndex, from: Offset) -> FetchRequest {
     let partition = FetchPartition {
         partition: index.0,
         fetch_offset: from.0,
@@ -59,7 +74,7 @@ fn request(topic_id: Uuid, index: PartitionIndex, from: Offset) -> FetchRequest 
         ..Default::default()
     };
     let topic =
-        FetchTopic { topic: Text::from_static(OUTPUT), topic_id, partitions: vec![partition], ..Default::default() };
+        FetchTopic { topic: Text::from_static(name), topic_id, partitions: vec![partition], ..Default::default() };
     FetchRequest {
         max_wait_ms: FETCH_WAIT_MS,
         min_bytes: 1,

@@ -9,8 +9,6 @@ use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::wire::{ErrorCode, Request, Text};
 use tokio::time::{Instant, sleep};
 
-use super::OUTPUT;
-use crate::cluster::TOPIC;
 use crate::cluster::members::check_code;
 
 /// The timeouts for a single response, and for a request including all its retries.
@@ -98,7 +96,8 @@ impl<'a> Requester<'a> {
     }
 
     async fn connect(&mut self, target: &Target) -> Result<BrokerConnection, ClientError> {
-        self.client.refresh(&[Text::from_static(TOPIC), Text::from_static(OUTPUT)]).await?;
+        let topic = if let Target::Leader(partition) = target { Some(partition.topic.clone()) } else { None };
+        self.client.refresh(topic.as_slice()).await?;
         let node = match target {
             Target::GroupCoordinator(group) => find_coordinator(self.client, GROUP_KEY_TYPE, group).await?,
             Target::TransactionCoordinator(id) => find_coordinator(self.client, TXN_KEY_TYPE, id).await?,

@@ -9,9 +9,9 @@ use dohle::client::{ClientError, KafkaCluster as Client};
 use dohle::wire::Text;
 use tokio::time::sleep;
 
-use super::OUTPUT_PARTITIONS;
 use super::outcomes::{InputRange, STATE_PREFIX, TxnNumber, encode_value, result_partition, state_partition};
 use super::producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};
+use super::{OUTPUT, OUTPUT_PARTITIONS};
 use crate::cluster::{Cluster, Phase};
 use crate::world::rng::SharedRng;
 
@@ -77,7 +77,7 @@ impl<'a> TxnWriter<'a> {
 
     async fn produce(&mut self, output: PartitionIndex, records: &[(Bytes, Bytes)]) -> Result<(), ClientError> {
         let is_fenced = self.cluster.outcomes().is_fenced(self.producer.identity());
-        self.producer.produce(output, records).await?;
+        self.producer.produce(OUTPUT, output, records).await?;
         if is_fenced {
             self.cluster.report_violation(format!("producer {} wrote a batch after it was fenced", self.producer));
         }
