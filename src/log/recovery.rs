@@ -147,44 +147,25 @@ impl Log {
         let (truncated, unindexed_abort) = (recovery.truncated.take(), recovery.unindexed_abort);
         let mut log = recovery.finish(files.snapshots, now)?;
         // A replay from an older snapshot only rebuilds the indexes, because the latest one may know more producers.
-        for not_after in unindexed_abort.into_iter().chain([log.log_end]) {
-            let replayed_from = log.replay(not_after, visitor)?;
-            log.sync_txn_indexes(replayed_from)?;
+        if let Some(marker) = unindexed_abort {
+            log.replay(marker, visitor)?;
         }
+        log.visit_producers(visitor)?;
         Ok(RecoveredLog { log, truncated })
     }
 
-    /// Syncs the transaction indexes that a replay may have rebuilt below the recovery point, where no flush would.
-    fn sync_txn_indexes(&mut self, replayed_from: Offset) -> Result<(), LogError> {
-        if replayed_from >= self.recovery_point {
-            return Ok(());
-        }
-        let active = self.segments.len() - 1;
-        for index in self.segment_index(replayed_from)..=self.segment_index(self.recovery_point) {
-            let segment = &mut self.segments[index];
-            if segment.has_aborted() {
-                let synced = segment.sync_files(&self.dir);
-                // Only the active segment's index is written again before the next snapshot.
-                let synced = if index == active { ignore_retriable(synced) } else { synced };
-                synced?;
-                segment.release(true);
-            }
-        }
-        Ok(())
-    }
-
-    /// Replays the latest producer snapshot and all later batches into `visitor`. Used after truncating.
+    /// Replays the latest producer snapshot and all later batches into `visitor`. Used after opening or truncating.
     pub(crate) fn visit_producers(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
-        self.replay(Offset(i64::MAX), visitor).map(drop)
+        self.replay(Offset(i64::MAX), visitor)
     }
 
-    /// Like [`Self::visit_producers`], but ignores the snapshots beyond `not_after`. Returns the snapshot's offset.
-    fn replay(&mut self, not_after: Offset, visitor: &mut dyn ProducerVisitor) -> Result<Offset, LogError> {
+    /// Like [`Self::visit_producers`], but ignores the snapshots beyond `not_after`.
+    fn replay(&mut self, not_after: Offset, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
         let (from, producers) = self.snapshot_at_or_before(not_after)?.unwrap_or((self.log_start, Vec::new()));
         visitor.visit_snapshot(from, producers);
         self.since_snapshot = 0;
         if from >= self.log_end {
-            return Ok(from);
+            return Ok(());
         }
         for index in self.segment_index(from)..self.segments.len() {
             let view = self.view_at(index, &ReadRequest::all(from))?;
@@ -199,10 +180,14 @@ impl Log {
                 self.since_snapshot += header.size() as u64;
                 scan.skip(&header);
             }
-            // An index that a kill left half rebuilt would look complete, so its entries are written together.
-            self.add_all_aborted(&aborted)?;
+            let is_flushed = aborted.first().is_some_and(|first| first.last < self.recovery_point);
+            if is_flushed && self.segments[index].last_aborted().is_none() {
+                self.segments[index].restore_aborted(&self.dir, &aborted)?;
+            } else {
+                aborted.into_iter().try_for_each(|transaction| self.add_aborted(transaction))?;
+            }
         }
-        Ok(from)
+        Ok(())
     }
 }
 

@@ -241,11 +241,6 @@ impl Segment {
     /// Finalizes the indexes and syncs the segment. Use this below the recovery point, where flushes sync nothing.
     pub(super) fn seal_durably(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         self.seal(dir)?;
-        self.sync_files(dir)
-    }
-
-    /// Syncs the segment, the index entries that have been written, and the directory.
-    pub(super) fn sync_files(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         for sync in self.begin_sync(dir, true)? {
             sync.run(dir)?;
             self.mark_synced(&sync);

@@ -15,15 +15,18 @@
 //! Entries are sorted by marker offset, and a segment without entries has no index file. Compaction removes an entry
 //! together with its marker. Otherwise, consumers would also skip the producer's later records.
 
+use std::io::IoSlice;
 use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut};
 
+use super::file_sync::sync_file;
 use super::index::{Index, IndexEntry, IndexFile};
 use super::segment::Segment;
 use super::segment::dir::{FileKind, SegmentDir};
 use super::{Log, LogError};
+use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::record::AbortedTransaction;
@@ -73,17 +76,11 @@ struct TxnIndexView {
 impl Log {
     /// Indexes an aborted transaction after its marker was appended. Does nothing if it is already indexed.
     pub(crate) fn add_aborted(&mut self, transaction: AbortedTransaction) -> Result<(), LogError> {
-        self.add_all_aborted(&[transaction])
-    }
-
-    /// Indexes aborted transactions whose markers are in the same segment, with a single write.
-    pub(super) fn add_all_aborted(&mut self, transactions: &[AbortedTransaction]) -> Result<(), LogError> {
-        let Some(first) = transactions.first() else { return Ok(()) };
         self.check_usable()?;
-        let index = self.segment_index(first.last);
+        let index = self.segment_index(transaction.last);
         let segment = &mut self.segments[index];
         self.dir_changes += u64::from(!segment.has_aborted());
-        transactions.iter().for_each(|transaction| segment.add_aborted(*transaction));
+        segment.add_aborted(transaction);
         let stored = segment.store_aborted(&self.dir);
         // If the disk is full, the entry stays in memory and is written before the next producer snapshot.
         stored.or_else(|error| if error.is_retriable() { Ok(()) } else { self.guard_write(|_| Err(error)) })
@@ -115,7 +112,7 @@ impl Log {
 /// The number of transaction indexes in the flushed part of a log. Recovery notices a lost file by counting again.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TxnIndexCount {
-    /// The indexes of segments that can no longer grow. No crash changes their number.
+    /// The indexes of segments that can no longer grow. Only compaction and deletion lower their number.
     pub sealed: usize,
     /// 1 if the segment at the recovery point has an index, and otherwise 0. This is reliable only for a closed log.
     pub in_last: usize,
@@ -156,6 +153,25 @@ impl Segment {
     /// Writes the transaction index entries that are only in memory to disk.
     pub(super) fn store_aborted(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         self.aborted.as_mut().map_or(Ok(()), |index| index.store(dir))
+    }
+
+    /// Replaces the lost index of a flushed segment. A partial file would look complete, so the new one gets its name
+    /// only once it is durable.
+    pub(super) fn restore_aborted(&mut self, dir: &SegmentDir, entries: &[AbortedTransaction]) -> Result<(), LogError> {
+        let mut bytes = Vec::new();
+        entries.iter().for_each(|entry| entry.encode(self.base(), &mut bytes));
+        let path = dir.file_path(self.base(), FileKind::TxnIndex);
+        let temp = path.with_extension("tmp");
+        let file = dir.disk.open(&temp, OpenMode::Create).map_err(LogError::io(&temp))?;
+        file.set_len(0).and_then(|()| file.write_at(&[IoSlice::new(&bytes)], 0)).map_err(LogError::io(&temp))?;
+        sync_file(&*file, dir)?;
+        dir.disk.rename(&temp, &path).map_err(LogError::io(&path))?;
+        dir.sync()?;
+
+        let mut index = Index::load(dir, self.base())?;
+        index.release();
+        self.aborted = Some(Box::new(index));
+        Ok(())
     }
 
     /// Removes the index entries whose abort markers are at or after `end`.

@@ -30,7 +30,7 @@ use super::relocation_state::LogMove;
 use crate::base::disk::DiskSpace;
 use crate::base::ids::{BootstrapId, ClusterIdentity, DirectoryId, LogState, NodeId, Offset, RecoveryId, TopicId};
 use crate::base::world::World;
-use crate::log::{DirMeta, DiskStats, LastShutdown, LogError, TxnIndexCount};
+use crate::log::{DirMeta, DiskStats, LastShutdown, LogError};
 use crate::metadata::nodes::Strays;
 use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
@@ -518,7 +518,7 @@ impl LogDirs {
         change(&mut after);
         // Most truncations are above all saved offsets. They must not each rewrite the checkpoint after a failover.
         if after != before {
-            after.txn_indexes = TxnIndexCount::default(); // they were counted for the old offsets
+            after.txn_indexes = partition.count_txn_indexes(after.log_start..after.recovery_point);
             self.update_used(partition, |entry| entry.offsets = after);
         }
         // After an error the log stays as it is, so a later checkpoint must not say that it was reset.
