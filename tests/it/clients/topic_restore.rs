@@ -156,7 +156,8 @@ fn purge_erases_a_restored_log_that_was_rejected_as_incomplete() {
     create_topic(&cluster.client(), "orders", (1, 1), &[]);
     produce_numbers(&cluster.client(), "orders", 0..10);
     let kept = delete(&mut cluster, 1).remove(0);
-    std::fs::write(kept.join("orders-0/00000000000000000000.log"), b"").unwrap();
+    // With a segment left, the only replica would open and keep its damage in place.
+    std::fs::remove_file(kept.join("orders-0/00000000000000000000.log")).unwrap();
     assert_ne!(json(&cluster, 1, "topic restore orders")["waiting"], json!([]));
     json(&cluster, 1, "topic delete orders --purge");
     let dirs = [cluster.partition_dir(1, "orders-0"), kept.join("orders-0")];
