@@ -52,7 +52,7 @@ pub(super) struct Contest<'a> {
     pub unclean: Unclean,
     /// Whether records may have been committed that the ELR members never received.
     pub is_elr_outdated: bool,
-    /// Whether a broker that is down may hold a replica that the metadata does not list.
+    /// Whether a broker that is down, or a disk that has failed, may hold a replica that the metadata does not list.
     pub may_lack_replicas: bool,
 }
 
@@ -83,7 +83,7 @@ pub enum WaitReason {
     Reports,
     /// Replicas are down or unreadable, and may have records that the others lack.
     AbsentReplicas,
-    /// After a recovery of the metadata, brokers are down that may hold replicas which the metadata does not list.
+    /// After a recovery of the metadata, brokers or disks are away that may hold replicas which it does not list.
     AbsentBrokers,
     /// Every ELR member has lost its log. Only an unclean election, or the return of a log, ends the wait.
     LogsMissing,

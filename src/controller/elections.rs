@@ -485,17 +485,19 @@ pub(crate) fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, Pa
     due.take(MAX_ELECTIONS_PER_DECISION).collect()
 }
 
-/// Returns the inactive brokers. After the metadata is restored from an old copy, elections wait for these brokers.
+/// Returns the brokers that may hold logs which they have not reported, because they are inactive or a disk has failed.
+/// After the metadata is restored from an old copy, elections wait for these brokers.
 pub(crate) fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
-    image.nodes().iter().filter(|node| node.is_broker() && !node.is_active()).map(|node| node.id)
+    let has_reported_all = |node: &Node| node.is_active() && node.failed_log_dirs.is_empty();
+    image.nodes().iter().filter(move |node| node.is_broker() && !has_reported_all(node)).map(|node| node.id)
 }
 
 /// Retries the elections that were postponed after a metadata restore. Call this after unfencing or removing a broker.
 ///
 /// Metadata that was recovered from a minority or restored from a backup may be older than the logs, so neither its
-/// ISRs nor its assignments can be trusted. No leader is elected until every registered broker is active, and has
-/// therefore reported its stray replicas. A broker that holds a stray replica of a partition is added to that
-/// partition. The most complete replica then leads.
+/// ISRs nor its assignments can be trusted. No leader is elected until every registered broker has reported the stray
+/// replicas on all of its disks. A broker that holds a stray replica of a partition is added to that partition. The
+/// most complete replica then leads.
 pub(super) fn resume_after_recovery(draft: &mut Draft<'_>) {
     if !draft.env.recovery.has_happened() {
         return;

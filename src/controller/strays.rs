@@ -61,16 +61,8 @@ pub(super) fn purge(draft: &mut Draft<'_>, topic: TopicId) -> Result<(), Rejecti
 pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), Rejection> {
     let (image, topic) = (draft.image(), request.topic);
     let holders = find_holders(image, topic)?;
-    if let Some(absent) = elections::awaited_brokers(image).next() {
-        return Err(RejectionCode::BrokerNotAvailable.because(format!(
-            "node {absent} is not active and may hold a more complete replica: start or remove the node first"
-        )));
-    }
-    if let Some((node, dir)) = image.nodes().iter().find_map(|node| Some((node.id, node.failed_log_dirs.first()?))) {
-        return Err(RejectionCode::InvalidRequest.because(format!(
-            "the log directory {dir} of node {node} has failed and may hold a more complete replica: repair it or \
-             remove it from log.dirs, and restart the node first"
-        )));
+    if let Some(awaited) = elections::awaited_brokers(image).next() {
+        return Err(RejectionCode::BrokerNotAvailable.because(explain_wait(image, awaited)));
     }
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
@@ -86,6 +78,18 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     draft.record(MetadataRecord::PartitionsCreated { topic, first, partitions });
     super::schema_registry::configure_topic(draft);
     Ok(())
+}
+
+fn explain_wait(image: &Image, node: NodeId) -> String {
+    match image.nodes().get(node).filter(|it| it.is_active()).and_then(|it| it.failed_log_dirs.first()) {
+        Some(dir) => format!(
+            "the log directory {dir} of node {node} has failed and may hold a more complete replica: repair it or \
+             remove it from log.dirs, and restart the node first"
+        ),
+        None => {
+            format!("node {node} is not active and may hold a more complete replica: start or remove the node first")
+        }
+    }
 }
 
 fn create_topic(draft: &mut Draft<'_>, request: &AdoptStrays, name: String) -> Result<(), Rejection> {

@@ -107,13 +107,16 @@ impl Partition {
     /// Returns whether a reassignment is adding a replica on `node` that has not caught up yet. Also returns `true` if
     /// `node` is not a replica.
     pub fn is_copying_to(&self, node: NodeId) -> bool {
-        self.only(node).is_subset_of(self.state.adding.without(self.state.isr).without(self.state.elr))
+        self.only(node).is_subset_of(self.copying())
+    }
+
+    fn copying(&self) -> ReplicaSet {
+        self.state.adding.without(self.state.isr).without(self.state.elr)
     }
 
     /// Returns whether `node` has the only replica, apart from new ones that have yet to catch up.
     pub(crate) fn is_only_copy(&self, node: NodeId) -> bool {
-        let copying = self.state.adding.without(self.state.isr).without(self.state.elr);
-        self.all().without(copying) == self.only(node)
+        self.all().without(self.copying()) == self.only(node)
     }
 
     pub(crate) fn preferred_leader(&self) -> NodeId {

@@ -137,7 +137,7 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     if status.partitions_awaiting_recovery > 0 {
         let hint = match status.awaited_brokers.as_slice() {
             [] => "if this persists, see docs/recovery.md".to_owned(),
-            nodes => format!("start or remove these brokers: {}", join_ids(nodes)),
+            nodes => format!("start, repair or remove these brokers: {}", join_ids(nodes)),
         };
         info.push(["  awaiting recovery".into(), format!("{} ({hint})", status.partitions_awaiting_recovery)]);
     }

@@ -49,7 +49,7 @@ pub(super) fn explain_verdict(image: &Image, located: Located<'_>, verdict: Verd
     };
     let clause = match reason {
         WaitReason::Reports => "the controller must first compare the replicas' logs",
-        WaitReason::AbsentBrokers => "after a metadata recovery, all brokers must be active",
+        WaitReason::AbsentBrokers => "after a metadata recovery, all brokers must be active and have no failed disk",
         WaitReason::AbsentReplicas if partition.replicas.len() == 1 => "the only replica is unavailable",
         WaitReason::AbsentReplicas if partition.state.awaits_recovery => {
             "after a metadata recovery, the logs of all replicas must be compared"
@@ -106,6 +106,9 @@ fn describe_node(image: &Image, located: Located<'_>, node: NodeId) -> String {
     if partition.is_in(node, partition.state.offline) {
         return format!("node {node}, whose replica is offline");
     }
+    if partition.state.awaits_recovery && awaited_brokers(image).any(|awaited| awaited == node) {
+        return format!("node {node}, which has a failed log directory");
+    }
     match reported_state(image, located, node) {
         Some(state) => format!("node {node}, whose log is {}", state.name()),
         None => format!("node {node}, which has not reported its log"),
@@ -116,7 +119,9 @@ fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes
     let (topic, index, partition) = located;
     let safe = match reason {
         WaitReason::Reports => return nodes.first().map(|node| suggest_inspection(image, located, *node)),
-        WaitReason::AbsentBrokers => return Some("start or remove these brokers; see docs/recovery.md".to_owned()),
+        WaitReason::AbsentBrokers => {
+            return Some("start, repair or remove these brokers; see docs/recovery.md".to_owned());
+        }
         WaitReason::AbsentReplicas => suggest_inspection(image, located, *nodes.first()?),
         WaitReason::LogsMissing => "bring back a volume that has the log, and restart its node".to_owned(),
     };
