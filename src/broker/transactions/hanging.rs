@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tonic::Status;
-use tracing::warn;
+use tracing::{error, warn};
 
 use crate::base::ids::{NodeId, PartitionIndex, ProducerEpoch, ProducerId};
 use crate::broker::peers::connections::parse_topic_id;
@@ -44,8 +44,16 @@ pub(in crate::broker) enum IfUncertain {
     /// Log it, and leave the decision to the operator.
     LeaveOpen,
     /// Abort it, because its producer has begun a new transaction in the partition. The marker of that transaction
-    /// would end this one too, and could expose records that were aborted.
+    /// would end this one too, and could expose records that were aborted. Refusing the producer's batches would not
+    /// prevent that marker.
     Abort,
+}
+
+/// Whether the outcome that a leader applies is known to be the one that the producer chose.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Certainty {
+    Known,
+    Presumed,
 }
 
 impl Broker {
@@ -56,10 +64,12 @@ impl Broker {
             let (known, have_all_responded) = self.query_coordinators(part, false).await;
             let (mut ended, mut unknown) = (Vec::new(), Vec::new());
             for (position, transaction @ (partition, open)) in (0..).zip(part) {
-                let may_abort = || if_uncertain == IfUncertain::Abort || partition.is_in_own_epoch(open.first_offset);
                 match known.get(&position) {
-                    Some(Some(outcome)) if outcome.is_commit || may_abort() => {
-                        ended.push(self.apply_outcome(transaction, *outcome));
+                    Some(Some(outcome)) if outcome.is_commit || partition.is_in_own_epoch(open.first_offset) => {
+                        ended.push(self.apply_outcome(transaction, *outcome, Certainty::Known));
+                    }
+                    Some(Some(outcome)) if if_uncertain == IfUncertain::Abort => {
+                        ended.push(self.apply_outcome(transaction, *outcome, Certainty::Presumed));
                     }
                     Some(Some(_)) => unknown.push(transaction),
                     None if have_all_responded => unknown.push(transaction),
@@ -127,7 +137,8 @@ impl Broker {
         self.call_peer(node, |mut client| async move { client.check_transactions(request).await }).await
     }
 
-    async fn apply_outcome(&self, (partition, open): &LocalTransaction, outcome: TransactionOutcome) {
+    async fn apply_outcome(&self, transaction: &LocalTransaction, outcome: TransactionOutcome, certainty: Certainty) {
+        let (partition, open) = transaction;
         let Ok(epoch) = i16::try_from(outcome.producer_epoch) else { return };
         let marker = TransactionMarker {
             producer: open.producer,
@@ -136,7 +147,19 @@ impl Broker {
             is_commit: outcome.is_commit,
             version: i16::try_from(outcome.transaction_version).unwrap_or(i16::MAX),
         };
-        if self.append_marker_if_unchanged(partition, *open, marker).await.is_ok() {
+        if self.append_marker_if_unchanged(partition, *open, marker).await.is_err() {
+            return;
+        }
+        if certainty == Certainty::Presumed {
+            error!(
+                event = "transaction.presumed_aborted",
+                topic = %partition.name,
+                partition = %partition.index,
+                producer_id = open.producer.0,
+                first_offset = %open.first_offset,
+                "aborted a hanging transaction that may have been committed, because its producer began a new one"
+            );
+        } else {
             warn!(
                 event = "transaction.hanging_ended",
                 topic = %partition.name,

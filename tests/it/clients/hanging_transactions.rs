@@ -47,10 +47,11 @@ fn lose_marker(cluster: &mut Cluster) -> i64 {
 #[test]
 fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one() {
     let mut cluster = Cluster::start(1, &[]);
-    lose_marker(&mut cluster);
+    let producer_id = lose_marker(&mut cluster);
     cluster.restart(1);
     begin_with(&cluster.client(), "billing", TOPIC, "committed").commit_transaction(TIMEOUT).unwrap();
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
+    assert_eq!(cluster.wait_for_event(1, "transaction.presumed_aborted")["producer_id"], producer_id);
 }
 
 #[test]
