@@ -206,7 +206,9 @@ impl SegmentView {
         if first.last_offset() >= request.until || too_large {
             return Ok(Ok(LogSlice::empty(request.from)));
         }
-        let len = (request.max_bytes.max(first.size()) as u64).min(self.size - position) as usize;
+        // The header after the last batch is read too, because it shows whether that batch is misplaced.
+        let max_bytes = request.max_bytes.max(first.size());
+        let len = (max_bytes.saturating_add(HEADER_LEN) as u64).min(self.size - position) as usize;
         let mut buffer = vec![0; len];
         let read = match wait.read(&*self.file, &mut buffer, position) {
             Ok(read) if read < first.size() => {
@@ -215,9 +217,12 @@ impl SegmentView {
             Ok(read) => read,
             Err(error) => return Ok(Err(error)),
         };
-        let (size, next) = complete_prefix(&buffer[..read], request.until);
+        let (size, next) = complete_prefix(&buffer[..read], &ReadRequest { max_bytes, ..*request });
+        if size == 0 {
+            return Err(self.corrupt(position, "the batch does not start where the next one shows that it should"));
+        }
         buffer.truncate(size);
-        Ok(Ok(LogSlice { parts: vec![Bytes::from(buffer)], size, next: next.unwrap_or(request.from) }))
+        Ok(Ok(LogSlice { parts: vec![Bytes::from(buffer)], size, next }))
     }
 
     /// Locates the requested batches, and reads them if the result is small. Returns the same errors as `read`.
@@ -332,17 +337,32 @@ fn is_in_order(from: Option<Offset>, header: &BatchHeader) -> bool {
     from.is_none_or(|from| header.base_offset >= from) && header.last_offset() >= header.base_offset
 }
 
-/// Returns the total size and end offset of the leading batches in `bytes` that are complete and below `until`.
-fn complete_prefix(bytes: &[u8], until: Offset) -> (usize, Option<Offset>) {
+/// Returns whether a batch's base offset is damaged: the batch follows a gap after `end`, but the next one starts as if
+/// there were no gap.
+pub(super) fn is_misplaced(header: &BatchHeader, end: Offset, next_base: Offset) -> bool {
+    header.base_offset > end && next_base == end.plus(i64::from(header.last_offset_delta) + 1)
+}
+
+/// Returns the total size and end offset of the leading batches in `bytes` that are complete, in order and requested.
+fn complete_prefix(bytes: &[u8], request: &ReadRequest) -> (usize, Offset) {
     let (mut size, mut next) = (0, None);
     while let Ok(header) = BatchHeader::parse(&bytes[size..]) {
-        if header.last_offset() >= until || size + header.size() > bytes.len() || !is_in_order(next, &header) {
+        let Some(rest) = bytes.get(size + header.size()..) else { break };
+        let is_requested = header.last_offset() < request.until && size + header.size() <= request.max_bytes;
+        if !is_requested || !is_in_order(next, &header) {
+            break;
+        }
+        // A follower that received a misplaced batch would skip the records in the gap.
+        let end = next.unwrap_or(request.from);
+        if header.base_offset > end
+            && BatchHeader::parse(rest).is_ok_and(|it| is_misplaced(&header, end, it.base_offset))
+        {
             break;
         }
         size += header.size();
         next = Some(header.next_offset());
     }
-    (size, next)
+    (size, next.unwrap_or(request.from))
 }
 
 /// Whether a read may block on the disk.

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use super::epochs::{EpochRebuilder, EpochStart};
 use super::file_sync::sync_file;
-use super::reader::{ReadRequest, Wait};
+use super::reader::{ReadRequest, Wait, is_misplaced};
 use super::segment::Segment;
 use super::segment::dir::{DirListing, FileKind, SegmentDir};
 use super::segment::scan::{BatchDefect, BatchScanner};
@@ -34,7 +34,7 @@ use super::txn_index::TxnIndexCount;
 use super::{Log, LogError, LogOptions, ProducerEntry, checkpoint};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File};
-use crate::base::ids::Offset;
+use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
 use crate::record::{AbortedTransaction, BatchHeader, EndTxnMarker, TxnOutcome};
 
@@ -67,7 +67,7 @@ pub struct RecoveryParams {
     /// The checkpointed recovery point and log start offset, or 0 if there is no checkpoint entry.
     pub recovery_point: Offset,
     pub log_start: Offset,
-    /// The transaction indexes that the log had at the checkpoint.
+    /// The transaction index entries that the log had at the checkpoint.
     pub txn_indexes: TxnIndexCount,
 }
 
@@ -85,6 +85,9 @@ pub struct RecoveredLog {
     pub log: Log,
     /// The data that recovery truncated, if any.
     pub truncated: Option<TruncatedTail>,
+    /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted,
+    /// its base offset is then damaged.
+    pub ends_after_gap: bool,
 }
 
 /// The incomplete data that recovery removed from the end of a log after a crash.
@@ -113,7 +116,8 @@ impl Log {
     }
 
     /// Like [`Self::open`], but leaves damage to durable records in place, for reads to report. This still fails if the
-    /// damage hides where the log ends, because new records could then get offsets that were already used.
+    /// damage hides where the log ends, because new records could then get offsets that were already used. It also
+    /// fails if the damage hides the outcome of a transaction that must be replayed.
     pub(crate) fn salvage(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -139,19 +143,20 @@ impl Log {
             files = dir.list_files()?;
         }
         let mut recovery = Recovery { on_damage, ..Recovery::new(&dir, options, params, &files, now)? };
-        recovery.find_unindexed_abort(&files)?;
+        recovery.find_unindexed_abort()?;
         recovery.validate(&files, now)?;
         if params.shutdown == LastShutdown::MissedSync {
             recovery.sync_tail()?;
         }
         let (truncated, unindexed_abort) = (recovery.truncated.take(), recovery.unindexed_abort);
+        let ends_after_gap = recovery.is_after_gap && recovery.end > Some(params.recovery_point);
         let mut log = recovery.finish(files.snapshots, now)?;
         // A replay from an older snapshot only rebuilds the indexes, because the latest one may know more producers.
         if let Some(marker) = unindexed_abort {
             log.replay(marker, visitor)?;
         }
         log.visit_producers(visitor)?;
-        Ok(RecoveredLog { log, truncated })
+        Ok(RecoveredLog { log, truncated, ends_after_gap })
     }
 
     /// Replays the latest producer snapshot and all later batches into `visitor`. Used after opening or truncating.
@@ -176,12 +181,13 @@ impl Log {
             while let Some(header) = scan.header().map_err(LogError::io(&view.path))? {
                 let header = header.map_err(|defect| view.corrupt(scan.position(), defect))?;
                 let marker = scan.marker(&header).map_err(LogError::io(&view.path))?;
+                let marker = marker.map_err(|defect| view.corrupt(scan.position(), defect))?;
                 aborted.extend(visitor.visit_batch(&header, marker));
                 self.since_snapshot += header.size() as u64;
                 scan.skip(&header);
             }
-            let is_flushed = aborted.first().is_some_and(|first| first.last < self.recovery_point);
-            if is_flushed && self.segments[index].last_aborted().is_none() {
+            aborted.retain(|transaction| !self.segments[index].has_aborted_from(transaction.last));
+            if aborted.first().is_some_and(|first| first.last < self.recovery_point) {
                 self.segments[index].restore_aborted(&self.dir, &aborted)?;
             } else {
                 aborted.into_iter().try_for_each(|transaction| self.add_aborted(transaction))?;
@@ -212,10 +218,12 @@ struct Recovery<'a> {
     end: Option<Offset>,
     /// The offset of the first transaction marker that may be missing from the transaction index.
     first_marker: Option<Offset>,
-    /// The offset of the first abort marker in a flushed segment whose transaction index may have been lost.
+    /// The offset of the first flushed abort marker whose transaction index entry may have been lost.
     unindexed_abort: Option<Offset>,
     /// Whether the last batch was kept despite its checksum. Its length may be wrong, and so explain the next defect.
     is_after_corrupt_batch: bool,
+    /// Whether the last valid batch has records, and starts beyond the end of the one before it.
+    is_after_gap: bool,
     truncated: Option<TruncatedTail>,
 }
 
@@ -269,24 +277,24 @@ impl<'a> Recovery<'a> {
             first_marker: None,
             unindexed_abort: None,
             is_after_corrupt_batch: false,
+            is_after_gap: false,
             truncated: None,
         })
     }
 
-    /// Looks for a flushed segment that has lost its transaction index.
+    /// Looks for a flushed segment that has lost its transaction index, or the end of it.
     ///
-    /// A segment without aborted transactions has no such index either, and scanning all of them would be slow. They
-    /// are scanned only if their other indexes are gone too, or if there are fewer files than the checkpoint counted.
-    fn find_unindexed_abort(&mut self, files: &DirListing) -> Result<(), LogError> {
+    /// Only a segment's batches show which entries its index needs, and scanning all segments would be slow. They are
+    /// scanned only if there are fewer entries than the checkpoint counted.
+    fn find_unindexed_abort(&mut self) -> Result<(), LogError> {
         let RecoveryParams { shutdown, recovery_point, log_start, txn_indexes: saved } = self.params;
         let found = TxnIndexCount::of(&self.segments, log_start..recovery_point);
-        let is_last_lost = shutdown == LastShutdown::CleanStop && found.in_last < saved.in_last;
-        let is_any_lost = is_last_lost || found.sealed < saved.sealed;
-        let is_suspect = |segment: &&mut Segment| {
-            let is_unindexed = segment.base() < recovery_point && segment.last_aborted().is_none();
-            is_unindexed && (is_any_lost || lacks_index(files, segment.base()))
-        };
-        let mut markers = self.segments.iter_mut().filter(is_suspect).map(|segment| find_abort(segment, self.dir));
+        let is_last_complete = shutdown != LastShutdown::CleanStop || found.in_last >= saved.in_last;
+        if is_last_complete && found.sealed >= saved.sealed {
+            return Ok(());
+        }
+        let flushed = self.segments.iter_mut().filter(|segment| segment.base() < recovery_point);
+        let mut markers = flushed.map(|segment| find_abort(segment, self.dir));
         self.unindexed_abort = markers.find_map(Result::transpose).transpose()?;
         Ok(())
     }
@@ -414,6 +422,9 @@ impl<'a> Recovery<'a> {
                 Ok(header) => header,
                 Err(defect) => return Ok(Some(defect)),
             };
+            if let Err(defect) = self.check_jump(index, scan, &header)? {
+                return Ok(Some(defect));
+            }
             // Consumers verify checksums too, so they are not misled by a corrupt batch that stays in the log.
             let may_keep = self.on_damage == OnDamage::Keep && header.next_offset() <= self.params.recovery_point;
             self.is_after_corrupt_batch = match scan.verify(&header)? {
@@ -430,6 +441,7 @@ impl<'a> Recovery<'a> {
             }
             self.segments[index].track_batch(&header, &self.options);
             self.epochs.add_batch(header.leader_epoch, header.base_offset, header.next_offset());
+            self.is_after_gap = header.count > 0 && self.end.is_some_and(|end| end < header.base_offset);
             self.end = Some(header.next_offset());
             scan.skip(&header);
         }
@@ -444,8 +456,8 @@ impl<'a> Recovery<'a> {
             return Ok(());
         }
         // After a crash, the checkpoint's count does not cover the segment that was still growing.
-        let is_unindexed = self.params.shutdown.may_have_lost_writes() && self.segments[index].last_aborted().is_none();
-        if is_unindexed && is_abort(scan, header)? {
+        let is_uncounted = self.params.shutdown.may_have_lost_writes();
+        if is_uncounted && may_be_unindexed_abort(&self.segments[index], scan, header)? {
             self.unindexed_abort = Some(self.unindexed_abort.map_or(offset, |earlier| earlier.min(offset)));
         }
         Ok(())
@@ -461,6 +473,34 @@ impl<'a> Recovery<'a> {
         // Gaps inside a segment are valid, because compaction on the leader creates them.
         let end = *self.end.get_or_insert(header.base_offset);
         if header.base_offset < end { Err(offset_mismatch(header.base_offset, end)) } else { Ok(()) }
+    }
+
+    /// Checks a batch whose base offset or leader epoch jumps ahead. No checksum covers these fields, so the batch is
+    /// corrupt if the next one continues as if there had been no jump.
+    ///
+    /// Blaming the next batch instead would keep the wrong value, with which a short log could win an election.
+    fn check_jump(
+        &self,
+        index: usize,
+        scan: &mut BatchScanner,
+        header: &BatchHeader,
+    ) -> io::Result<Result<(), BatchDefect>> {
+        let end = self.end.unwrap_or(header.base_offset);
+        let last_epoch = self.epochs.last().unwrap_or(LeaderEpoch(0));
+        if header.base_offset == end && header.leader_epoch == last_epoch {
+            return Ok(Ok(()));
+        }
+        let next = scan.next_header(header)?;
+        let next_base = next.map(|next| next.base_offset).or(self.segments.get(index + 1).map(Segment::base));
+        if next_base.is_some_and(|next_base| is_misplaced(header, end, next_base)) {
+            return Ok(Err(offset_mismatch(header.base_offset, end)));
+        }
+        Ok(match next.filter(|next| next.base_offset == header.next_offset()).map(|next| next.leader_epoch) {
+            Some(to) if (last_epoch..header.leader_epoch).contains(&to) => {
+                Err(BatchDefect::EpochDecreases { from: header.leader_epoch, to })
+            }
+            _ => Ok(()),
+        })
     }
 
     /// Checks that a segment starts where the previous segment ends. Above the recovery point, a gap means that a
@@ -564,13 +604,14 @@ fn lacks_index(files: &DirListing, base: Offset) -> bool {
     files.offset_indexes.binary_search(&base).is_err() || files.time_indexes.binary_search(&base).is_err()
 }
 
-/// Returns the offset of a segment's first abort marker. Stops at an invalid batch, which validation reports.
+/// Returns the offset of the first abort marker after a segment's transaction index ends. Stops at an invalid batch,
+/// which validation reports.
 fn find_abort(segment: &mut Segment, dir: &SegmentDir) -> Result<Option<Offset>, LogError> {
     let path = dir.file_path(segment.base(), FileKind::Log);
     let mut scan = BatchScanner::new(segment.open(dir)?, 0, segment.size());
     segment.release(true);
     while let Some(Ok(header)) = scan.header().map_err(LogError::io(&path))? {
-        if is_abort(&mut scan, &header).map_err(LogError::io(&path))? {
+        if may_be_unindexed_abort(segment, &mut scan, &header).map_err(LogError::io(&path))? {
             return Ok(Some(header.base_offset));
         }
         scan.skip(&header);
@@ -578,8 +619,14 @@ fn find_abort(segment: &mut Segment, dir: &SegmentDir) -> Result<Option<Offset>,
     Ok(None)
 }
 
-fn is_abort(scan: &mut BatchScanner, header: &BatchHeader) -> io::Result<bool> {
-    Ok(scan.marker(header)?.is_some_and(|marker| marker.outcome == TxnOutcome::Abort))
+fn may_be_unindexed_abort(segment: &Segment, scan: &mut BatchScanner, header: &BatchHeader) -> io::Result<bool> {
+    if segment.has_aborted_from(header.base_offset) {
+        return Ok(false);
+    }
+    Ok(match scan.marker(header)? {
+        Ok(marker) => marker.is_some_and(|marker| marker.outcome == TxnOutcome::Abort),
+        Err(_) => true,
+    })
 }
 
 fn offset_mismatch(base: Offset, end: Offset) -> BatchDefect {

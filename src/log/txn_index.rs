@@ -15,18 +15,16 @@
 //! Entries are sorted by marker offset, and a segment without entries has no index file. Compaction removes an entry
 //! together with its marker. Otherwise, consumers would also skip the producer's later records.
 
-use std::io::IoSlice;
 use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut};
 
-use super::file_sync::sync_file;
 use super::index::{Index, IndexEntry, IndexFile};
 use super::segment::Segment;
 use super::segment::dir::{FileKind, SegmentDir};
 use super::{Log, LogError};
-use crate::base::disk::{Disk, OpenMode};
+use crate::base::disk::Disk;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::record::AbortedTransaction;
@@ -86,7 +84,7 @@ impl Log {
         stored.or_else(|error| if error.is_retriable() { Ok(()) } else { self.guard_write(|_| Err(error)) })
     }
 
-    /// Counts the transaction indexes that recovery must find, given the checkpointed range of flushed records.
+    /// Counts the index entries that recovery must find, given the checkpointed range of flushed records.
     pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> TxnIndexCount {
         TxnIndexCount::of(&self.segments, flushed)
     }
@@ -109,21 +107,28 @@ impl Log {
     }
 }
 
-/// The number of transaction indexes in the flushed part of a log. Recovery notices a lost file by counting again.
+/// The number of transaction index entries in the flushed part of a log. Recovery notices a file that was lost or
+/// shortened by counting again.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TxnIndexCount {
-    /// The indexes of segments that can no longer grow. Only compaction and deletion lower their number.
+    /// The entries of segments that can no longer grow. Only compaction and deletion lower their number.
     pub sealed: usize,
-    /// 1 if the segment at the recovery point has an index, and otherwise 0. This is reliable only for a closed log.
+    /// The entries of the last segment with flushed records. This is reliable only for a closed log.
     pub in_last: usize,
 }
 
 impl TxnIndexCount {
+    /// The count of a log that no checkpoint describes. Any of its indexes may be incomplete.
+    pub(crate) const UNKNOWN: Self = Self { sealed: usize::MAX, in_last: 0 };
+
     pub(super) fn of(segments: &[Segment], flushed: Range<Offset>) -> Self {
-        let started = &segments[..segments.partition_point(|segment| segment.base() <= flushed.end)];
+        let started = &segments[..segments.partition_point(|segment| segment.base() < flushed.end)];
         let Some((last, sealed)) = started.split_last() else { return Self::default() };
-        let is_indexed = |segment: &Segment| segment.last_aborted().is_some_and(|entry| entry.last >= flushed.start);
-        Self { sealed: sealed.iter().filter(|it| is_indexed(it)).count(), in_last: usize::from(is_indexed(last)) }
+        let count = |segment: &Segment| match &segment.aborted {
+            Some(index) if segment.has_aborted_from(flushed.start) => index.bytes() / AbortedTransaction::SIZE,
+            _ => 0,
+        };
+        Self { sealed: sealed.iter().map(count).sum(), in_last: count(last) }
     }
 }
 
@@ -138,9 +143,14 @@ impl Segment {
         self.aborted.as_ref().and_then(|index| index.last()).copied()
     }
 
+    /// Returns whether the index has an entry for a marker at or after `offset`.
+    pub(super) fn has_aborted_from(&self, offset: Offset) -> bool {
+        self.last_aborted().is_some_and(|entry| entry.last >= offset)
+    }
+
     /// Adds an aborted transaction to the in-memory index, unless it is already indexed.
     pub(super) fn add_aborted(&mut self, transaction: AbortedTransaction) {
-        if self.last_aborted().is_none_or(|last| last.last < transaction.last) {
+        if !self.has_aborted_from(transaction.last) {
             self.aborted_index().push(transaction);
         }
     }
@@ -155,18 +165,16 @@ impl Segment {
         self.aborted.as_mut().map_or(Ok(()), |index| index.store(dir))
     }
 
-    /// Replaces the lost index of a flushed segment. A partial file would look complete, so the new one gets its name
-    /// only once it is durable.
-    pub(super) fn restore_aborted(&mut self, dir: &SegmentDir, entries: &[AbortedTransaction]) -> Result<(), LogError> {
-        let mut bytes = Vec::new();
-        entries.iter().for_each(|entry| entry.encode(self.base(), &mut bytes));
+    /// Appends entries that the index of a flushed segment has lost. The file is replaced atomically, because recovery
+    /// trusts the index of such a segment, and a torn write could have the right length.
+    pub(super) fn restore_aborted(&mut self, dir: &SegmentDir, lost: &[AbortedTransaction]) -> Result<(), LogError> {
+        self.store_aborted(dir)?;
         let path = dir.file_path(self.base(), FileKind::TxnIndex);
-        let temp = path.with_extension("tmp");
-        let file = dir.disk.open(&temp, OpenMode::Create).map_err(LogError::io(&temp))?;
-        file.set_len(0).and_then(|()| file.write_at(&[IoSlice::new(&bytes)], 0)).map_err(LogError::io(&temp))?;
-        sync_file(&*file, dir)?;
-        dir.disk.rename(&temp, &path).map_err(LogError::io(&path))?;
-        dir.sync()?;
+        let mut bytes = dir.read(&path)?.unwrap_or_default();
+        bytes.truncate(self.aborted.as_ref().map_or(0, |index| index.bytes()));
+        lost.iter().for_each(|entry| entry.encode(self.base(), &mut bytes));
+        let disk: &dyn Disk = &*dir.disk;
+        disk.replace(&path, &bytes).map_err(LogError::io(&path))?;
 
         let mut index = Index::load(dir, self.base())?;
         index.release();

@@ -299,7 +299,7 @@ impl Partition {
         [state.role.high_watermark(), log.recovery_point(), log.log_start(), log.cleaned_to()]
     }
 
-    /// Returns the number of transaction indexes to checkpoint together with this range of flushed records.
+    /// Returns the number of transaction index entries to checkpoint together with this range of flushed records.
     pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> TxnIndexCount {
         self.lock().log.count_txn_indexes(flushed)
     }

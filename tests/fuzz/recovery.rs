@@ -74,7 +74,7 @@ fn run(input: &[u8]) {
     let _ = log.search_timestamp(NOW).and_then(|search| search.run());
     let _ = log.search_aborted(log.log_start(), log.log_end()).and_then(|search| search.run(log.log_end()));
 
-    let RecoveredLog { log: mut reopened, truncated } =
+    let RecoveredLog { log: mut reopened, truncated, .. } =
         open(&disk, params).expect("a recovered log can be opened again");
     assert_eq!(truncated, None, "the second recovery truncated the log");
     assert_eq!(

@@ -189,7 +189,7 @@ impl TestLog {
         };
         let disk = Arc::new(self.disk.clone());
         let opened = Log::open(disk, Path::new(DIR), OPTIONS, known, &mut self.owner, self.now);
-        let RecoveredLog { log, truncated } = opened.unwrap_or_else(|error| panic!("{shutdown:?}: {error}"));
+        let RecoveredLog { log, truncated, .. } = opened.unwrap_or_else(|error| panic!("{shutdown:?}: {error}"));
         assert_eq!(truncated, None);
         let (end, cleaned_to) = (self.log.log_end(), self.log.cleaned_to());
         self.log = log;

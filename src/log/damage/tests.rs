@@ -1,7 +1,7 @@
 //! Tests that lost records are noticed, and that harmless failures are not mistaken for damage.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -123,6 +123,23 @@ fn shortened_segment_is_damage() {
     disk.open(&segment_path(1), OpenMode::Write).unwrap().set_len(10).unwrap();
     assert!(begin_read(&mut log, 1).run().is_err_and(|error| error.is_damage()));
     assert!(log.is_unchanged_since(version));
+}
+
+#[test]
+fn batch_with_a_damaged_base_offset_is_not_read() {
+    let (disk, mut log) = create_log();
+    log.set_options(LogOptions { tail_bytes: 0, ..LogOptions::default() });
+    let batch = BatchBuilder::new().record(NOW, Some(b"k"), Some(b"value"), &[]).build();
+    log.append(&mut vec![batch.clone(); 5], LeaderEpoch(0), NOW).unwrap();
+    // The segment holds the offsets 3 to 8, and its second batch now claims to be the fourth.
+    let file = disk.open(&segment_path(3), OpenMode::Write).unwrap();
+    file.write_at(&[IoSlice::new(&6_i64.to_be_bytes())], batch.header().size() as u64).unwrap();
+
+    assert_eq!(begin_read(&mut log, 3).run().unwrap().next, Offset(4));
+    for max_bytes in [1, usize::MAX] {
+        let read = log.read_from_disk(&ReadRequest { max_bytes, ..ReadRequest::all(Offset(4)) }).unwrap();
+        assert!(read.run().is_err_and(|error| error.is_damage()), "a read of {max_bytes} bytes");
+    }
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn open(
     let mut visitor = RecordingVisitor::default();
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let opened = Log::open(disk, Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW);
-    opened.map(|RecoveredLog { log, truncated }| (log, truncated, visitor))
+    opened.map(|RecoveredLog { log, truncated, .. }| (log, truncated, visitor))
 }
 
 /// Builds a single-record batch whose total size is `size` bytes.

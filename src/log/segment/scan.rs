@@ -12,6 +12,8 @@ use crate::record::{Batch, BatchHeader, EndTxnMarker, HEADER_LEN};
 const BUFFER_BYTES: usize = 256 << 10;
 /// The position in a batch of the first byte that the checksum covers.
 const CRC_START: u64 = 21;
+/// The size of every batch that holds a transaction marker.
+const MARKER_BYTES: usize = HEADER_LEN + 17;
 
 pub(crate) struct BatchScanner {
     file: Arc<dyn File>,
@@ -60,6 +62,15 @@ impl BatchScanner {
         }))
     }
 
+    /// Returns the header of the batch after the current one, if it is valid. Does not advance.
+    pub(crate) fn next_header(&mut self, current: &BatchHeader) -> io::Result<Option<BatchHeader>> {
+        let position = self.position;
+        self.skip(current);
+        let next = self.header();
+        self.position = position;
+        Ok(next?.and_then(Result::ok))
+    }
+
     /// Verifies the checksum of the current batch.
     pub(crate) fn verify(&mut self, header: &BatchHeader) -> io::Result<Result<(), BatchDefect>> {
         let end = self.position + header.size() as u64;
@@ -79,13 +90,22 @@ impl BatchScanner {
         })
     }
 
-    /// Returns the transaction marker in the current batch, if there is one.
-    pub(crate) fn marker(&mut self, header: &BatchHeader) -> io::Result<Option<EndTxnMarker>> {
-        if !header.attributes.is_control() || header.size() > BUFFER_BYTES {
-            return Ok(None);
+    /// Returns the transaction marker in the current batch, if there is one. Fails if a batch that may be a marker is
+    /// corrupt, because one wrong bit can turn an abort into a commit.
+    pub(crate) fn marker(&mut self, header: &BatchHeader) -> io::Result<Result<Option<EndTxnMarker>, BatchDefect>> {
+        // The wrong bit may be the one that identifies a control batch, so a marker's other traits count too.
+        let is_control = header.attributes.is_control();
+        let resembles_marker = header.attributes.is_transactional() && header.size() == MARKER_BYTES;
+        if (is_control || resembles_marker)
+            && let Err(defect) = self.verify(header)?
+        {
+            return Ok(Err(defect));
+        }
+        if !is_control || header.size() > BUFFER_BYTES {
+            return Ok(Ok(None));
         }
         let mut bytes = Bytes::copy_from_slice(self.window(self.position, header.size())?);
-        Ok(Batch::split_from(&mut bytes).ok().and_then(|batch| EndTxnMarker::from_batch(&batch)))
+        Ok(Ok(Batch::split_from(&mut bytes).ok().and_then(|batch| EndTxnMarker::from_batch(&batch))))
     }
 
     /// Reads the entire current batch.

@@ -258,7 +258,7 @@ impl Workload {
         }
         let checkpoint = RecoveryParams { shutdown, ..self.checkpoint };
         let owner = &mut self.owner;
-        let RecoveredLog { log, truncated } =
+        let RecoveredLog { log, truncated, .. } =
             Log::open(disk, Path::new(DIR), OPTIONS, checkpoint, owner, WallMillis(0))?;
         self.log = log;
         self.epoch = self.epoch.max(self.log.epochs().last().map_or(0, |last| last.epoch.0));

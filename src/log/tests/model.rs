@@ -359,7 +359,7 @@ impl Model {
         };
         let mut visitor = RecordingVisitor::default();
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let RecoveredLog { log, truncated } =
+        let RecoveredLog { log, truncated, .. } =
             Log::open(disk, Path::new(DIR), OPTIONS, params, &mut visitor, WallMillis(self.now))
                 .expect("the log is intact");
         self.log = log;

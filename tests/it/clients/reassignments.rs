@@ -104,7 +104,7 @@ fn reassign_all(wire: &mut WireClient, replicas: &[i32]) {
 }
 
 /// Starts reassigning each partition of a topic to the given replicas.
-fn reassign(wire: &mut WireClient, topic: &'static str, partitions: Vec<Vec<i32>>) {
+pub(super) fn reassign(wire: &mut WireClient, topic: &'static str, partitions: Vec<Vec<i32>>) {
     let partition = |(partition_index, replicas)| ReassignablePartition {
         partition_index,
         replicas: Some(replicas),

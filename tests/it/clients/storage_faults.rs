@@ -8,12 +8,14 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use dohle::record::BatchHeader;
 use dohle::wire::ErrorCode;
 use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::Value;
 
+use super::reassignments::reassign;
 use super::transactions::{payload_counts, produce_and_abort};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
@@ -452,6 +454,134 @@ fn aborted_records_stay_hidden_if_the_index_of_the_active_segment_is_lost_after_
     cluster.restart(1);
     assert_records(&cluster, 15);
     assert_eq!(payload_counts(&cluster.client(), TOPIC, "read_committed").len(), 10);
+}
+
+#[test]
+fn aborted_records_stay_hidden_after_the_transaction_index_is_shortened() {
+    const ENTRY_BYTES: usize = 34;
+    let mut cluster = start(1, &[SMALL_SEGMENTS]);
+    create_on(&cluster, TOPIC, &[1]);
+    produce_and_abort(&cluster.client(), TOPIC, 100..105);
+    produce_and_abort(&cluster.client(), TOPIC, 105..110);
+    append(&cluster, TOPIC, 200..201);
+    let is_stable = |count: &usize| *count == 1;
+    let count_committed = |cluster: &Cluster| payload_counts(&cluster.client(), TOPIC, "read_committed").len();
+    poll_until("both markers are written", || count_committed(&cluster), is_stable);
+    let index = segments(&cluster.partition_dir(1, "orders-0"))[0].with_extension("txnindex");
+    let complete = fs::read(&index).unwrap();
+    let shorten_and_restart = |cluster: &mut Cluster| {
+        fs::write(&index, &complete[..ENTRY_BYTES + 5]).unwrap();
+        cluster.restart(1);
+        wait_for_leader(cluster, TOPIC);
+        assert_eq!(fs::read(&index).unwrap(), complete);
+    };
+
+    // The segment is the active one, first after a clean stop and then after a crash.
+    cluster.stop(1);
+    shorten_and_restart(&mut cluster);
+    cluster.stop(1);
+    cluster.restart(1);
+    cluster.kill(1);
+    shorten_and_restart(&mut cluster);
+
+    // The segment is sealed, first with a checkpoint and then without one.
+    fill_segments(&mut cluster);
+    cluster.stop(1);
+    shorten_and_restart(&mut cluster);
+    cluster.stop(1);
+    fs::remove_file(cluster.partition_dir(1, "orders-0").with_file_name("checkpoint")).unwrap();
+    shorten_and_restart(&mut cluster);
+    assert_records(&cluster, LARGE_RECORDS + 11);
+    assert_eq!(count_committed(&cluster), LARGE_RECORDS + 1);
+}
+
+/// Changes one byte of the header of the batch at `offset`, in a segment of batches that hold one record each.
+fn damage_header(segment: &Path, offset: usize, position: usize, value: u8) {
+    let mut bytes = fs::read(segment).unwrap();
+    let batch_bytes = BatchHeader::parse(&bytes).unwrap().size();
+    bytes[offset * batch_bytes + position] = value;
+    fs::write(segment, bytes).unwrap();
+}
+
+/// No checksum covers a batch's base offset or leader epoch, and a greater value makes a log look more complete.
+#[test]
+fn replica_with_a_damaged_offset_or_epoch_does_not_win_an_election() {
+    const OFFSET_BYTE: usize = 6;
+    const EPOCH_BYTE: usize = 15;
+    for (offset, position) in [(3, OFFSET_BYTE), (9, OFFSET_BYTE), (3, EPOCH_BYTE)] {
+        let mut cluster = start(3, &[]);
+        create_on(&cluster, TOPIC, &[1, 2, 3]);
+        append(&cluster, TOPIC, 0..10);
+        (1..=3).rev().for_each(|id| cluster.kill(id));
+        damage_header(&segments(&cluster.partition_dir(1, "orders-0"))[0], offset, position, 1);
+
+        start_nodes(&mut cluster, 3);
+        wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
+        elect_node_1(&cluster);
+        assert_records(&cluster, 10);
+        let end = describe(&cluster, 1, TOPIC)["end_offset"].take();
+        assert!(end.as_i64().is_some_and(|end| end < 256), "the log ends at {end}");
+    }
+}
+
+#[test]
+fn only_replica_does_not_trust_a_corrupt_transaction_marker() {
+    /// The distance from the end of a marker to the byte that holds its outcome.
+    const OUTCOME_FROM_END: usize = 9;
+    let mut cluster = start(1, &[]);
+    create_on(&cluster, TOPIC, &[1]);
+    produce_and_abort(&cluster.client(), TOPIC, 0..5);
+    let dir = cluster.partition_dir(1, "orders-0");
+    let segment = segments(&dir).remove(0);
+    poll_until("the marker is written", || segment.with_extension("txnindex").exists(), |exists| *exists);
+    cluster.stop(1);
+
+    // The abort becomes a commit, and nothing else records the outcome.
+    let mut bytes = fs::read(&segment).unwrap();
+    let outcome = bytes.len() - OUTCOME_FROM_END;
+    bytes[outcome] = 1;
+    fs::write(&segment, bytes).unwrap();
+    fs::remove_file(segment.with_extension("txnindex")).unwrap();
+
+    cluster.restart(1);
+    assert!(cluster.wait_for_event(1, "partition.failed").to_string().contains("CRC mismatch"));
+}
+
+/// The metadata is restored from before a reassignment, while the disk with the new replica has failed.
+#[test]
+fn no_leader_is_elected_after_a_restore_while_a_failed_disk_may_hold_a_better_copy() {
+    let mut cluster = start_with_one_controller(2, &[TWO_DISKS]);
+    create_on(&cluster, TOPIC, &[1]);
+    append(&cluster, TOPIC, 0..5);
+    let data = cluster.data_directory(1);
+    let backup = data.join("backup").display().to_string();
+    json(&cluster, 1, &format!("metadata backup {backup}"));
+    let old_dir = place(&cluster, 1, TOPIC, "first").join("orders-0");
+    let old_files = read_files(&old_dir);
+    reassign(&mut WireClient::connect(cluster.kafka(1)), TOPIC, vec![vec![2]]);
+    wait_for_isr(&cluster, TOPIC, &[2]);
+    poll_until("the old replica is deleted", || old_dir.exists(), |exists| !exists);
+    let disk = place(&cluster, 2, TOPIC, "second");
+    append(&cluster, TOPIC, 5..10);
+    [2, 1].into_iter().for_each(|node| cluster.stop(node));
+
+    // Node 1 still has its outdated copy, as if it had stopped before deleting it.
+    fs::create_dir_all(&old_dir).unwrap();
+    old_files.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    let (code, output) = dohle(&cluster, 1, &format!("metadata restore {backup} --data-dir {} --yes", data.display()));
+    assert_eq!(code, Some(0), "{output}");
+    fs::rename(&disk, disk.with_extension("away")).unwrap();
+    fs::write(&disk, "not a directory").unwrap();
+    start_nodes(&mut cluster, 2);
+    let status = || dohle(&cluster, 1, "cluster status").1;
+    poll_until("the election waits", status, |status| status.contains("node 2, which has a failed log directory"));
+
+    cluster.stop(2);
+    fs::remove_file(&disk).unwrap();
+    fs::rename(disk.with_extension("away"), &disk).unwrap();
+    cluster.restart(2);
+    assert_eq!(wait_for_leader(&cluster, TOPIC), 2);
+    assert_records(&cluster, 10);
 }
 
 #[test]

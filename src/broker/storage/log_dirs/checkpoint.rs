@@ -4,7 +4,7 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <sealed txn indexes> <txn indexes in last>
+//!     <high watermark> <cleaned to> <aborts in sealed segments> <aborts in the last segment>
 //!     <origin> <end epoch>/<end offset>/<bytes>
 //! crc <checksum>
 //! ```

@@ -12,7 +12,7 @@ use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
-use crate::log::{Generation, LastShutdown, Log, LogError, Manifest, RecoveryParams};
+use crate::log::{Generation, LastShutdown, Log, LogError, Manifest, RecoveredLog, RecoveryParams};
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, ProducerLoader, TopicSettings};
@@ -146,14 +146,11 @@ impl LogDirs {
         let mut opened = match Log::open(Arc::clone(&disk), &path, request.settings.log, params, &mut found, now) {
             Err(error @ LogError::Corrupt { .. }) if is_last_copy => {
                 damage = Some(error);
-                found = ProducerLoader::new(request.context.moment());
                 Log::salvage(disk, &path, request.settings.log, params, &mut found, now)?
             }
             opened => opened?,
         };
-        // The log start offset is checkpointed before any segment is deleted.
-        if opened.log.log_start() > offsets.log_start {
-            let reason = format!("the segments below offset {} are missing", opened.log.log_start());
+        if let Some(reason) = find_inconsistency(&opened, entry, &request.settings) {
             let error = LogError::Corrupt { path: path.clone(), position: 0, reason };
             if !is_last_copy {
                 return Err(error);
@@ -308,6 +305,19 @@ impl LogDirs {
         let dir = &self.dirs[disk];
         dir.is_usable() && (needed == 0 || dir.spare_bytes() > needed)
     }
+}
+
+/// Returns the damage that a log's own files do not reveal, but its checkpoint or its settings do.
+fn find_inconsistency(opened: &RecoveredLog, entry: &Entry, settings: &TopicSettings) -> Option<String> {
+    // The log start offset is checkpointed before any segment is deleted.
+    if opened.log.log_start() > entry.offsets.log_start {
+        return Some(format!("the segments below offset {} are missing", opened.log.log_start()));
+    }
+    // A topic may have been compacted in the past, which at worst causes a needless rebuild. An unfinished rebuild is
+    // exempt, because it would not be replaced again.
+    let may_have_gaps = settings.cleanup.compact.is_some() || entry.state == LogState::Missing;
+    let has_wrong_end = opened.ends_after_gap && !may_have_gaps;
+    has_wrong_end.then(|| "the last batch follows a gap in the offsets, but the topic is not compacted".to_owned())
 }
 
 impl OpenRequest<'_> {

@@ -18,7 +18,9 @@ use super::checkpoint::{self, RunStamp};
 use super::dir::Dir;
 use crate::base::ids::{BootstrapId, DirectoryId, LogState, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
-use crate::log::{DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, PartitionDirEntry};
+use crate::log::{
+    DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, PartitionDirEntry, TxnIndexCount,
+};
 
 /// The contents of one disk.
 #[derive(Default)]
@@ -207,8 +209,8 @@ impl Scan<'_> {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
             let (log_start, recovery_point) = files.segment_range(path)?.unwrap_or_default();
             let (high_watermark, cleaned_to) = (log_start, log_start);
-            entry.offsets =
-                SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, ..SavedOffsets::default() };
+            let txn_indexes = TxnIndexCount::UNKNOWN;
+            entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes };
             entry.distrust(LogState::Truncated);
         }
         self.add(found, entry);
