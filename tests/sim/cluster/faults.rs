@@ -224,6 +224,8 @@ pub struct FaultInjector {
     /// The metadata as of the operator's last backup.
     backup: Option<Arc<Image>>,
     lasting: Option<LastingFault>,
+    /// The host on which the metadata is being recovered, while all others are down.
+    recovering: Option<usize>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
@@ -247,6 +249,7 @@ impl FaultInjector {
             hung_hosts: BTreeSet::new(),
             backup: None,
             lasting: None,
+            recovering: None,
             counts: BTreeMap::new(),
         }
     }
@@ -256,7 +259,9 @@ impl FaultInjector {
         let now = sim.elapsed();
         let due: Vec<_> = self.pending.extract_if(.., |(time, _)| *time <= now).collect();
         due.into_iter().for_each(|(_, action)| self.apply(sim, cluster, monitor, action));
-        if self.next <= now {
+        if let Some(host) = self.recovering {
+            self.continue_recovery(sim, cluster, host);
+        } else if self.next <= now {
             let quiet = self.start_fault(sim, cluster, monitor);
             self.next = now + quiet + Duration::from_millis(self.rng.between(300, 5_000));
         }
@@ -645,7 +650,7 @@ fn submit(cluster: &Cluster, monitor: &Monitor, op: AdminOp) {
     }
 }
 
-fn node_at(host: usize) -> NodeId {
+pub(super) fn node_at(host: usize) -> NodeId {
     NodeId(host as i32 + 1)
 }
 

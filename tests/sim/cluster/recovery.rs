@@ -12,6 +12,7 @@ use dohle::node::recovery::{PreparedRecovery, RecoveryError};
 use dohle::quorum::Backup;
 
 use super::Cluster;
+use super::faults::node_at;
 use super::node::{DATA_DIR, NAMES, NodeHost};
 
 /// A recovery that has yet to run.
@@ -39,7 +40,7 @@ pub async fn run_pending(cluster: &Cluster, host: &NodeHost, world: &World) {
 /// Prepares a recovery that waits for the other voters instead of giving them up.
 async fn prepare_from_survivor(host: &NodeHost, world: &World) -> Result<PreparedRecovery, RecoveryError> {
     let others = (0..NAMES.len()).filter(|index| *index != host.index);
-    let mut wait_for: Vec<NodeId> = others.map(|index| NodeId(index as i32 + 1)).collect();
+    let mut wait_for: Vec<NodeId> = others.map(node_at).collect();
     loop {
         match PreparedRecovery::from_survivor(world, Path::new(DATA_DIR), &wait_for).await {
             // The node's log can end with a change of the voters. Other brokers are waited for anyway.

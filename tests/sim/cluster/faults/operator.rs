@@ -50,8 +50,7 @@ impl FaultInjector {
         vec![(0, Action::RepairAll), (SETTLING_MS, Action::Recover(host))]
     }
 
-    /// Kills all nodes and recovers the metadata on `host`. The others return one by one once it is running, because
-    /// they could otherwise form the old quorum again.
+    /// Kills all nodes and recovers the metadata on `host`.
     pub(super) fn recover(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) {
         let replaced = Arc::clone(monitor.newest());
         let is_usable = |image: &Arc<Image>| durable_topic_ids(image) == durable_topic_ids(&replaced);
@@ -67,8 +66,16 @@ impl FaultInjector {
         on_all_hosts(Action::Kill, 0).for_each(|(_, action)| self.apply(sim, cluster, monitor, action));
         *cluster.hosts[host].recovery.lock().expect("lock poisoned") = Some(Recovery { backup, replaced });
         self.apply(sim, cluster, monitor, Action::Start(host));
+        self.recovering = Some(host);
+    }
 
-        let mut start_at = sim.elapsed() + Duration::from_millis(500);
+    /// Starts the other nodes one by one, once `host` is running. They could otherwise form the old quorum again.
+    pub(super) fn continue_recovery(&mut self, sim: &Sim<'_>, cluster: &Cluster, host: usize) {
+        if cluster.replaced_metadata().is_none() || cluster.hosts[host].node().is_none() {
+            return;
+        }
+        self.recovering = None;
+        let mut start_at = sim.elapsed() + Duration::from_millis(100);
         for other in (0..NAMES.len()).filter(|other| *other != host) {
             start_at += Duration::from_millis(self.rng.below(1_500));
             self.pending.push((start_at, Action::Start(other)));

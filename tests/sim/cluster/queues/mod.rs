@@ -142,6 +142,13 @@ impl Worker<'_> {
         replicas.filter_map(|it| Some((it.index, (node.incarnation, it.epoch_if_leader()?)))).collect()
     }
 
+    /// Returns whether any node knows of a leader epoch after `epoch`.
+    fn was_replaced(&self, index: PartitionIndex, epoch: Option<(u64, LeaderEpoch)>) -> bool {
+        let images = self.cluster.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
+        let known = images.filter_map(|it| Some(it.topics().named(self.topic)?.partition(index)?.state.leader_epoch));
+        known.max() > epoch.map(|(_, epoch)| epoch)
+    }
+
     async fn work(&mut self) -> Result<(), ClientError> {
         self.member.heartbeat(TIMEOUT).await?;
         let leaders = Vec::from_iter(self.member.leaders());
@@ -190,8 +197,10 @@ impl Worker<'_> {
         let (partition, cluster) = ((self.topic, delivery.partition), self.cluster);
         cluster.trace.with_source("queue").event(format_args!("{partition:?} {chosen:?}: {outcome:?}"));
         let is_same_epoch = epoch.is_some() && self.epochs(delivery.node).get(&delivery.partition).copied() == epoch;
+        // A leader can learn of its successor from the share coordinator first. It then discards its locks.
+        let is_discarded = outcome == Outcome::NotLocked && self.was_replaced(delivery.partition, epoch);
         // The session has outlived the wait if the broker looked at the records, so only time can have ended the locks.
-        if is_same_epoch && now() < fetch.sent_at + LOCK_DURATION {
+        if is_same_epoch && !is_discarded && now() < fetch.sent_at + LOCK_DURATION {
             let result = cluster.deliveries().check_exclusive(partition, &chosen, (fetch, sent_at), outcome);
             cluster.check(result);
         }
