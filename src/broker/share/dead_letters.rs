@@ -16,6 +16,7 @@ use tracing::{error, info, warn};
 
 use super::config::DeadLetterConfig;
 use super::groups::{ShareGroup, SharePartition};
+use super::task;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::limits::{
@@ -156,7 +157,7 @@ async fn send(
     let reader = source.reader();
     let writer = BatchWriter { source, group: group.clone(), now: broker.world().clock.now(), max_bytes, is_compacted };
     let (copies, all) = (config.copies_records, letters.clone());
-    let batch = reader.call(move || writer.build(&all, copies)).await;
+    let batch = task::read_with_deadline(reader.call(move || writer.build(&all, copies))).await;
     let batch = batch.map_err(|error| Failure::Temporary(format!("failed to read the records: {error}")))?;
     letters.truncate(batch.header().count.unsigned_abs() as usize);
     let records = Some(bytes::Bytes::from(batch.parts().map(|part| &part[..]).concat()).into());

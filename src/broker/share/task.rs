@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::config::ShareConfig;
@@ -286,7 +286,16 @@ async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetRe
         OffsetReset::ByDurationMs(ago) => {
             let (end, time) = (latest()?, WallMillis(broker.0.context.moment().wall.0.saturating_sub(ago).max(0)));
             let (search, _) = replica.search_timestamp(time, Isolation::ReadUncommitted)?;
-            Ok(replica.run_search(search).await?.map_or(end, |found| found.offset.min(end)))
+            let found = read_with_deadline(replica.run_search(search)).await?;
+            Ok(found.map_or(end, |found| found.offset.min(end)))
         }
     }
+}
+
+/// Waits a limited time for a read from a partition's disk. A group's task serves its partitions in turn, so one hung
+/// disk would otherwise stop the partitions on the other disks too.
+pub(super) async fn read_with_deadline<T>(
+    read: impl Future<Output = Result<T, PartitionError>>,
+) -> Result<T, PartitionError> {
+    timeout(SHARE_WRITE_TIMEOUT, read).await.unwrap_or(Err(PartitionError::RequestTimedOut))
 }
