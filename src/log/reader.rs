@@ -217,7 +217,8 @@ impl SegmentView {
             Ok(read) => read,
             Err(error) => return Ok(Err(error)),
         };
-        let (size, next) = complete_prefix(&buffer[..read], &ReadRequest { max_bytes, ..*request });
+        let within_segment = ReadRequest { until: request.until.min(self.next), max_bytes, ..*request };
+        let (size, next) = complete_prefix(&buffer[..read], &within_segment);
         if size == 0 {
             return Err(self.corrupt(position, "the batch does not start where the next one shows that it should"));
         }
