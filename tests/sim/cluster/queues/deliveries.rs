@@ -102,10 +102,7 @@ impl DeliveryChecker {
                 return Err(format!("{topic}-{index}:{offset} was locked by both {fetch:?} and {other:?}"));
             }
         }
-        match outcome {
-            Outcome::NotLocked => Err(format!("a lock on {topic}-{index} {acknowledged:?} ended early")),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     pub fn on_acknowledged(&mut self, of: Partition, kinds: &[(i64, Acknowledgement)], outcome: Outcome, at: Duration) {

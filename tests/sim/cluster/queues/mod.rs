@@ -197,12 +197,14 @@ impl Worker<'_> {
         let (partition, cluster) = ((self.topic, delivery.partition), self.cluster);
         cluster.trace.with_source("queue").event(format_args!("{partition:?} {chosen:?}: {outcome:?}"));
         let is_same_epoch = epoch.is_some() && self.epochs(delivery.node).get(&delivery.partition).copied() == epoch;
-        // A leader can learn of its successor from the share coordinator first. It then discards its locks.
-        let is_discarded = outcome == Outcome::NotLocked && self.was_replaced(delivery.partition, epoch);
         // The session has outlived the wait if the broker looked at the records, so only time can have ended the locks.
-        if is_same_epoch && !is_discarded && now() < fetch.sent_at + LOCK_DURATION {
+        if is_same_epoch && now() < fetch.sent_at + LOCK_DURATION {
             let result = cluster.deliveries().check_exclusive(partition, &chosen, (fetch, sent_at), outcome);
             cluster.check(result);
+            // A leader can learn of its successor from the share coordinator first. It then discards its locks.
+            if outcome == Outcome::NotLocked && !self.was_replaced(delivery.partition, epoch) {
+                cluster.report_violation(format!("a lock on {partition:?} {chosen:?} ended early"));
+            }
         }
         cluster.deliveries().on_acknowledged(partition, &chosen, outcome, now());
         result
