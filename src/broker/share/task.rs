@@ -297,5 +297,6 @@ async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetRe
 pub(super) async fn read_with_deadline<T>(
     read: impl Future<Output = Result<T, PartitionError>>,
 ) -> Result<T, PartitionError> {
-    timeout(SHARE_WRITE_TIMEOUT, read).await.unwrap_or(Err(PartitionError::RequestTimedOut))
+    let result = timeout(SHARE_WRITE_TIMEOUT, read).await;
+    result.unwrap_or_else(|_| Err(PartitionError::Storage("the disk did not respond in time".to_owned())))
 }
