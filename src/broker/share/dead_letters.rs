@@ -154,10 +154,10 @@ async fn send(
         found => found?,
     };
     let Destination { topic, index, leader, max_bytes, is_compacted } = destination;
-    let reader = source.reader();
+    let (reader, replica) = (source.reader(), Arc::clone(&source));
     let writer = BatchWriter { source, group: group.clone(), now: broker.world().clock.now(), max_bytes, is_compacted };
     let (copies, all) = (config.copies_records, letters.clone());
-    let batch = task::read_with_deadline(reader.call(move || writer.build(&all, copies))).await;
+    let batch = task::read_unless_stalled(broker, &replica, reader.call(move || writer.build(&all, copies))).await;
     let batch = batch.map_err(|error| Failure::Temporary(format!("failed to read the records: {error}")))?;
     letters.truncate(batch.header().count.unsigned_abs() as usize);
     let records = Some(bytes::Bytes::from(batch.parts().map(|part| &part[..]).concat()).into());

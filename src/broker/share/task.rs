@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -25,6 +26,9 @@ use crate::coordinator::share::{PartitionKey, StartPosition, StoredState};
 use crate::partition::{Isolation, Partition, PartitionError};
 use crate::replica::share::ShareWindow;
 use crate::wire::ErrorCode;
+
+/// How often a task that waits for a read checks whether the disk has stalled. The watchdog is no more precise.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the group has neither sessions, unwritten changes nor dead letters on this broker.
 pub(super) async fn run(broker: Broker, group: Arc<ShareGroup>) {
@@ -284,19 +288,37 @@ async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetRe
         OffsetReset::Earliest => Ok(replica.earliest_offset()?.0),
         OffsetReset::Latest => latest(),
         OffsetReset::ByDurationMs(ago) => {
-            let (end, time) = (latest()?, WallMillis(broker.0.context.moment().wall.0.saturating_sub(ago).max(0)));
-            let (search, _) = replica.search_timestamp(time, Isolation::ReadUncommitted)?;
-            let found = read_with_deadline(replica.run_search(search)).await?;
-            Ok(found.map_or(end, |found| found.offset.min(end)))
+            let time = WallMillis(broker.0.context.moment().wall.0.saturating_sub(ago).max(0));
+            // Preparing the search opens files, so it must not start on a stalled disk either.
+            let find = async {
+                let end = latest()?;
+                let (search, _) = replica.search_timestamp(time, Isolation::ReadUncommitted)?;
+                Ok(replica.run_search(search).await?.map_or(end, |found| found.offset.min(end)))
+            };
+            read_unless_stalled(broker, replica, find).await
         }
     }
 }
 
-/// Waits a limited time for a read from a partition's disk. A group's task serves its partitions in turn, so one hung
-/// disk would otherwise stop the partitions on the other disks too.
-pub(super) async fn read_with_deadline<T>(
+/// Waits for a read from a replica's disk, unless that disk is stalled or has failed. A group's task serves its
+/// partitions in turn, so one hung disk would otherwise stop the partitions on the other disks too.
+///
+/// The read has no timeout of its own, because on a disk that is merely busy, every attempt could exceed it.
+pub(super) async fn read_unless_stalled<T>(
+    broker: &Broker,
+    replica: &Partition,
     read: impl Future<Output = Result<T, PartitionError>>,
 ) -> Result<T, PartitionError> {
-    let result = timeout(SHARE_WRITE_TIMEOUT, read).await;
-    result.unwrap_or_else(|_| Err(PartitionError::Storage("the disk did not respond in time".to_owned())))
+    let log_dirs = &broker.0.log_dirs;
+    let is_responsive = |disk: usize| log_dirs.dirs()[disk].is_usable() && !log_dirs.is_stalled(disk);
+
+    // The log can move to another disk while the read is queued on the first.
+    let first_disk = log_dirs.disk_of(replica);
+    let mut read = pin!(read);
+    while is_responsive(first_disk) && is_responsive(log_dirs.disk_of(replica)) {
+        if let Ok(result) = timeout(STALL_CHECK_INTERVAL, &mut read).await {
+            return result;
+        }
+    }
+    Err(PartitionError::Storage("the disk is stalled or has failed".to_owned()))
 }
