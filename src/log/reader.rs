@@ -210,8 +210,10 @@ impl SegmentView {
         let max_bytes = request.max_bytes.max(first.size());
         let len = (max_bytes.saturating_add(HEADER_LEN) as u64).min(self.size - position) as usize;
         let mut buffer = vec![0; len];
+        // The page cache may hold a batch without the next header, so only a blocking read may stop early.
+        let min_len = if wait == Wait::No { len.max(first.size()) } else { first.size() };
         let read = match wait.read(&*self.file, &mut buffer, position) {
-            Ok(read) if read < first.size() => {
+            Ok(read) if read < min_len => {
                 return Ok(Err(wait.short_read_error("the segment file is shorter than expected")));
             }
             Ok(read) => read,

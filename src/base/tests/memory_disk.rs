@@ -31,8 +31,8 @@ struct DiskState {
     free_bytes: Option<usize>,
     /// The number of bytes that can still be written before the disk fails in the middle of a write.
     write_budget: Option<usize>,
-    /// Whether every read misses the page cache.
-    cold: bool,
+    /// The number of bytes at the start of each file that are in the page cache, or `None` if all are.
+    cached_bytes: Option<u64>,
 }
 
 #[derive(Clone)]
@@ -121,7 +121,12 @@ impl MemoryDisk {
     }
 
     pub(crate) fn set_cold(&self, cold: bool) {
-        self.state().cold = cold;
+        self.state().cached_bytes = cold.then_some(0);
+    }
+
+    /// Evicts all but the first `bytes` of each file from the page cache.
+    pub(crate) fn set_cached_bytes(&self, bytes: u64) {
+        self.state().cached_bytes = Some(bytes);
     }
 
     /// Leaves a file as Linux does after a failed sync: its unsynced bytes are readable, but no longer dirty.
@@ -295,10 +300,12 @@ impl File for MemoryFile {
     }
 
     fn read_at_cached(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        if self.disk.state().cold {
+        let cached = self.disk.state().cached_bytes.unwrap_or(u64::MAX).saturating_sub(position);
+        if cached == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        self.read_at(buffer, position)
+        let len = cached.min(buffer.len() as u64) as usize;
+        self.read_at(&mut buffer[..len], position)
     }
 
     fn write_at(&self, slices: &[IoSlice<'_>], position: u64) -> io::Result<()> {

@@ -11,7 +11,7 @@ use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
     CleanerConfig, CleanerInput, ColdRead, Compaction, CompactionStep, Log, LogError, LogOptions, LogRead, Manifest,
-    ReadRequest,
+    ReadOutcome, ReadRequest,
 };
 use crate::record::BatchBuilder;
 
@@ -140,6 +140,25 @@ fn batch_with_a_damaged_base_offset_is_not_read() {
         let read = log.read_from_disk(&ReadRequest { max_bytes, ..ReadRequest::all(Offset(4)) }).unwrap();
         assert!(read.run().is_err_and(|error| error.is_damage()), "a read of {max_bytes} bytes");
     }
+
+    // The page cache now ends just before the header that reveals the damage.
+    disk.set_cached_bytes(2 * batch.header().size() as u64);
+    let outcome = LogRead::File(begin_read(&mut log, 3)).try_read().unwrap();
+    assert!(matches!(outcome, ReadOutcome::Cold(_)), "a batch that could not be checked was returned");
+}
+
+#[test]
+fn batch_that_claims_offsets_beyond_its_segment_is_not_read() {
+    let (disk, mut log) = create_log();
+    log.set_options(LogOptions { tail_bytes: 0, ..LogOptions::default() });
+    let batch = BatchBuilder::new().record(NOW, Some(b"k"), Some(b"value"), &[]).build();
+    log.append(&mut [batch.clone()], LeaderEpoch(0), NOW).unwrap();
+    // The damaged batch is the segment's last, so no header follows it.
+    let file = disk.open(&segment_path(3), OpenMode::Write).unwrap();
+    file.write_at(&[IoSlice::new(&9_i64.to_be_bytes())], batch.header().size() as u64).unwrap();
+
+    assert_eq!(begin_read(&mut log, 3).run().unwrap().next, Offset(4));
+    assert!(begin_read(&mut log, 4).run().is_err_and(|error| error.is_damage()));
 }
 
 #[test]
