@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use super::LogError;
 use super::log_dir::{LogDir, PartitionDirEntry};
 use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
+use super::recovery::InvalidTail;
 use super::segment::dir::EPOCHS_FILE;
 use super::segment::scan::BatchScanner;
-use crate::base::disk::{Disk, OpenMode};
+use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 
 const STRAY_DIR: &str = "stray";
@@ -95,13 +96,42 @@ impl LogDir {
         from: Offset,
         tag: Uuid,
     ) -> Result<PathBuf, LogError> {
+        self.save_with(name, index, tag, |segments, target| {
+            let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
+            segments[first..].iter().try_for_each(|(_, path)| copy_batches(&*self.disk, path, from, target))
+        })
+    }
+
+    /// Like [`Self::save_records`], but copies `tail` without parsing it, because it is damaged.
+    pub(crate) fn save_tail(
+        &self,
+        name: &str,
+        index: PartitionIndex,
+        tail: InvalidTail,
+        tag: Uuid,
+    ) -> Result<PathBuf, LogError> {
+        self.save_with(name, index, tag, |segments, target| {
+            for (base, path) in segments.iter().filter(|(base, _)| *base >= tail.segment) {
+                let start = if *base == tail.segment { tail.position } else { 0 };
+                copy_rest(&*self.disk, &*self.disk.open(path, OpenMode::Read)?, start, target, *base)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Creates a directory under `truncated/`, and makes it durable once `copy` has filled it from a log's segments.
+    fn save_with(
+        &self,
+        name: &str,
+        index: PartitionIndex,
+        tag: Uuid,
+        copy: impl FnOnce(&[(Offset, PathBuf)], &Path) -> io::Result<()>,
+    ) -> Result<PathBuf, LogError> {
         let root = self.archive_dir(tag);
         let target = root.partition_path(name, index);
         let save = || {
             self.disk.create_dir(&target)?;
-            let segments = list_segments(&*self.disk, &self.partition_path(name, index))?;
-            let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
-            segments[first..].iter().try_for_each(|(_, path)| copy_batches(&*self.disk, path, from, &target))?;
+            copy(&list_segments(&*self.disk, &self.partition_path(name, index))?, &target)?;
             target.ancestors().take(4).try_for_each(|directory| self.disk.sync_dir(directory))
         };
         // Delete an incomplete copy, so that retries do not fill the disk.
@@ -147,7 +177,12 @@ fn copy_batches(disk: &dyn Disk, segment: &Path, from: Offset, target: &Path) ->
             Some(Err(_)) | None => return Ok(()),
         }
     };
-    let start = scan.position();
+    copy_rest(disk, &*source, scan.position(), target, base)
+}
+
+/// Durably copies `source` from position `start` onwards to a new segment in `target`, which is named after `base`.
+fn copy_rest(disk: &dyn Disk, source: &dyn File, start: u64, target: &Path, base: Offset) -> io::Result<()> {
+    let length = source.len()?;
     if disk.space(target)?.free < length - start {
         return Err(ErrorKind::StorageFull.into());
     }

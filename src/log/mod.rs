@@ -82,6 +82,7 @@ mod segment;
 mod tail_cache;
 
 mod recovery;
+pub(crate) use recovery::InvalidTail;
 pub use recovery::{LastShutdown, ProducerVisitor, RecoveredLog, RecoveryParams, TruncatedTail};
 
 pub use recovery::snapshot::ProducerEntry;

@@ -10,7 +10,8 @@
 //!
 //! Data below the recovery point is never truncated. It was durable, so its loss is reported as [`LogError::Corrupt`]
 //! and the partition is fetched again from other replicas. If there are none, [`Log::salvage`] opens the log with its
-//! damage in place.
+//! damage in place. It also saves what it truncates, because above the recovery point, damage to an acknowledged record
+//! looks just like an incomplete write.
 //!
 //! A missed sync is treated like a crash, and the batches above the recovery point are also written again and synced.
 //! After a failed sync, Linux keeps the unwritten pages in its cache but marks them as clean. They pass validation, and
@@ -88,7 +89,21 @@ pub struct RecoveredLog {
     /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted,
     /// its base offset is then damaged.
     pub ends_after_gap: bool,
+    /// The first damage that [`Log::salvage`] left in place, if any.
+    pub damage: Option<LogError>,
 }
+
+/// The bytes that recovery is about to truncate: the end of one segment, and all later segments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct InvalidTail {
+    /// The base offset of the first segment, and the position of its first invalid byte.
+    pub segment: Offset,
+    pub position: u64,
+    pub bytes: u64,
+}
+
+/// A function that makes a durable copy of a log's tail, before recovery truncates it.
+pub(crate) type SaveTail<'a> = &'a dyn Fn(InvalidTail) -> Result<(), LogError>;
 
 /// The incomplete data that recovery removed from the end of a log after a crash.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -112,28 +127,39 @@ impl Log {
         visitor: &mut dyn ProducerVisitor,
         now: WallMillis,
     ) -> Result<RecoveredLog, LogError> {
-        Self::recover(SegmentDir::new(disk, path), options, params, OnDamage::Fail, visitor, now)
+        Self::recover(&SegmentDir::new(disk, path), options, params, OnDamage::Fail, None, visitor, now)
     }
 
-    /// Like [`Self::open`], but leaves damage to durable records in place, for reads to report. This still fails if the
-    /// damage hides where the log ends, because new records could then get offsets that were already used. It also
-    /// fails if the damage hides the outcome of a transaction that must be replayed.
+    /// Like [`Self::open`], but for the last copy of a partition. Calls `save_tail` before it truncates anything.
+    ///
+    /// Damage to durable records stays in place, for reads to report. This still fails if the damage hides where the
+    /// log ends, because new records could then get offsets that were already used. It also fails if the damage hides
+    /// the outcome of a transaction that must be replayed.
     pub(crate) fn salvage(
         disk: Arc<dyn Disk>,
         path: &Path,
         options: LogOptions,
         params: RecoveryParams,
+        save_tail: SaveTail<'_>,
         visitor: &mut dyn ProducerVisitor,
         now: WallMillis,
     ) -> Result<RecoveredLog, LogError> {
-        Self::recover(SegmentDir::new(disk, path), options, params, OnDamage::Keep, visitor, now)
+        let dir = SegmentDir::new(disk, path);
+        let mut recover = |on_damage| Self::recover(&dir, options, params, on_damage, Some(save_tail), visitor, now);
+        match recover(OnDamage::Fail) {
+            Err(error @ LogError::Corrupt { .. }) => {
+                Ok(RecoveredLog { damage: Some(error), ..recover(OnDamage::Keep)? })
+            }
+            recovered => recovered,
+        }
     }
 
     fn recover(
-        dir: SegmentDir,
+        dir: &SegmentDir,
         options: LogOptions,
         params: RecoveryParams,
         on_damage: OnDamage,
+        save_tail: Option<SaveTail<'_>>,
         visitor: &mut dyn ProducerVisitor,
         now: WallMillis,
     ) -> Result<RecoveredLog, LogError> {
@@ -142,7 +168,7 @@ impl Log {
             dir.complete_swaps(&files.swaps)?;
             files = dir.list_files()?;
         }
-        let mut recovery = Recovery { on_damage, ..Recovery::new(&dir, options, params, &files, now)? };
+        let mut recovery = Recovery { on_damage, save_tail, ..Recovery::new(dir, options, params, &files, now)? };
         recovery.find_unindexed_abort()?;
         recovery.validate(&files, now)?;
         if params.shutdown == LastShutdown::MissedSync {
@@ -156,7 +182,7 @@ impl Log {
             log.replay(marker, visitor)?;
         }
         log.visit_producers(visitor)?;
-        Ok(RecoveredLog { log, truncated, ends_after_gap })
+        Ok(RecoveredLog { log, truncated, ends_after_gap, damage: None })
     }
 
     /// Replays the latest producer snapshot and all later batches into `visitor`. Used after opening or truncating.
@@ -209,6 +235,7 @@ struct Recovery<'a> {
     options: LogOptions,
     params: RecoveryParams,
     on_damage: OnDamage,
+    save_tail: Option<SaveTail<'a>>,
     segments: Vec<Segment>,
     epochs: EpochRebuilder,
     /// The index of the first segment to validate. If `rebuild` is set, validation also rebuilds segment indexes.
@@ -269,6 +296,7 @@ impl<'a> Recovery<'a> {
             options,
             params,
             on_damage: OnDamage::Fail,
+            save_tail: None,
             segments,
             epochs,
             first,
@@ -482,7 +510,7 @@ impl<'a> Recovery<'a> {
     fn check_jump(
         &self,
         index: usize,
-        scan: &mut BatchScanner,
+        scan: &BatchScanner,
         header: &BatchHeader,
     ) -> io::Result<Result<(), BatchDefect>> {
         let end = self.end.unwrap_or(header.base_offset);
@@ -519,6 +547,7 @@ impl<'a> Recovery<'a> {
         let segment = &self.segments[index];
         let (position, path) = (segment.size(), self.dir.file_path(segment.base(), FileKind::Log));
         let end = self.end.unwrap_or_else(|| segment.base());
+        self.save_invalid_tail(index)?;
         let mut bytes = self.segments[index].truncate_rest(self.dir)?;
         // Delete an emptied segment unless its base offset is the new log end offset.
         let kept = if position == 0 && self.segments[index].base() != end { index } else { index + 1 };
@@ -534,6 +563,22 @@ impl<'a> Recovery<'a> {
         self.dir.sync()?;
         self.truncated = Some(TruncatedTail { end, path, position, bytes, reason: defect.to_string() });
         Ok(())
+    }
+
+    /// Saves everything after the valid part of the segment at `index`, if this is the partition's last copy.
+    fn save_invalid_tail(&mut self, index: usize) -> Result<(), LogError> {
+        let Some(save_tail) = self.save_tail else { return Ok(()) };
+        let later_bytes: u64 = self.segments[index + 1..].iter().map(Segment::size).sum();
+
+        // Validation has reduced this segment's size to its valid part.
+        let segment = &mut self.segments[index];
+        let path = self.dir.file_path(segment.base(), FileKind::Log);
+        let file_bytes = segment.open(self.dir)?.len().map_err(LogError::io(path))?;
+        let bytes = file_bytes - segment.size() + later_bytes;
+        if bytes == 0 {
+            return Ok(());
+        }
+        save_tail(InvalidTail { segment: segment.base(), position: segment.size(), bytes })
     }
 
     /// Rebuilds the indexes of a sealed segment.

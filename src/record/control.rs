@@ -2,6 +2,7 @@
 
 use bytes::{Buf, BufMut};
 
+use super::HEADER_LEN;
 use super::batch::Batch;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
@@ -38,6 +39,9 @@ const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
 
 impl EndTxnMarker {
+    /// The size of every batch that [`Self::batch`] builds.
+    pub(crate) const BATCH_BYTES: usize = HEADER_LEN + 17;
+
     /// Decodes the marker in `batch`. Returns `None` unless it is a control batch that ends a transaction.
     pub fn from_batch(batch: &Batch) -> Option<Self> {
         if !batch.header().attributes.is_control() {

@@ -660,7 +660,7 @@ fn salvage(disk: &MemoryDisk, shutdown: LastShutdown, recovery_point: i64) -> Re
         txn_indexes: TxnIndexCount::default(),
     };
     let (disk, mut visitor) = (Arc::new(disk.clone()), RecordingVisitor::default());
-    Log::salvage(disk, Path::new(DIR), LogOptions::default(), params, &mut visitor, NOW).map(|opened| opened.log)
+    Ok(Log::salvage(disk, Path::new(DIR), LogOptions::default(), params, &|_| Ok(()), &mut visitor, NOW)?.log)
 }
 
 /// Creates a closed log with three batches of 500 bytes.

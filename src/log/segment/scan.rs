@@ -12,8 +12,6 @@ use crate::record::{Batch, BatchHeader, EndTxnMarker, HEADER_LEN};
 const BUFFER_BYTES: usize = 256 << 10;
 /// The position in a batch of the first byte that the checksum covers.
 const CRC_START: u64 = 21;
-/// The size of every batch that holds a transaction marker.
-const MARKER_BYTES: usize = HEADER_LEN + 17;
 
 pub(crate) struct BatchScanner {
     file: Arc<dyn File>,
@@ -63,12 +61,21 @@ impl BatchScanner {
     }
 
     /// Returns the header of the batch after the current one, if it is valid. Does not advance.
-    pub(crate) fn next_header(&mut self, current: &BatchHeader) -> io::Result<Option<BatchHeader>> {
-        let position = self.position;
-        self.skip(current);
-        let next = self.header();
-        self.position = position;
-        Ok(next?.and_then(Result::ok))
+    pub(crate) fn next_header(&self, current: &BatchHeader) -> io::Result<Option<BatchHeader>> {
+        let position = self.position + current.size() as u64;
+        let rest = self.end - position;
+        if rest < HEADER_LEN as u64 {
+            return Ok(None);
+        }
+
+        // Refilling the buffer would evict the current batch, which the caller is about to verify.
+        let mut head = [0; HEADER_LEN];
+        match self.buffered(position, HEADER_LEN) {
+            Some(bytes) => head.copy_from_slice(bytes),
+            None if self.file.read_at(&mut head, position)? == HEADER_LEN => {}
+            None => return Err(io::ErrorKind::UnexpectedEof.into()),
+        }
+        Ok(BatchHeader::parse(&head).ok().filter(|header| header.size() as u64 <= rest))
     }
 
     /// Verifies the checksum of the current batch.
@@ -95,7 +102,7 @@ impl BatchScanner {
     pub(crate) fn marker(&mut self, header: &BatchHeader) -> io::Result<Result<Option<EndTxnMarker>, BatchDefect>> {
         // The wrong bit may be the one that identifies a control batch, so a marker's other traits count too.
         let is_control = header.attributes.is_control();
-        let resembles_marker = header.attributes.is_transactional() && header.size() == MARKER_BYTES;
+        let resembles_marker = header.attributes.is_transactional() && header.size() == EndTxnMarker::BATCH_BYTES;
         if (is_control || resembles_marker)
             && let Err(defect) = self.verify(header)?
         {
@@ -134,14 +141,49 @@ impl BatchScanner {
 
     /// Returns exactly `len` bytes from position `at`. `len` must not exceed the buffer size.
     fn window(&mut self, at: u64, len: usize) -> io::Result<&[u8]> {
-        let buffered = self.buffer_start..self.buffer_start + self.buffer.len() as u64;
-        if at < buffered.start || at + len as u64 > buffered.end {
+        if self.buffered(at, len).is_none() {
             self.buffer.resize((self.end - at).min(BUFFER_BYTES as u64) as usize, 0);
             let read = self.file.read_at(&mut self.buffer, at)?;
             self.buffer.truncate(read);
             self.buffer_start = at;
         }
-        let from = (at - self.buffer_start) as usize;
-        self.buffer.get(from..from + len).ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))
+        self.buffered(at, len).ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))
+    }
+
+    /// Returns `len` bytes from position `at`, if the buffer holds them all.
+    fn buffered(&self, at: u64, len: usize) -> Option<&[u8]> {
+        let from = at.checked_sub(self.buffer_start)? as usize;
+        self.buffer.get(from..from + len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::disk::{Disk, OpenMode};
+    use crate::base::ids::{ProducerEpoch, ProducerId};
+    use crate::base::tests::memory_disk::MemoryDisk;
+    use crate::record::TxnOutcome;
+
+    #[test]
+    fn marker_that_has_lost_its_control_bit_is_corrupt() {
+        const ATTRIBUTES_BYTE: usize = 22;
+        const CONTROL_BIT: u8 = 0x20;
+        let marker = EndTxnMarker { outcome: TxnOutcome::Abort, coordinator_epoch: 1 };
+        let batch = marker.batch(ProducerId(1), ProducerEpoch(0), WallMillis(1_000));
+        let mut bytes: Vec<u8> = batch.parts().into_iter().flat_map(|part| part.to_vec()).collect();
+        bytes[ATTRIBUTES_BYTE] &= !CONTROL_BIT;
+
+        let disk = MemoryDisk::default();
+        disk.create_dir(Path::new("/log")).unwrap();
+        let file = disk.open(Path::new("/log/segment"), OpenMode::Create).unwrap();
+        file.write_at(&[IoSlice::new(&bytes)], 0).unwrap();
+        let mut scan = BatchScanner::new(file, 0, bytes.len() as u64);
+        let header = scan.header().unwrap().unwrap().unwrap();
+        assert!(!header.attributes.is_control());
+        assert!(scan.marker(&header).unwrap().is_err());
     }
 }

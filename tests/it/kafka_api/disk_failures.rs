@@ -58,6 +58,45 @@ fn corrupt_last_copy_keeps_serving_and_reuses_no_offset() {
     poll_until("the status shows the damage", status, |status| status.contains("impaired replicas"));
 }
 
+/// After a crash, damage to an unflushed batch looks like an incomplete write, although intact records follow it.
+#[test]
+fn last_copy_saves_the_records_that_recovery_truncates() {
+    const LENGTH_BYTE: usize = 9;
+    const MAGIC_BYTE: usize = 16;
+    const RECORD_BYTE: usize = 70;
+    let positions = [LENGTH_BYTE, MAGIC_BYTE, RECORD_BYTE];
+    let mut cluster = Cluster::start(1, &["log.retention.ms=-1"]); // the records have old timestamps
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let id = create(&mut wire, TOPIC, 3);
+    for partition in [0, 1, 2].repeat(3) {
+        wire.produce(id, partition, b"acknowledged");
+    }
+    cluster.kill(1);
+
+    // Damage the second of the three batches in each partition.
+    let mut tails = Vec::new();
+    for (partition, position) in positions.into_iter().enumerate() {
+        let log = cluster.partition_dir(1, &format!("{TOPIC}-{partition}")).join("00000000000000000000.log");
+        let mut bytes = std::fs::read(&log).unwrap();
+        let second_batch = bytes.len() / 3;
+        bytes[second_batch + position] ^= 0x40;
+        std::fs::write(&log, &bytes).unwrap();
+        tails.push(bytes.split_off(second_batch));
+    }
+    cluster.restart(1);
+
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    for (partition, tail) in (0..).zip(tails) {
+        let send = || produce_error(&mut wire, id, partition);
+        poll_until("the log accepts writes", send, |code| *code == ErrorCode::None);
+        let name = format!("{TOPIC}-{partition}/00000000000000000000.log");
+        let archives = std::fs::read_dir(cluster.partition_dir(1, "truncated")).expect("the tails should be saved");
+        let saved = archives.filter_map(|archive| std::fs::read(archive.unwrap().path().join(&name)).ok());
+        assert_eq!(saved.collect::<Vec<_>>(), [tail], "partition {partition}");
+    }
+    cluster.wait_for_event(1, "log.tail_saved");
+}
+
 /// After a crash, nothing shows how many records follow a corrupt batch header.
 #[test]
 fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() {

@@ -6,13 +6,13 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
-use tracing::info;
+use tracing::{info, warn};
 
 use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
-use crate::log::{Generation, LastShutdown, Log, LogError, Manifest, RecoveredLog, RecoveryParams};
+use crate::log::{Generation, InvalidTail, LastShutdown, Log, LogError, Manifest, RecoveredLog, RecoveryParams};
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, ProducerLoader, TopicSettings};
@@ -142,20 +142,18 @@ impl LogDirs {
         let (disk, now) = (self.dirs[entry.disk].disk(), self.world.clock.now());
         let mut found = ProducerLoader::new(request.context.moment());
         let is_last_copy = request.assigned.is_only_copy(self.me);
-        let mut damage = None;
-        let mut opened = match Log::open(Arc::clone(&disk), &path, request.settings.log, params, &mut found, now) {
-            Err(error @ LogError::Corrupt { .. }) if is_last_copy => {
-                damage = Some(error);
-                Log::salvage(disk, &path, request.settings.log, params, &mut found, now)?
-            }
-            opened => opened?,
+        let mut opened = if is_last_copy {
+            let save_tail = |tail| self.save_tail(entry, tail);
+            Log::salvage(disk, &path, request.settings.log, params, &save_tail, &mut found, now)?
+        } else {
+            Log::open(disk, &path, request.settings.log, params, &mut found, now)?
         };
         if let Some(reason) = find_inconsistency(&opened, entry, &request.settings) {
             let error = LogError::Corrupt { path: path.clone(), position: 0, reason };
             if !is_last_copy {
                 return Err(error);
             }
-            damage.get_or_insert(error);
+            opened.damage.get_or_insert(error);
         }
         opened.log.set_cleaned_to(offsets.cleaned_to);
         if request.settings.cleanup.compact.is_some() {
@@ -167,10 +165,46 @@ impl LogDirs {
             info!(event = "log.tail_truncated", %partition, %end, bytes, reason, "truncated an incomplete log tail");
         }
         let partition = request.host(opened.log, found, offsets.high_watermark);
-        if let Some(error) = damage {
+        if let Some(error) = opened.damage {
             partition.report_loss(error);
         }
         Ok(partition)
+    }
+
+    /// Copies the invalid end of a partition's last copy, before recovery truncates it.
+    ///
+    /// The log opens even if there is no room for the copy, because only an open log can free space.
+    fn save_tail(&self, entry: &Entry, tail: InvalidTail) -> Result<(), LogError> {
+        let dir = &self.dirs[entry.disk];
+        let (topic, partition) = (&*entry.name, entry.manifest.partition);
+        let bytes = tail.bytes;
+
+        // The truncation frees the space of the copy again, but other logs need some in the meantime.
+        let has_room = dir.measure_space().is_none_or(|space| bytes < space.free / 2);
+        let saved = if has_room {
+            dir.files.save_tail(topic, partition, tail, self.world.entropy.uuid())
+        } else {
+            Err(LogError::NoSpace { path: dir.path.to_path_buf() })
+        };
+        match saved {
+            Ok(path) => warn!(
+                event = "log.tail_saved",
+                topic,
+                %partition,
+                bytes,
+                path = %path.display(),
+                "backed up the invalid end of a partition's only log, because it may hold acknowledged records"
+            ),
+            Err(LogError::NoSpace { .. }) => warn!(
+                event = "log.tail_not_saved",
+                topic,
+                %partition,
+                bytes,
+                "found no room to back up the invalid end of a partition's only log before truncating it"
+            ),
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Creates an empty log for a replica that has no live copy, if that is safe.
