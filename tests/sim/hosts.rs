@@ -24,6 +24,11 @@ use crate::world::trace::Trace;
 
 pub const NAMES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];
 
+/// Returns the id of the node on the host at `index` in `NAMES`.
+pub fn node_at(index: usize) -> NodeId {
+    NodeId(index as i32 + 1)
+}
+
 /// Returns whether the given nodes are all running and active in the same cluster. Each element of `nodes` is an index
 /// into `all` and the node id expected on that host.
 pub fn are_serving(all: &[Arc<Host>], nodes: &[(usize, i32)]) -> bool {

@@ -577,6 +577,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::LastLeaderElected
         | Mutant::MachineCrashUnnoticed
         | Mutant::FixedRaftTimeouts
+        | Mutant::StaleProposal
         | Mutant::StaleLeaderOutOfRange
         | Mutant::RolledBackMoveDeleted => Suite::Accidents,
         Mutant::TopicIdNotAuthorized

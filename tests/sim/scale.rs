@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
-use crate::accidents::test_cluster::{Outcome, TestCluster, node_at, partitions};
+use crate::accidents::test_cluster::{Outcome, TestCluster, partitions};
 use crate::hosts::Hosts;
+use crate::hosts::node_at;
 use crate::runner::{Coverage, Report, Stats};
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;

@@ -20,12 +20,12 @@ use dohle::wire::ErrorCode;
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use tokio::time::sleep;
 
-use crate::hosts::{Host, NAMES};
+use crate::hosts::{Host, NAMES, node_at};
 use crate::runner::{Coverage, Report};
 use crate::world::logs;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
-use test_cluster::{Outcome, TestCluster, VOTERS, node_at, partitions};
+use test_cluster::{Outcome, TestCluster, VOTERS, partitions};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 3;
@@ -34,7 +34,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 14] = [
+const SCENARIOS: [(&str, Scenario); 15] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -49,6 +49,7 @@ const SCENARIOS: [(&str, Scenario); 14] = [
     ("a broker is restored from an old copy", broker_is_restored_from_an_old_copy),
     ("a wiped voter returns over a slow link", wiped_voter_returns_over_a_slow_link),
     ("the controller dies while syncs take two seconds", controller_dies_while_syncs_take_two_seconds),
+    ("a replaced controller is elected again", replaced_controller_is_elected_again),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.
@@ -300,6 +301,41 @@ fn controller_dies_while_syncs_take_two_seconds(cluster: &mut TestCluster<'_>) -
     let active = cluster.image().cluster().controller.ok_or("no controller is active")?.node;
     cluster.hosts.kill(active.0 as usize - 1);
     cluster.wait_for("the dead node is fenced", |image| !image.nodes().is_active(active))?;
+    cluster.write(TOPIC, PARTITIONS)
+}
+
+/// The active controller is cut off with an uncommitted entry, which its successor overwrites. When it leads again, it
+/// must not propose that entry a second time, because the metadata has changed since.
+fn replaced_controller_is_elected_again(cluster: &mut TestCluster<'_>) -> Outcome {
+    let active_of = |image: &Image| image.cluster().controller.map(|controller| controller.node.0 as usize - 1);
+    start_and_fill(cluster, 3)?;
+    wait_for_voters(cluster)?;
+    let first = active_of(&cluster.image()).ok_or("no controller is active")?;
+
+    other_voters(first).for_each(|index| cluster.hosts.sim.partition(NAMES[index], NAMES[first]));
+    let topic = NewTopic { name: "pending".to_owned(), partitions: 1, replication_factor: 3, ..NewTopic::default() };
+    let command = Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false });
+    let submission = cluster.prepare_submission(&[NAMES[first]], command, Duration::from_millis(500))?;
+    if cluster.hosts.run("submit a command without a quorum", submission)?.is_ok() {
+        return Err("a controller without a quorum committed a command".to_owned());
+    }
+    cluster.hosts.wait_until("another controller is active", |all| {
+        all.iter().any(|host| active_of(&host.image()).is_some_and(|active| active != first))
+    })?;
+    other_voters(first).for_each(|index| cluster.hosts.sim.repair(NAMES[index], NAMES[first]));
+    cluster.wait_for("all nodes know the successor", |image| active_of(image) != Some(first))?;
+    cluster.wait_until_healthy()?;
+
+    // The third voter misses its own fencing, so only the first controller can win the next election.
+    let second = active_of(&cluster.image()).ok_or("no controller is active")?;
+    let third = other_voters(first).find(|index| *index != second).ok_or("there is no third voter")?;
+    cluster.hosts.kill(third);
+    cluster.wait_for("the third voter is fenced", |image| !image.nodes().is_active(node_at(third)))?;
+    cluster.hosts.kill(second);
+    cluster.start(third);
+    cluster.wait_for("the first controller is active again", |image| active_of(image) == Some(first))?;
+    cluster.start(second);
+    cluster.wait_until_healthy()?;
     cluster.write(TOPIC, PARTITIONS)
 }
 

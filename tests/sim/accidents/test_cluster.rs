@@ -189,13 +189,24 @@ impl TestCluster<'_> {
 
     /// Sends a command to the active controller.
     pub fn submit(&mut self, command: Command) -> Outcome {
+        let submission = self.prepare_submission(&NAMES[..VOTERS], command, TIMEOUT)?;
+        self.hosts.run("submit a command", submission)?
+    }
+
+    /// Returns a task that sends a command to the controllers on the hosts `names`.
+    pub fn prepare_submission(
+        &self,
+        names: &[&str],
+        command: Command,
+        timeout: Duration,
+    ) -> Outcome<impl Future<Output = Outcome> + use<>> {
         let identity = self.hosts.all.iter().filter_map(|host| host.identity()).max_by_key(|it| it.recovery);
         let (world, identity) = (self.new_world(), identity.ok_or("no node is running")?);
-        let submit = async move {
-            let addresses = NAMES[..VOTERS].iter().map(|name| format!("{name}:9093")).collect();
-            ControllerLink::new(world, identity, addresses).submit(&command, &RecordOrigin::default(), TIMEOUT).await
-        };
-        self.hosts.run("submit a command", submit)?.map(drop).map_err(|error| error.to_string())
+        let addresses = names.iter().map(|name| format!("{name}:9093")).collect();
+        Ok(async move {
+            let link = ControllerLink::new(world, identity, addresses);
+            link.submit(&command, &RecordOrigin::default(), timeout).await.map(drop).map_err(|error| error.to_string())
+        })
     }
 
     /// Creates a topic and writes to all its partitions.
@@ -289,8 +300,4 @@ impl TestCluster<'_> {
 
 pub fn partitions(image: &Image) -> impl Iterator<Item = &Partition> {
     image.topics().iter().flat_map(Topic::partitions).map(|(_, partition)| partition)
-}
-
-pub fn node_at(index: usize) -> NodeId {
-    NodeId(index as i32 + 1)
 }

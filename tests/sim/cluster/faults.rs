@@ -30,6 +30,7 @@ use super::fault_scripts;
 use super::monitor::{Loss, Monitor, host_of};
 use super::node::{AdminOp, NAMES};
 use super::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, Workload};
+use crate::hosts::node_at;
 use crate::world::disk::DiskOp;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
@@ -648,10 +649,6 @@ fn submit(cluster: &Cluster, monitor: &Monitor, op: AdminOp) {
     if let Some(host) = hosts.map(|host| &cluster.hosts[host]).find(|host| host.node().is_some()) {
         host.submit(op);
     }
-}
-
-pub(super) fn node_at(host: usize) -> NodeId {
-    NodeId(host as i32 + 1)
 }
 
 /// Allows a node to become a quorum voter again.

@@ -12,8 +12,8 @@ use dohle::node::recovery::{PreparedRecovery, RecoveryError};
 use dohle::quorum::Backup;
 
 use super::Cluster;
-use super::faults::node_at;
 use super::node::{DATA_DIR, NAMES, NodeHost};
+use crate::hosts::node_at;
 
 /// A recovery that has yet to run.
 #[derive(Clone)]

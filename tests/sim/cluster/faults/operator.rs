@@ -16,11 +16,12 @@ use dohle::quorum::{Backup, StoredMetadata};
 use turmoil::Sim;
 
 use super::disks::DiskAction;
-use super::{Action, FaultInjector, Schedule, all_nodes_vote, node_at, on_all_hosts};
+use super::{Action, FaultInjector, Schedule, all_nodes_vote, on_all_hosts};
 use crate::cluster::monitor::{DURABLE_TOPICS, Monitor, host_of};
 use crate::cluster::node::NAMES;
 use crate::cluster::recovery::Recovery;
 use crate::cluster::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, restored_topic};
+use crate::hosts::node_at;
 
 /// A recovery starts no later than this after the first fault, so that it has finished before the faults end.
 const LATEST_RECOVERY: Duration = Duration::from_secs(14);
