@@ -202,6 +202,7 @@ impl SegmentView {
             Ok(None) => return Ok(Ok(LogSlice::empty(self.next))),
             Err(error) => return Ok(Err(error)),
         };
+        self.check_length(position, &first)?;
         let too_large = first.size() > request.max_bytes && !request.at_least_one;
         if first.last_offset() >= request.until || too_large {
             return Ok(Ok(LogSlice::empty(request.from)));
@@ -211,7 +212,7 @@ impl SegmentView {
         let len = (max_bytes.saturating_add(HEADER_LEN) as u64).min(self.size - position) as usize;
         let mut buffer = vec![0; len];
         // The page cache may hold a batch without the next header, so only a blocking read may stop early.
-        let min_len = if wait == Wait::No { len.max(first.size()) } else { first.size() };
+        let min_len = if wait == Wait::No { len } else { first.size() };
         let read = match wait.read(&*self.file, &mut buffer, position) {
             Ok(read) if read < min_len => {
                 return Ok(Err(wait.short_read_error("the segment file is shorter than expected")));
@@ -235,6 +236,7 @@ impl SegmentView {
             Ok(None) => return Ok(Ok(ReadLocation::Memory(LogSlice::empty(self.next)))),
             Err(error) => return Ok(Err(error)),
         };
+        self.check_length(position, &first)?;
         let too_large = first.size() > request.max_bytes && !request.at_least_one;
         if first.last_offset() >= request.until || too_large {
             return Ok(Ok(ReadLocation::Memory(LogSlice::empty(request.from))));
@@ -250,6 +252,15 @@ impl SegmentView {
         }
         let capped = ReadRequest { max_bytes: length, ..*request };
         Ok(self.read(&capped, wait)?.map(ReadLocation::Memory))
+    }
+
+    /// Fails if a batch does not fit in its segment. A consumer would take it for the usual incomplete batch at the end
+    /// of a response, and fetch it again for ever.
+    fn check_length(&self, position: u64, header: &BatchHeader) -> Result<(), LogError> {
+        if position + header.size() as u64 > self.size {
+            return Err(self.corrupt(position, "the batch is longer than the rest of its segment"));
+        }
+        Ok(())
     }
 
     /// Returns the file position at which a read ends, and an upper bound on the offsets read. The read ends no later

@@ -162,6 +162,21 @@ fn batch_that_claims_offsets_beyond_its_segment_is_not_read() {
 }
 
 #[test]
+fn batch_that_is_longer_than_its_segment_is_damage() {
+    const LENGTH_POSITION: u64 = 8;
+    let (disk, mut log) = create_log();
+    log.set_options(LogOptions { tail_bytes: 0, ..LogOptions::default() });
+    // The segment must be large enough for a zero-copy send, which reads only the first header.
+    let batch = BatchBuilder::new().record(NOW, Some(b"k"), Some(&[0; 1_000]), &[]).build();
+    log.append(&mut [batch], LeaderEpoch(0), NOW).unwrap();
+    let file = disk.open(&segment_path(3), OpenMode::Write).unwrap();
+    file.write_at(&[IoSlice::new(&1_000_000_i32.to_be_bytes())], LENGTH_POSITION).unwrap();
+
+    assert!(begin_read(&mut log, 3).locate().is_err_and(|error| error.is_damage()));
+    assert!(begin_read(&mut log, 3).run().is_err_and(|error| error.is_damage()));
+}
+
+#[test]
 fn read_that_raced_with_a_change_is_not_trusted() {
     let changes: [fn(&mut Log); 5] = [
         |log| log.truncate_to(Offset(1)).unwrap(),
