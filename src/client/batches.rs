@@ -124,4 +124,18 @@ mod tests {
         let offsets: Vec<_> = std::iter::from_fn(|| Some(fetched.next_record().unwrap()?.record.offset.0)).collect();
         assert_eq!((offsets, fetched.next_offset()), (vec![0, 3, 5], Offset(7)));
     }
+
+    #[test]
+    fn damaged_base_offset_is_an_error_instead_of_a_gap() {
+        let mut bytes = Vec::new();
+        for offset in [0, 900, 2] {
+            let mut batch = BatchBuilder::new().record(WallMillis(0), None, None, &[]).build();
+            batch.assign(Offset(offset), LeaderEpoch(0));
+            batch.parts().into_iter().for_each(|part| bytes.extend_from_slice(part));
+        }
+        let part = PartitionData { records: Some(Bytes::from(bytes).into()), ..Default::default() };
+        let partition = TopicPartition::new(&"orders".into(), PartitionIndex(0));
+        let decoded = FetchedBatches::decode(&partition, Offset(0), &part);
+        assert!(matches!(decoded, Err(ClientError::Record(Offset(1), _))));
+    }
 }

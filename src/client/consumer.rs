@@ -25,7 +25,7 @@ use super::{BrokerConnection, ClientError, KafkaCluster, TopicPartition, backoff
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{NodeId, Offset};
 use crate::base::limits::{MAX_CONSUMER_CHUNKS, MAX_CONSUMER_FETCH_BYTES, MAX_CONSUMER_PARTITION_BYTES};
-use crate::record::{Batch, Record, RecordError};
+use crate::record::{Batch, BatchHeader, Record, RecordError};
 use crate::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use crate::wire::{ErrorCode, Records, Text};
 
@@ -361,9 +361,16 @@ fn decode_records(
 
 /// Splits off the next complete batch, if any.
 pub(super) fn next_batch(bytes: &mut Bytes) -> Result<Option<Batch>, RecordError> {
-    match Batch::split_from(bytes) {
-        Ok(batch) => Ok(Some(batch)),
-        Err(RecordError::Truncated { .. }) => Ok(None),
-        Err(error) => Err(error),
+    let batch = match Batch::split_from(bytes) {
+        Ok(batch) => batch,
+        Err(RecordError::Truncated { .. }) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+
+    // No checksum covers the base offset. Trusting one that is too high would skip all records up to it.
+    let end = batch.header().next_offset();
+    match BatchHeader::parse(bytes) {
+        Ok(next) if next.base_offset < end => Err(RecordError::Overlap { end: end.0, next: next.base_offset.0 }),
+        _ => Ok(Some(batch)),
     }
 }

@@ -29,6 +29,8 @@ pub enum RecordError {
     Count(i32),
     #[error("the last offset delta {last_offset_delta} does not match the record count {count}")]
     OffsetRange { last_offset_delta: i32, count: i32 },
+    #[error("a batch ends at offset {end} but the next one starts at {next}, so the broker's log is damaged")]
+    Overlap { end: i64, next: i64 },
     #[error("clients may not write control batches")]
     ControlBatch,
     #[error("invalid base sequence {0} for a batch with a producer id")]
@@ -159,9 +161,11 @@ pub(crate) enum RecordErrorKind {
 impl RecordError {
     pub(crate) fn kind(&self) -> RecordErrorKind {
         match self {
-            Self::Truncated { .. } | Self::Length(_) | Self::UnknownFormat(_) | Self::Crc { .. } => {
-                RecordErrorKind::Corrupt
-            }
+            Self::Truncated { .. }
+            | Self::Length(_)
+            | Self::UnknownFormat(_)
+            | Self::Crc { .. }
+            | Self::Overlap { .. } => RecordErrorKind::Corrupt,
             Self::OldFormat(_) => RecordErrorKind::UnsupportedFormat,
             Self::UnknownCodec(_) | Self::Compressed => RecordErrorKind::UnsupportedCompression,
             Self::TooLarge { .. } | Self::Expansion { .. } => RecordErrorKind::TooLarge,
