@@ -202,8 +202,10 @@ impl Quorum {
                 });
                 Ok(MetadataIndex(committed.log_id.index()))
             }
-            Err(ClientWriteError::ForwardToLeader(_)) if Mutant::StaleProposal.is_enabled() => {
-                Box::pin(self.propose(self.next_term_as_leader(leader_term).await, records)).await
+            Err(_) if Mutant::StaleProposal.is_enabled() => {
+                let next_term = self.next_term_as_leader(leader_term).await;
+                self.catch_up(next_term).await?; // Raft rejects writes until a quorum has confirmed the term
+                Box::pin(self.propose(next_term, records)).await
             }
             Err(ClientWriteError::ForwardToLeader(_)) => Err(self.not_leader()),
             Err(error) => Err(unknown(error.to_string())),
