@@ -89,7 +89,7 @@ pub struct RecoveredLog {
     /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted,
     /// its base offset is then damaged.
     pub ends_after_gap: bool,
-    /// The first damage that [`Log::salvage`] left in place, if any.
+    /// The first damage that `Log::salvage` left in place, if any.
     pub damage: Option<LogError>,
 }
 
