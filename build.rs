@@ -80,9 +80,9 @@ fn compile_protobuf() -> Result<(), Box<dyn Error>> {
 
 /// Makes admin messages serializable for `-o json`, with protobuf's field names and enum values as strings.
 fn add_admin_json(config: &mut Config) {
-    const NODE_STATE: &str = "#[serde(serialize_with = \"crate::rpc::words::write_node_state\")]";
+    const NODE_STATE: &str = "#[serde(serialize_with = \"crate::grpc::words::write_node_state\")]";
     const SKIP_IF_NONE: &str = "#[serde(skip_serializing_if = \"Option::is_none\")]";
-    const CHANGE: &str = "#[serde(serialize_with = \"crate::rpc::words::write_change\")]";
+    const CHANGE: &str = "#[serde(serialize_with = \"crate::grpc::words::write_change\")]";
     config
         .type_attribute(".dohle.admin.v1", "#[derive(serde::Serialize)]")
         .type_attribute(".dohle.admin.v1.Event.kind", "#[serde(rename_all = \"snake_case\")]")
@@ -114,12 +114,12 @@ fn write_admin_descriptors(all: &FileDescriptorSet) -> Result<(), Box<dyn Error>
     Ok(())
 }
 
-/// Compiles every `proto/kafka/*.wire`, each into a module that `src/wire/messages.rs` includes.
+/// Compiles every `proto/kafka/*.wire`, each into a module that `src/kafka_wire/messages.rs` includes.
 fn compile_kafka_messages() -> Result<Vec<Output>, Box<dyn Error>> {
     Ok(compiler::write(&compiler::read(&read_wire_files(Path::new("proto/kafka"))?)?))
 }
 
-/// Compiles the schemas of internal topics, each topic into a file that `src/wire/internal_topics.rs` includes.
+/// Compiles the schemas of internal topics, each topic into a file that `src/kafka_wire/internal_topics.rs` includes.
 fn compile_internal_topics() -> Result<Vec<Output>, Box<dyn Error>> {
     let mut outputs = Vec::new();
     for (topic, name) in INTERNAL_TOPICS {

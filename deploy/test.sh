@@ -80,7 +80,7 @@ run_containers() {
     local sudo=()
     # The variables let root find the programs and the cached clients of this user.
     [ "$(id -u)" -eq 0 ] || sudo=(sudo --preserve-env env "PATH=$PATH:/usr/sbin:/sbin" "HOME=$HOME")
-    run_step containers "${sudo[@]}" deploy/test-containers.sh
+    run_step containers "${sudo[@]}" tests/containers.sh
 }
 
 # Installs the Debian packages and then the client libraries that the given areas need.

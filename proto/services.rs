@@ -1,7 +1,7 @@
 //! Generates the gRPC clients and servers of the services in the `.proto` files. Used by `build.rs`.
 //!
 //! The generated types have the names that tonic's generator would give them. Unlike that generator's output, they
-//! contain almost no logic, but call the shared code in `src/rpc/`. This shortens the build, because tonic's generic
+//! contain almost no logic, but call the shared code in `src/grpc/`. This shortens the build, because tonic's generic
 //! code is then compiled once instead of once for each RPC.
 
 use prost_build::{Comments, Method, Service, ServiceGenerator};
@@ -24,7 +24,7 @@ fn write_client(service: &Service) -> String {
         "
 /// The client of the `{name}` service.
 pub mod {module}_client {{
-    use crate::rpc::client;
+    use crate::grpc::client;
 
 {docs}
     #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ fn write_client_method(service: &Service, method: &Method) -> String {
         (format!("IntoRequest<{input}>"), "one_message(request.into_request())")
     };
     let (response, call) = if method.server_streaming {
-        (format!("crate::rpc::Streaming<{output}>"), "open_stream")
+        (format!("crate::grpc::Streaming<{output}>"), "open_stream")
     } else {
         (output, "call")
     };
@@ -94,7 +94,7 @@ pub mod {module}_server {{
 
     use tonic::body::Body;
 
-    use crate::rpc::server;
+    use crate::grpc::server;
 
     pub const SERVICE_NAME: &str = \"{package}.{proto_name}\";
 
@@ -167,12 +167,12 @@ fn write_trait_method(method: &Method) -> String {
     let mut input = qualify(&method.input_type);
     let mut output = qualify(&method.output_type);
     if method.client_streaming {
-        input = format!("crate::rpc::Streaming<{input}>");
+        input = format!("crate::grpc::Streaming<{input}>");
     }
     if method.server_streaming {
         // With an associated type for the stream, the compiler would prove for each such method that all of the
         // service's state is `Send` and `Sync`. Those proofs take about two seconds each.
-        output = format!("crate::rpc::ResponseStream<{output}>");
+        output = format!("crate::grpc::ResponseStream<{output}>");
     }
     format!(
         "

@@ -21,7 +21,7 @@ jobs:
         with:
           persist-credentials: false
       - run: deploy/package.sh
-      - run: deploy/test-package.sh
+      - run: tests/package.sh
       - uses: actions/upload-artifact@v4
         with:
           name: release

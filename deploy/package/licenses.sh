@@ -64,7 +64,7 @@ echo "The licences of the standard library are in COPYRIGHT-library.html."
 while IFS='|' read -r name version license directory repository; do
     print_crate "$name" "$version" "$license" "$directory" "$repository"
 done <<<"$crates"
-for file in src/web/assets/vendor/*.LICENSE; do
+for file in src/web_console/assets/vendor/*.LICENSE; do
     printf '\n======== %s (web console) ========\n\n' "$(basename "$file" .LICENSE)"
     cat "$file"
 done

@@ -400,7 +400,8 @@ pub(crate) const MAX_KAFKA_STRING_BYTES: usize = i16::MAX as usize;
 /// one byte.
 pub(crate) const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
 
-/// Limit on the estimated memory of a request's arrays (see `wire/reader.rs`): about 250,000 topics and partitions.
+/// Limit on the estimated memory of a request's arrays (see `kafka_wire/reader.rs`): about 250,000 topics and
+/// partitions.
 pub(crate) const MAX_DECODED_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 
 /// Maximum size of an encoded message, not counting record batches (`fetch.max.bytes` limits those). This is Kafka's

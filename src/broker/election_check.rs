@@ -18,7 +18,7 @@ mod replica;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::replica::Durability;
+use crate::replication_rules::Durability;
 use cluster::Cluster;
 use model::{Bounds, Outage, Settings, Step, Violation};
 

@@ -35,14 +35,14 @@ use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::registry::Registry;
 use crate::coordinator::share::ShareCoordinatorShard;
 use crate::coordinator::transaction::TxnCoordinatorShard;
+use crate::grpc::controller::{Member, QuorumState};
 use crate::log::LogError;
 use crate::metadata::nodes::{Node, Registration};
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, NotLeaderReason, Partition, PartitionError, TrafficCounts};
-use crate::replication::{ReplicationFollower, ReplicationLeader};
-use crate::rpc::controller::{Member, QuorumState};
+use crate::replication_streams::{ReplicationFollower, ReplicationLeader};
 
 /// Logs are opened in parallel if at least this many partitions changed. For fewer, waking threads costs too much.
 const MIN_PARALLEL_OPENS: usize = 8;

@@ -30,7 +30,7 @@ use crate::log::{DirMeta, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Registration;
 use crate::partition::{BrokerContext, Partition};
-use crate::replication::{BrokerView, ReplicationFollower, ReplicationLeader};
+use crate::replication_streams::{BrokerView, ReplicationFollower, ReplicationLeader};
 
 /// The broker's identity, and the state that its previous process left behind.
 pub struct BrokerIdentity {

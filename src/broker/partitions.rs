@@ -30,9 +30,9 @@ use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, Partition, PartitionError, TargetRole, TopicSettings, TrafficCounts};
-use crate::replica::follower::Leadership;
-use crate::replica::isr::{BrokerStatus, ReplicaInfo};
-use crate::replica::leader::LeaderAssignment;
+use crate::replication_rules::follower::Leadership;
+use crate::replication_rules::isr::{BrokerStatus, ReplicaInfo};
+use crate::replication_rules::leader::LeaderAssignment;
 
 /// The open and offline replicas of this broker.
 pub struct Partitions {

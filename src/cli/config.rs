@@ -5,10 +5,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::admin::{CliError, ClusterAccess, Owner, SettingCommand};
-use super::server::read_file;
-use super::{Console, Exit};
+use crate::admin_cli::{ClusterAccess, Owner, SettingCommand};
 use crate::base::World;
+use crate::cli_core::console::{Console, Exit};
+use crate::cli_core::error::CliError;
+use crate::cli_core::server::read_file;
 use crate::config::{ConfigFile, Scope, load, report};
 use crate::host;
 

@@ -7,9 +7,9 @@ use clap::{Args, Command, ValueEnum};
 use clap_mangen::Man;
 use serde_json::json;
 
-use super::console::{Console, Exit, Output};
 use crate::base::World;
 use crate::base::disk::OpenMode;
+use crate::cli_core::console::{Console, Exit, Output};
 use crate::host;
 
 #[derive(Args)]

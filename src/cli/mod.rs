@@ -6,27 +6,19 @@
 //! Results go to stdout, as text or as JSON with `-o json`. Errors and logs go to stderr. With `-o json`, an error is
 //! printed as `{"error":"…","hint":"…"}`.
 
-mod admin;
-mod bench;
-mod colour;
 mod config;
-mod console;
-mod credentials;
-mod kafka_tools;
-mod lab;
-mod lab_manifest;
 mod manual;
 mod secret;
-mod server;
 
 use std::io;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::host;
-use colour::Colours;
-use console::{Console, Exit, Output};
+use crate::cli_core::colour::Colours;
+use crate::cli_core::console::{Console, Exit};
+use crate::cli_core::server;
+use crate::{admin_cli, bench, host, kafka_tools, lab};
 
 /// A Kafka-compatible broker cluster in one binary.
 #[derive(Parser)]
@@ -68,7 +60,7 @@ enum CliCommand {
     /// Benchmark any Kafka-compatible cluster with raw protocol requests
     Bench(bench::BenchArguments),
     #[command(flatten)]
-    Admin(admin::AdminCommand),
+    Admin(admin_cli::AdminCommand),
     /// Show, change, explain and validate configuration
     Config(config::ConfigArgs),
     /// Create and rotate the secret file that the nodes of a secure cluster share
@@ -114,7 +106,7 @@ pub fn main() -> ExitCode {
         CliCommand::LabNode(args) => lab::run_node(&args, &host::world(), &mut console),
         CliCommand::Busy(args) => lab::run_busy(&args, &mut console),
         CliCommand::Bench(args) => bench::run(&args, &host::world(), &mut console),
-        CliCommand::Admin(command) => admin::run(command, &host::world(), &mut console),
+        CliCommand::Admin(command) => admin_cli::run(command, &host::world(), &mut console),
         CliCommand::KafkaTools(args) => kafka_tools::links::run(&args, &mut console),
         CliCommand::Completions(args) => manual::print_completions(&args, Cli::command(), &mut console),
         CliCommand::Man(args) => manual::write_man_pages(&args, Cli::command(), &host::world(), &mut console),
@@ -134,4 +126,14 @@ fn help_hint() -> String {
         command = subcommand;
     }
     format!("run `{} --help`", path.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clap_definition_is_valid() {
+        Cli::command().debug_assert();
+    }
 }

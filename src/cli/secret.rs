@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::console::{Console, Exit, Output, TextTable};
 use crate::base::World;
 use crate::base::limits::MAX_PEER_SECRETS;
+use crate::cli_core::console::{Console, Exit, Output, TextTable};
 use crate::host;
-use crate::net::authority::{generate_secret, parse_secret};
 use crate::security::secret::{ClusterSecret, PeerSecret};
+use crate::tls::authority::{generate_secret, parse_secret};
 
 #[derive(Args)]
 pub(super) struct SecretArgs {

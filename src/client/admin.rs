@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{ClientError, KafkaCluster, TopicView, backoff};
-use crate::wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The specification of a topic to create.
 #[derive(Clone, PartialEq, Eq, Debug)]

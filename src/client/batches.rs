@@ -8,9 +8,9 @@ use super::consumer::{Fetched, next_batch};
 use super::{ClientError, TopicPartition};
 use crate::base::ids::Offset;
 use crate::base::limits::MAX_READER_BATCH_BYTES;
+use crate::kafka_wire::Records;
+use crate::kafka_wire::messages::fetch::PartitionData;
 use crate::record::{Batch, EndTxnMarker, Record, RecordIter, TxnOutcome};
-use crate::wire::Records;
-use crate::wire::messages::fetch::PartitionData;
 
 /// A record, with the type of its timestamp.
 pub struct ConsumedRecord {
@@ -101,8 +101,8 @@ mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
     use crate::base::ids::{LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId};
+    use crate::kafka_wire::messages::fetch::AbortedTransaction;
     use crate::record::BatchBuilder;
-    use crate::wire::messages::fetch::AbortedTransaction;
 
     #[test]
     fn skips_markers_and_only_the_aborted_transactions() {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::metadata::{LeaderAndEpoch, MetadataCache, TopicPartition, TopicView};
 use super::{BrokerConnection, ClientError, ClientRuntime};
 use crate::base::ids::{LeaderEpoch, NodeId, Uuid};
-use crate::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use crate::wire::{Request, Text};
+use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use crate::kafka_wire::{Request, Text};
 
 /// The connect timeout. It is short so that the client quickly moves on from an unresponsive broker.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

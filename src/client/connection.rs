@@ -19,11 +19,11 @@ use super::{ClientError, ClientRuntime, SecuredStream};
 use crate::base::executor::Task;
 use crate::base::limits::{MAX_CLIENT_QUEUED_REQUESTS, MAX_CLIENT_RESPONSE_BYTES};
 use crate::base::network;
-use crate::wire::api::Versions;
-use crate::wire::frame::next_frame;
-use crate::wire::header::ResponseHeader;
-use crate::wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
+use crate::kafka_wire::api::Versions;
+use crate::kafka_wire::frame::next_frame;
+use crate::kafka_wire::header::ResponseHeader;
+use crate::kafka_wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use crate::kafka_wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
 
 /// The version of the ApiVersions request to send. Version 3 works with every broker since Kafka 2.4. A newer version
 /// could be unsupported, and the broker would then respond in a different format.

@@ -25,9 +25,9 @@ use super::{BrokerConnection, ClientError, KafkaCluster, TopicPartition, backoff
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{NodeId, Offset};
 use crate::base::limits::{MAX_CONSUMER_CHUNKS, MAX_CONSUMER_FETCH_BYTES, MAX_CONSUMER_PARTITION_BYTES};
+use crate::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
+use crate::kafka_wire::{ErrorCode, Records, Text};
 use crate::record::{Batch, BatchHeader, Record, RecordError};
-use crate::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
-use crate::wire::{ErrorCode, Records, Text};
 
 /// How long a leader may delay a fetch response while there is no data.
 const MAX_FETCH_WAIT: Duration = Duration::from_millis(250);

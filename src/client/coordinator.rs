@@ -10,23 +10,25 @@ use super::metadata::{address, by_topic};
 use super::{BrokerConnection, ClientError, GroupView, KafkaCluster, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::limits::MAX_DECODED_GROUP_BYTES;
-use crate::wire::messages::alter_share_group_offsets::{
+use crate::kafka_wire::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
-use crate::wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
-use crate::wire::messages::delete_groups::DeleteGroupsRequest;
-use crate::wire::messages::describe_groups::DescribeGroupsRequest;
-use crate::wire::messages::describe_share_group_offsets::{
+use crate::kafka_wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
+use crate::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
+use crate::kafka_wire::messages::describe_groups::DescribeGroupsRequest;
+use crate::kafka_wire::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
-use crate::wire::messages::find_coordinator::FindCoordinatorRequest;
-use crate::wire::messages::list_groups::ListGroupsRequest;
-use crate::wire::messages::offset_commit::{
+use crate::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use crate::kafka_wire::messages::list_groups::ListGroupsRequest;
+use crate::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use crate::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponseGroup};
-use crate::wire::messages::share_group_describe::ShareGroupDescribeRequest;
-use crate::wire::{ErrorCode, Request, Text};
+use crate::kafka_wire::messages::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponseGroup,
+};
+use crate::kafka_wire::messages::share_group_describe::ShareGroupDescribeRequest;
+use crate::kafka_wire::{ErrorCode, Request, Text};
 
 /// The timeout of a group coordinator request. Allows time for the coordinator to write to the offsets topic.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::base::ids::Offset;
+use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::record::RecordError;
-use crate::wire::{ApiKey, ErrorCode};
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::TopicPartition;
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::wire::Text;
-use crate::wire::consumer_protocol::{ConsumerAssignment, PROTOCOL_TYPE};
-use crate::wire::messages::describe_share_group_offsets::DescribeShareGroupOffsetsResponseGroup as ShareOffsets;
-use crate::wire::messages::{
+use crate::kafka_wire::Text;
+use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, PROTOCOL_TYPE};
+use crate::kafka_wire::messages::describe_share_group_offsets::DescribeShareGroupOffsetsResponseGroup as ShareOffsets;
+use crate::kafka_wire::messages::{
     consumer_group_describe as consumer, describe_groups as classic, share_group_describe as share,
 };
 

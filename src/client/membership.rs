@@ -12,16 +12,16 @@ use tokio::time::{Instant, sleep};
 use super::{BrokerConnection, ClientError, Coordinator, KafkaCluster, backoff};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::limits::MAX_DECODED_GROUP_BYTES;
-use crate::wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, PROTOCOL_TYPE};
-use crate::wire::messages::heartbeat::HeartbeatRequest;
-use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponseMember};
-use crate::wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
-use crate::wire::messages::offset_commit::{
+use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, PROTOCOL_TYPE};
+use crate::kafka_wire::messages::heartbeat::HeartbeatRequest;
+use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponseMember};
+use crate::kafka_wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
+use crate::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use crate::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
-use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use crate::wire::{ErrorCode, Request, Text};
+use crate::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use crate::kafka_wire::{ErrorCode, Request, Text};
 
 const ASSIGNOR: Text = Text::from_static("range");
 

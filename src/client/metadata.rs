@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId, Uuid};
-use crate::wire::messages::metadata::{MetadataResponse, MetadataResponsePartition, MetadataResponseTopic};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::metadata::{MetadataResponse, MetadataResponsePartition, MetadataResponseTopic};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// A topic name and partition index.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -160,7 +160,7 @@ pub(super) fn is_same_topic(name: &Text, id: Uuid, response_name: &Text, respons
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::messages::metadata::MetadataResponseBroker;
+    use crate::kafka_wire::messages::metadata::MetadataResponseBroker;
 
     const ORDERS: Text = Text::from_static("orders");
 

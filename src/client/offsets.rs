@@ -11,8 +11,8 @@ use super::metadata::by_topic;
 use super::{ClientError, KafkaCluster, TopicPartition, backoff};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
-use crate::wire::Text;
-use crate::wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use crate::kafka_wire::Text;
+use crate::kafka_wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
 /// The offset to look up in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

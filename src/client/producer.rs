@@ -23,8 +23,8 @@ use crate::base::clock::WallMillis;
 use crate::base::executor::Task;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::limits::{MAX_PRODUCER_BUFFER_BYTES, MAX_PRODUCER_QUEUED_RECORDS};
+use crate::kafka_wire::Text;
 use crate::record::Codec;
-use crate::wire::Text;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerOptions {

@@ -18,7 +18,7 @@ use super::{ClientError, Consumer, KafkaCluster, OffsetSpec, TopicPartition};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The interval between heartbeats, and between checks for new partitions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);

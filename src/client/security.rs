@@ -20,15 +20,15 @@ use crate::base::World;
 use crate::base::entropy::Entropy;
 use crate::base::limits::MAX_CLIENT_LOGIN_RESPONSE_BYTES;
 use crate::base::network::{Connection, Network};
+use crate::kafka_wire::frame::next_frame;
+use crate::kafka_wire::header::ResponseHeader;
+use crate::kafka_wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+use crate::kafka_wire::messages::sasl_handshake::SaslHandshakeRequest;
+use crate::kafka_wire::{Frame, Message, Request, RequestHeader, Text, Writer};
 use crate::metadata::users::ScramMechanism;
-use crate::net::tls;
 use crate::security::jaas;
 use crate::security::scram::ScramClient;
-use crate::wire::frame::next_frame;
-use crate::wire::header::ResponseHeader;
-use crate::wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
-use crate::wire::messages::sasl_handshake::SaslHandshakeRequest;
-use crate::wire::{Frame, Message, Request, RequestHeader, Text, Writer};
+use crate::tls;
 
 /// The version of SaslHandshake and SaslAuthenticate to send. Every broker since Kafka 2.2 supports it.
 const SASL_API_VERSION: i16 = 1;

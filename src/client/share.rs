@@ -15,15 +15,15 @@ use super::reader::RecordChunk;
 use super::{BrokerConnection, ClientError, Coordinator, KafkaCluster, TopicPartition, backoff};
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
-use crate::wire::messages::fetch::PartitionData;
-use crate::wire::messages::share_acknowledge::{
+use crate::kafka_wire::messages::fetch::PartitionData;
+use crate::kafka_wire::messages::share_acknowledge::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, ShareAcknowledgeRequest,
 };
-use crate::wire::messages::share_fetch::{
+use crate::kafka_wire::messages::share_fetch::{
     AcquiredRecords, FetchPartition, FetchTopic, ForgottenTopic, ShareFetchRequest,
 };
-use crate::wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
+use crate::kafka_wire::{ErrorCode, Text};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// The timeout of a request. It exceeds the time for which a broker waits for the group's state to be stored.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{ClientError, Consumer, Delivery, KafkaCluster, Producer, ProducerOptions, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
 use broker::{MockBrokers, ProduceAction, TOPIC};
 
 const FIRST: PartitionIndex = PartitionIndex(0);

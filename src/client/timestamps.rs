@@ -10,8 +10,8 @@ use super::{BrokerConnection, KafkaCluster, TopicPartition};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset};
 use crate::base::limits::MAX_BATCH_BYTES;
+use crate::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use crate::record::Batch;
-use crate::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 /// The last version of Fetch that identifies topics by name instead of by id.
 const MAX_TOPIC_NAME_VERSION: i16 = 12;

@@ -10,12 +10,14 @@ use super::coordinator::{check_code, exists};
 use super::metadata::by_topic;
 use super::{BrokerConnection, ClientError, Coordinator, KafkaCluster, TopicPartition};
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerId};
-use crate::wire::messages::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
-use crate::wire::messages::describe_transactions::{DescribeTransactionsRequest, TransactionState};
-use crate::wire::messages::init_producer_id::InitProducerIdRequest;
-use crate::wire::messages::list_transactions::ListTransactionsRequest;
-use crate::wire::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
+use crate::kafka_wire::messages::describe_transactions::{DescribeTransactionsRequest, TransactionState};
+use crate::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use crate::kafka_wire::messages::list_transactions::ListTransactionsRequest;
+use crate::kafka_wire::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The timeout of a coordinator request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::cluster::QUERY_TIMEOUT;
 use super::{ClientError, KafkaCluster, NewRecord, Producer, ProducerOptions, TopicView, WriteSettings};
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The default `batch.size` of Java's producer.
 pub(crate) const JAVA_BATCH_BYTES: usize = 16 * 1024;

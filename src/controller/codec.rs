@@ -16,13 +16,13 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch, PartitionIndex,
     ProducerId, TopicId, Uuid,
 };
+use crate::grpc::controller as proto;
+use crate::grpc::metadata::{Empty, TopicLogs};
 use crate::metadata::codec::{
     MalformedRecord, decode_log_reports, decode_registration, decode_strays, encode_log_reports, encode_registration,
     encode_strays,
 };
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
-use crate::rpc::controller as proto;
-use crate::rpc::metadata::{Empty, TopicLogs};
 use bytes::Bytes;
 use proto::submit_reply::Result as Kind;
 use proto::submit_request::Command as Request;

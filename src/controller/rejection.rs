@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::base::ids::PartitionIndex;
 use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
-use crate::wire::ErrorCode;
+use crate::kafka_wire::ErrorCode;
 
 /// The error for a rejected command, or for one rejected item of a command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

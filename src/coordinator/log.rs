@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::MAX_BATCH_BYTES;
+use crate::kafka_wire::{EncodeError, ErrorCode};
 use crate::record::TransactionMarker;
-use crate::wire::{EncodeError, ErrorCode};
 
 /// The maximum number of items that `write_in_chunks` writes at once. This bounds memory use for large groups.
 const MAX_CHUNK_ITEMS: usize = 1_000;

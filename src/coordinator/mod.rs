@@ -16,6 +16,7 @@
 pub mod group;
 pub mod registry;
 pub mod share;
+pub mod share_window;
 pub mod transaction;
 
 mod log;

@@ -27,12 +27,12 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::limits::MAX_SHARE_STATE_PARTITIONS;
 use crate::base::time::Millis;
-use crate::metadata::Image;
-use crate::wire::internal_topics::share_group_state::share_snapshot::{
+use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::{
     ShareSnapshotKey, ShareSnapshotValue, StateBatch,
 };
-use crate::wire::internal_topics::share_group_state::{ARCHIVING, AVAILABLE, ShareStateRecord};
-use crate::wire::{DecodeError, ErrorCode, Text, Writer};
+use crate::kafka_wire::internal_topics::share_group_state::{ARCHIVING, AVAILABLE, ShareStateRecord};
+use crate::kafka_wire::{DecodeError, ErrorCode, Text, Writer};
+use crate::metadata::Image;
 
 /// How often leaders are reminded of pending dead letters. Most are written long before the first reminder.
 const REMINDER_INTERVAL_MS: u64 = 5_000;
@@ -360,7 +360,7 @@ fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
 mod tests {
     use super::*;
     use crate::coordinator::{AppendError, LogRecord};
-    use crate::wire::internal_topics::share_group_state::ACKNOWLEDGED;
+    use crate::kafka_wire::internal_topics::share_group_state::ACKNOWLEDGED;
 
     const GROUP: Text = Text::from_static("group");
     const KEY: PartitionKey = (Uuid([1; 16]), 0);

@@ -26,7 +26,7 @@ use crate::base::ids::{
 use crate::base::limits::MAX_ORIGIN_FIELD_BYTES;
 use crate::config::Roles;
 use crate::config::listener::Protocol;
-use crate::rpc::metadata as proto;
+use crate::grpc::metadata as proto;
 use bytes::Bytes;
 use prost::Message;
 use proto::metadata_record::MetadataRecord as Kind;

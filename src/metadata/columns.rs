@@ -14,7 +14,7 @@ use super::codec::MalformedRecord;
 use super::partitions::{LeaderRecovery, MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use super::record::PartitionChange;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex};
-use crate::rpc::metadata as proto;
+use crate::grpc::metadata as proto;
 use bytes::Bytes;
 
 const NO_NODE: i32 = -1;

@@ -10,7 +10,7 @@ use super::codec::MalformedRecord;
 use super::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use super::security::SecurityStage;
 use super::users::{ScramCredential, ScramMechanism};
-use crate::rpc::metadata as proto;
+use crate::grpc::metadata as proto;
 use proto::metadata_record::MetadataRecord as Kind;
 
 /// Decodes a number with the `from_code` function of its enum.

@@ -16,7 +16,7 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset,
     PartitionEpoch, PartitionIndex, ProducerId, TopicId, Uuid,
 };
-use crate::rpc::metadata as proto;
+use crate::grpc::metadata as proto;
 use prost::Message;
 use std::sync::Arc;
 

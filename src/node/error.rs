@@ -9,8 +9,8 @@ use crate::base::ids::{ClusterId, ClusterIdentity, NodeId, RecoveryId};
 use crate::broker::MissingLogDir;
 use crate::controller::Rejection;
 use crate::metadata::record::FeatureLevel;
-use crate::net::tls::TlsError;
 use crate::quorum::QuorumError;
+use crate::tls::TlsError;
 
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use tonic::transport::server::Router;
 use tracing::info;
 
+use crate::admin::port::{AdminGate, AdminPort, NodeServices, QuorumQuery};
 use crate::base::World;
 use crate::base::disk::FileLock;
 use crate::base::executor::Task;
@@ -34,9 +35,8 @@ use crate::base::limits::QUORUM_STATUS_TIMEOUT;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::{NodeConfig, key};
 use crate::quorum::{Controller, Quorum, SetOnce};
-use crate::server::admin::{AdminGate, AdminPort, NodeServices, QuorumQuery};
-use crate::server::grpc;
-use crate::server::peer::{PeerPort, PeerServices};
+use crate::server::peer_port::{PeerPort, PeerServices};
+use crate::server::peer_services;
 use crate::server::registry::{RegistryPort, SchemaRegistry};
 use crate::server::security::NodeSecurity;
 use crate::telemetry::{Condition, Health};
@@ -232,7 +232,8 @@ fn spawn_watchers(
 
 /// Returns the peer port's services for control traffic.
 fn control_router(plane: &ControlServices, admin: &AdminPort) -> Router {
-    let control = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
+    let control =
+        peer_services::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
     control.add_service(admin.security_service()).add_service(admin.diagnostics_service())
 }
 

@@ -16,8 +16,8 @@ use crate::base::limits::{ACCEPT_RETRY, MAX_STARTUP_HOLD};
 use crate::base::network::Listener;
 use crate::config::NodeConfig;
 use crate::config::listener::{Address, ListenerConfig, Protocol};
-use crate::net::tls::{ServerTls, TlsError};
 use crate::server::security::NodeSecurity;
+use crate::tls::{ServerTls, TlsError};
 
 pub(super) struct Ports {
     pub admin: Port,

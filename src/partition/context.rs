@@ -10,16 +10,16 @@ use super::effects::PartitionEffects;
 use super::full_log_dirs::FullLogDirs;
 use super::read::tail_memory::TailMemory;
 use super::read::workers::ReadWorkers;
-use super::replication::lease::Lease;
-use super::replication::suspects::Suspects;
-use super::replication::throttle::ReassignmentThrottle;
+use super::roles::lease::Lease;
+use super::roles::suspects::Suspects;
+use super::roles::throttle::ReassignmentThrottle;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Reactor;
 use crate::base::ids::NodeId;
 use crate::base::limits::PRODUCER_RETRY_WINDOW_MS;
 use crate::base::time::Millis;
-use crate::replica::StreamId;
+use crate::replication_rules::StreamId;
 
 /// The value of `BrokerContext::now` at process start.
 const START_TIME: Millis = Millis(PRODUCER_RETRY_WINDOW_MS);

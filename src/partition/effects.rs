@@ -16,9 +16,9 @@ use super::{Partition, PartitionError};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::time::Millis;
 use crate::log::LogError;
-use crate::replica::StreamId;
-use crate::replica::effect::{Ack, ReplicaFault};
-use crate::replica::isr::IsrProposal;
+use crate::replication_rules::StreamId;
+use crate::replication_rules::effect::{Ack, ReplicaFault};
+use crate::replication_rules::isr::IsrProposal;
 
 /// An action that the broker performs on behalf of a partition.
 pub enum PartitionEffect {

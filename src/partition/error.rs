@@ -4,11 +4,11 @@ use tracing::debug;
 
 use crate::base::ids::{LeaderEpoch, NodeId};
 use crate::base::limits::{MAX_LOGGED_NAME_CHARS, MAX_PRODUCERS_PER_PARTITION};
+use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::log::LogError;
 use crate::record::{RecordError, RecordErrorKind};
-use crate::replica::leader::{NotEnoughReplicas, OffsetNotAvailable};
-use crate::replica::producers::FencedError;
-use crate::wire::{ApiKey, ErrorCode};
+use crate::replication_rules::leader::{NotEnoughReplicas, OffsetNotAvailable};
+use crate::replication_rules::producers::FencedError;
 
 /// The reason a partition rejected a request. Each variant maps to a Kafka error code.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

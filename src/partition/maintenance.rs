@@ -22,8 +22,8 @@ use crate::base::ids::{Offset, ProducerId};
 use crate::base::limits::{IDLE_PERIODS_PER_FLUSH, MAX_MAINTENANCE_INTERVAL_MS, PARTITION_IDLE};
 use crate::base::time::Millis;
 use crate::log::{CleanedSegment, CleanerInput, Compaction, DeletedFiles, DirtyRange, Flush, LastBatch, LogError};
-use crate::replica::Durability;
-use crate::replica::producers::ProducerRow;
+use crate::replication_rules::Durability;
+use crate::replication_rules::producers::ProducerRow;
 
 /// The result of DeleteRecords on the leader.
 pub struct DeleteResult {

@@ -16,15 +16,13 @@ mod full_log_dirs;
 mod maintenance;
 mod read;
 mod relocation;
-mod replication;
+mod roles;
 mod settings;
 mod traffic;
 mod write;
 
 mod context;
 mod state;
-
-mod role;
 
 pub use context::{BrokerContext, Moment};
 pub(crate) use damage::Recheck;
@@ -35,10 +33,10 @@ pub use maintenance::DeleteResult;
 pub use read::fetch::{FetchResult, FetchSpec, Isolation};
 pub(crate) use read::watch::Watches;
 pub use read::watch::{Watch, WatchQueue};
-pub(crate) use replication::streams::{OutgoingData, ReadCheck};
-pub use replication::suspects::Suspects;
-pub use replication::throttle::ReassignmentThrottle;
-pub use role::TargetRole;
+pub use roles::change::TargetRole;
+pub(crate) use roles::streams::{OutgoingData, ReadCheck};
+pub use roles::suspects::Suspects;
+pub use roles::throttle::ReassignmentThrottle;
 pub use settings::{CleanupPolicy, FlushPolicy, TopicSettings};
 pub use state::Partition;
 pub(crate) use state::SendQueue;

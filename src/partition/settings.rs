@@ -12,8 +12,8 @@ use crate::metadata::configs::ConfigScope;
 use crate::record::Codec;
 use crate::record::check::{BatchRules, RecordField, TimestampType};
 use crate::record::compression::Compression;
-use crate::replica::Durability;
-use crate::replica::isr::IsrPolicy;
+use crate::replication_rules::Durability;
+use crate::replication_rules::isr::IsrPolicy;
 
 /// The part of a topic's configuration that its partitions need.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

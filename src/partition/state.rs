@@ -9,19 +9,19 @@ use tokio::sync::oneshot;
 use super::context::BrokerContext;
 use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
-use super::replication::send_queue::StreamQueues;
+use super::roles::send_queue::StreamQueues;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::time::Millis;
 use crate::log::{Log, TxnIndexCount};
-use crate::replica::follower::{Follower, FollowerEffects, Watermarks};
-use crate::replica::leader::{Leader, LeaderAssignment, LeaderEffects};
-use crate::replica::producers::Producers;
-use crate::replica::verifications::Verifications;
-use crate::replica::waiters::ProduceWaiters;
-use crate::replica::{EpochEnd, EpochLookup, LogOffsets, StreamId};
+use crate::replication_rules::follower::{Follower, FollowerEffects, Watermarks};
+use crate::replication_rules::leader::{Leader, LeaderAssignment, LeaderEffects};
+use crate::replication_rules::producers::Producers;
+use crate::replication_rules::verifications::Verifications;
+use crate::replication_rules::waiters::ProduceWaiters;
+use crate::replication_rules::{EpochEnd, EpochLookup, LogOffsets, StreamId};
 
 /// The partitions with something to send on one follower connection.
 pub(crate) type SendQueue = StreamQueues<Arc<Partition>>;

@@ -1,5 +1,5 @@
 //! Per-partition produce and fetch counters behind Kafka's `BrokerTopicMetrics`, such as `BytesInPerSec`.
-//! `server/http/metrics.rs` exports them.
+//! `admin/metrics.rs` exports them.
 //!
 //! One reactor at a time works on a partition, so updates are nearly free, whereas per-topic counters would bounce
 //! between CPU caches. There are no per-group counters, because a Fetch request does not name a consumer group.

@@ -30,9 +30,9 @@ use crate::base::limits::{MAX_QUEUED_COMMANDS, MAX_QUEUED_SESSION_EVENTS, MAX_VO
 use crate::config::ResolvedConfig;
 use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
+use crate::grpc::controller as proto;
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
-use crate::rpc::controller as proto;
 
 /// A cloneable handle to this node's controller, which may be active or a standby.
 #[derive(Clone)]

@@ -20,8 +20,8 @@ use super::raft::log::RaftLog;
 use super::raft::types::Member;
 use crate::base::ids::MetadataIndex;
 use crate::base::limits::{FEED_KEEPALIVE, MAX_FEED_ENTRIES, MAX_FEED_REPLAY_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
+use crate::grpc::controller as proto;
 use crate::metadata::{Image, MetadataRecord, codec, snapshot};
-use crate::rpc::controller as proto;
 use proto::feed_frame::Frame;
 
 /// The state of one metadata feed stream.

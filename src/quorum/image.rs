@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use super::raft::state_machine::{ReplicatedState, SnapshotEncoder};
 use super::raft::types::EncodedRecords;
 use crate::base::ids::MetadataIndex;
+use crate::grpc::controller as proto;
 use crate::metadata::{Image, StateHash, codec, snapshot};
-use crate::rpc::controller as proto;
 
 /// A receiver for the latest metadata image on this controller.
 pub type ImageReceiver = watch::Receiver<Arc<Image>>;

@@ -18,7 +18,6 @@ use super::records::RawRecord;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::limits::MAX_BATCH_SCHEMA_IDS;
-use crate::schema::split_schema_id;
 
 pub use super::error::RecordField;
 
@@ -313,6 +312,15 @@ impl<'a> RecordValidator<'a> {
         let reason = "extra bytes follow the last record";
         if rest.is_empty() { Ok(()) } else { Err(RecordError::Malformed { record: self.header.count, reason }) }
     }
+}
+
+/// The first byte of a key or value that starts with a schema id.
+pub(crate) const SCHEMA_ID_MAGIC: u8 = 0;
+
+/// Splits a key or value in Confluent's wire format into its schema id and its payload.
+pub fn split_schema_id(data: &[u8]) -> Option<(i32, &[u8])> {
+    let (id, payload) = data.strip_prefix(&[SCHEMA_ID_MAGIC])?.split_first_chunk()?;
+    Some((i32::from_be_bytes(*id), payload))
 }
 
 #[cfg(test)]

@@ -37,6 +37,8 @@ pub use error::RecordError;
 pub(crate) use error::{RecordErrorKind, RejectReason, RejectedRecord, SchemaViolation};
 
 pub mod check;
+pub(crate) use check::SCHEMA_ID_MAGIC;
+pub use check::split_schema_id;
 
 mod records;
 pub use records::{Header, Headers, Record, RecordIter};

@@ -12,14 +12,12 @@ mod protobuf;
 use serde::{Deserialize, Serialize};
 
 use crate::base::limits::{MAX_RESOLVED_SCHEMA_BYTES, MAX_SCHEMA_BYTES, MAX_SCHEMA_REFERENCES};
+use crate::record::SCHEMA_ID_MAGIC;
 use avro::AvroSchema;
 use json_schema::JsonSchema;
 use protobuf::ProtobufSchema;
 
 pub use common::{Budget, Dependency, Incompatibility, SchemaError};
-
-/// The first byte of a key or value that starts with a schema id.
-const ID_MAGIC: u8 = 0;
 
 /// The language of a schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -114,7 +112,7 @@ impl Schema {
     /// Converts JSON to a key or value that starts with the schema id `id`. `message` selects a message of a Protobuf
     /// schema, and defaults to the first.
     pub fn encode(&self, id: i32, json: &str, message: Option<&str>) -> Result<Vec<u8>, SchemaError> {
-        let mut output = [&[ID_MAGIC][..], &id.to_be_bytes()].concat();
+        let mut output = [&[SCHEMA_ID_MAGIC][..], &id.to_be_bytes()].concat();
         match &self.0 {
             Format::Avro(schema) => schema.encode(json, &mut output)?,
             Format::Json(schema) => schema.encode(json, &mut output)?,
@@ -122,10 +120,4 @@ impl Schema {
         }
         Ok(output)
     }
-}
-
-/// Splits a key or value in Confluent's wire format into its schema id and its payload.
-pub fn split_schema_id(data: &[u8]) -> Option<(i32, &[u8])> {
-    let (id, payload) = data.strip_prefix(&[ID_MAGIC])?.split_first_chunk()?;
-    Some((i32::from_be_bytes(*id), payload))
 }

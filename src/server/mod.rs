@@ -1,15 +1,17 @@
-//! The node's network APIs. Handlers decode a request, call one service and encode the response. They hold no state and
-//! make no decisions of their own.
+//! The ports that Kafka clients, schema registry clients and other nodes connect to. The admin port is in `admin`.
+//!
+//! A handler decodes a request, checks its permissions, calls the broker or the controller, and encodes the response.
+//! This module keeps only the state of its clients: connections, logins, fetch sessions and quotas.
+//!
+//! The admin port shares the code that checks a caller (`authorizer.rs`, `login.rs` and `http_auth/`).
 
-pub mod admin;
-pub(crate) mod admin_auth;
 pub mod authorizer;
-pub mod grpc;
-pub mod http;
+pub(crate) mod http_auth;
 pub mod kafka;
-mod lazy_reactor;
+pub(crate) mod lazy_reactor;
 pub mod login;
-pub mod peer;
+pub mod peer_port;
+pub mod peer_services;
 pub mod registry;
-mod relay;
+pub(crate) mod relay;
 pub mod security;

@@ -20,13 +20,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::base::executor::BoxFuture;
 use crate::base::limits::MAX_RELAY_HEADER_BYTES;
 use crate::base::network::{Connection, Listener, Network};
-use crate::net::Lane;
-use crate::rpc::peer::{RelayAccess, RelayHeader};
+use crate::grpc::peer::{RelayAccess, RelayHeader};
+use crate::peer_transport::Lane;
 
 const READY: u8 = 0;
 
 /// A network on which each address is a broker's peer port, and each connection is relayed for one caller.
-pub(super) struct RelayNetwork {
+pub(crate) struct RelayNetwork {
     pub inner: Arc<dyn Network>,
     pub header: RelayHeader,
 }
@@ -59,7 +59,7 @@ impl Network for RelayNetwork {
 }
 
 /// Runs the broker's side of the handshake, in which `admit` decides on the header. The caller must set a timeout.
-pub(super) async fn accept<T>(
+pub(crate) async fn accept<T>(
     connection: &mut Connection,
     admit: impl FnOnce(RelayHeader) -> Result<T, String>,
 ) -> io::Result<T> {
@@ -90,7 +90,7 @@ fn check_length(length: usize) -> io::Result<usize> {
 
 /// Rejects a caller whom this broker would treat more generously than one of the two admin ports does. Nodes disagree
 /// about security for a moment while a cluster is being secured.
-pub(super) fn check_access(
+pub(crate) fn check_access(
     access: RelayAccess,
     is_admin_locked: bool,
     has_authorizer: bool,

@@ -14,7 +14,7 @@ use crate::base::World;
 use crate::config::ResolvedConfig;
 use crate::metadata::Image;
 use crate::metadata::security::SecurityStage;
-use crate::net::{PeerFailure, PeerTls};
+use crate::peer_transport::{PeerFailure, PeerTls};
 use crate::security::Principal;
 use crate::security::secret::ClusterSecret;
 use crate::telemetry::Exposition;

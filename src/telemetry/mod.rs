@@ -1,7 +1,7 @@
 //! A node's logs, metrics and readiness.
 //!
 //! Every log event at `info` or above has an `event = "noun.verb"` id for alerts and tests, which stays stable when the
-//! message changes. Metrics are counted by each component and collected in `server/http/metrics.rs`.
+//! message changes. Metrics are counted by each component and collected in `admin/metrics.rs`.
 
 mod exposition;
 mod health;

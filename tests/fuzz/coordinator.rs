@@ -23,15 +23,15 @@ use dohle::coordinator::group::{
 };
 use dohle::coordinator::transaction::{self, TransactionFilter, TransactionSettings, TxnCoordinatorShard};
 use dohle::coordinator::{self, LogRecord};
-use dohle::metadata::{Image, MetadataRecord, partitions::Partition};
-use dohle::wire::internal_topics::consumer_offsets::OffsetsRecord;
-use dohle::wire::internal_topics::transaction_state::TransactionRecord;
-use dohle::wire::internal_topics::transaction_state::transaction_log::{
+use dohle::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
+use dohle::kafka_wire::internal_topics::transaction_state::TransactionRecord;
+use dohle::kafka_wire::internal_topics::transaction_state::transaction_log::{
     PartitionsSchema, TransactionLogKey, TransactionLogValue,
 };
-use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use dohle::wire::messages::describe_transactions::TransactionState;
-use dohle::wire::{DecodeError, EncodeError, Writer};
+use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::kafka_wire::messages::describe_transactions::TransactionState;
+use dohle::kafka_wire::{DecodeError, EncodeError, Writer};
+use dohle::metadata::{Image, MetadataRecord, partitions::Partition};
 use dohle::{base, record};
 use libfuzzer_sys::fuzz_target;
 
@@ -140,7 +140,7 @@ fn check_groups(mut log: TestLog) {
 
 /// Sends a `ConsumerGroupHeartbeat` for each member of a group. If the group id starts with `c`, a new member also
 /// joins, so that the fuzzer can trigger the upgrade of a classic group to the consumer protocol.
-fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>, group_id: &dohle::wire::Text) {
+fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>, group_id: &dohle::kafka_wire::Text) {
     let mut members: Vec<_> = groups.describe_consumer_group(env, group_id).response.members;
     if group_id.starts_with('c') {
         members.push(Default::default());

@@ -11,10 +11,10 @@ mod allocations;
 mod common;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use dohle::net::authority::parse_secret;
-use dohle::net::tls::{StoreFiles, TlsSettings};
 use dohle::security::certificate::PrincipalMapper;
 use dohle::security::secret::ClusterSecret;
+use dohle::tls::authority::parse_secret;
+use dohle::tls::{StoreFiles, TlsSettings};
 use libfuzzer_sys::fuzz_target;
 use p12_keystore::{Certificate, EncryptionAlgorithm, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use pkcs8::der::{Encode, Length};

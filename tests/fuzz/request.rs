@@ -15,7 +15,7 @@ mod wire_filler;
 
 use bytes::Bytes;
 use dohle::base::rng::Rng;
-use dohle::wire::{ApiKey, Frame, Request, RequestHeader, Writer, messages};
+use dohle::kafka_wire::{ApiKey, Frame, Request, RequestHeader, Writer, messages};
 use libfuzzer_sys::fuzz_target;
 
 use allocations::allocated_by;

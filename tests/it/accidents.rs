@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use dohle::wire::ErrorCode;
+use dohle::kafka_wire::ErrorCode;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use serde_json::Value;
 

@@ -5,22 +5,22 @@ use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 
+use dohle::admin::port::{AdminGate, AdminPort, NodeServices};
 use dohle::base::World;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, IncarnationId, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
 };
 use dohle::config::{NodeConfig, Roles};
+use dohle::grpc::admin::WatchRequest;
+use dohle::grpc::admin::events_client::EventsClient;
+use dohle::grpc::controller::{Member, MemberState, QuorumState};
 use dohle::host;
 use dohle::metadata::nodes::{BootKind, Registration};
 use dohle::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use dohle::metadata::record::{FeatureLevel, MetadataHeader};
 use dohle::metadata::{Image, MetadataBatch, MetadataRecord};
 use dohle::quorum::SetOnce;
-use dohle::rpc::admin::WatchRequest;
-use dohle::rpc::admin::events_client::EventsClient;
-use dohle::rpc::controller::{Member, MemberState, QuorumState};
-use dohle::server::admin::{AdminGate, AdminPort, NodeServices};
 use dohle::server::registry::SchemaRegistry;
 use dohle::server::security::NodeSecurity;
 use dohle::telemetry::Health;

@@ -1,10 +1,10 @@
 //! Tests of the admin API's traffic counters, record search and failover times.
 
-use dohle::rpc::Streaming;
-use dohle::rpc::admin::cluster_client::ClusterClient;
-use dohle::rpc::admin::metadata_client::MetadataClient;
-use dohle::rpc::admin::records_client::RecordsClient;
-use dohle::rpc::admin::{
+use dohle::grpc::Streaming;
+use dohle::grpc::admin::cluster_client::ClusterClient;
+use dohle::grpc::admin::metadata_client::MetadataClient;
+use dohle::grpc::admin::records_client::RecordsClient;
+use dohle::grpc::admin::{
     BrokerTraffic, ConsumeRecordsRequest, DescribeCapabilitiesRequest, DescribeTrafficRequest, MetadataLogEntry,
     MetadataLogReply, MetadataLogRequest, ProduceRecordsRequest, RecordHeader, RecordSearch, SearchProgress,
     TopicRecord,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{future, iter, thread};
 
-use dohle::rpc::admin::Quota;
+use dohle::grpc::admin::Quota;
 use futures_util::stream;
 use serde_json::json;
 use tempfile::TempDir;

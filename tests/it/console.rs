@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use dohle::rpc::admin::CreateTopicRequest;
-use dohle::rpc::admin::topics_client::TopicsClient;
+use dohle::grpc::admin::CreateTopicRequest;
+use dohle::grpc::admin::topics_client::TopicsClient;
 use prost::Message;
 use tonic::transport::Endpoint;
 

@@ -17,6 +17,7 @@ use dohle::controller::liveness::FailureDetectorConfig;
 use dohle::controller::{
     Command, CreateAcls, CreateCluster, CreateTopics, Defaults, NewTopic, Register, RejectionCode, Reply, Unfence,
 };
+use dohle::grpc::controller as proto;
 use dohle::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use dohle::metadata::nodes::{BootKind, Node, Registration};
 use dohle::metadata::record::{FeatureLevel, RecordOrigin};
@@ -25,7 +26,6 @@ use dohle::quorum::{
     Controller, ControllerConfig, ControllerTasks, DecisionError, HardState, ImageState, LeaderTerm, Member,
     ProposeError, Quorum, RaftLog, RaftTuning, StateMachine,
 };
-use dohle::rpc::controller as proto;
 use futures_util::{Stream, StreamExt, stream};
 use proto::feed_frame::Frame;
 use proto::session_request::Message;

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::add_raft_voter::AddRaftVoterRequest;
-use dohle::wire::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
-use dohle::wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::add_raft_voter::AddRaftVoterRequest;
+use dohle::kafka_wire::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
+use dohle::kafka_wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use serde_json::Value;
 
 use crate::cluster::Cluster;

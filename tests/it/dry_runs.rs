@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dohle::rpc::ADMIN_DESCRIPTORS;
+use dohle::grpc::ADMIN_DESCRIPTORS;
 use prost::Message;
 
 use crate::cluster::Cluster;

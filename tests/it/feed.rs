@@ -19,18 +19,17 @@ use dohle::controller::{
     AlterPartitions, AlteredPartition, Command, DeleteTopics, DeletedTopic, Rejection, RejectionCode, Reply,
     TopicNameOrId,
 };
+use dohle::grpc::peer::KafkaRequest;
+use dohle::grpc::{ResponseStream, Streaming, controller as proto};
+use dohle::kafka_wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
+use dohle::kafka_wire::{ApiKey, RequestHeader, Writer};
 use dohle::log::DirMeta;
 use dohle::metadata::partitions::{Partition, PartitionState};
 use dohle::metadata::record::{FeatureLevel, MetadataBatch, MetadataHeader, RecordOrigin};
 use dohle::metadata::{Image, MetadataRecord, codec};
 use dohle::quorum::SetOnce;
-use dohle::rpc::controller as proto;
-use dohle::rpc::peer::KafkaRequest;
-use dohle::rpc::{ResponseStream, Streaming};
 use dohle::server::kafka::PeerRequestHandler;
-use dohle::server::peer::{PeerPort, PeerServices};
-use dohle::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
-use dohle::wire::{ApiKey, RequestHeader, Writer};
+use dohle::server::peer_port::{PeerPort, PeerServices};
 use futures_util::{StreamExt, stream};
 use proto::controller_server::{Controller, ControllerServer};
 use proto::feed_frame::Frame;
@@ -279,7 +278,7 @@ async fn a_peer_request_is_accepted_only_from_the_same_cluster() {
     let api = ApiKey::AddPartitionsToTxn;
     let header =
         RequestHeader { api, version: 5, correlation_id: 0, client_id: None, tagged_fields: Default::default() };
-    let frame = dohle::wire::Frame::request(&mut Writer::new(), &header, &AddPartitionsToTxnRequest::default());
+    let frame = dohle::kafka_wire::Frame::request(&mut Writer::new(), &header, &AddPartitionsToTxnRequest::default());
     let ours = KafkaRequest { cluster_id: CLUSTER.0.0.to_vec().into(), frame: frame.unwrap().body() };
     let foreign = KafkaRequest { cluster_id: vec![0; 16].into(), ..ours.clone() };
     assert!(handler.handle(ours).await.is_ok());

@@ -3,9 +3,9 @@
 
 use std::process::Command;
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
-use dohle::wire::messages::unregister_broker::UnregisterBrokerRequest;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::elect_leaders::ElectLeadersRequest;
+use dohle::kafka_wire::messages::unregister_broker::UnregisterBrokerRequest;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

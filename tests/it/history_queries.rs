@@ -3,10 +3,10 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use dohle::rpc::admin::MetadataLogRequest;
-use dohle::rpc::admin::metadata_client::MetadataClient;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::delete_topics::DeleteTopicsRequest;
+use dohle::grpc::admin::MetadataLogRequest;
+use dohle::grpc::admin::metadata_client::MetadataClient;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::delete_topics::DeleteTopicsRequest;
 use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use dohle::client::{ClientRuntime, KafkaCluster};
-use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::kafka_wire::{ErrorCode, Text};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rustix::process::Signal;

@@ -18,8 +18,8 @@ use dohle::quorum::{
     EncodedRecords, HardState, LeaderTerm, Member, ProposeError, Quorum, RaftLog, RaftTuning, ReplicatedState, SetOnce,
     SnapshotEncoder, StateMachine,
 };
-use dohle::server::grpc;
-use dohle::server::peer::{PeerPort, PeerServices};
+use dohle::server::peer_port::{PeerPort, PeerServices};
+use dohle::server::peer_services;
 use futures_util::future::try_join_all;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -154,7 +154,7 @@ async fn start(
     )
     .await
     .unwrap();
-    let control = Server::builder().add_service(grpc::peer::raft_service(quorum.clone(), |_, _| {}));
+    let control = Server::builder().add_service(peer_services::peer::raft_service(quorum.clone(), |_, _| {}));
     let listener = Box::new(CountingListener(listener, Arc::clone(counters)));
     // Leak the peer port and the crash watcher, so that their tasks run until the runtime shuts down.
     let services =

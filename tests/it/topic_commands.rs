@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dohle::rpc::admin::TrimTopicRequest;
-use dohle::rpc::admin::logs_client::LogsClient;
+use dohle::grpc::admin::TrimTopicRequest;
+use dohle::grpc::admin::logs_client::LogsClient;
 use serde_json::{Value, json};
 use tonic::Code;
 use tonic::transport::Endpoint;

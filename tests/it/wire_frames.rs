@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use dohle::base::rng::Rng;
-use dohle::wire::header::{HeaderError, ResponseHeader};
-use dohle::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer, messages};
+use dohle::kafka_wire::header::{HeaderError, ResponseHeader};
+use dohle::kafka_wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer, messages};
 use kafka_protocol::messages::{RequestKind, ResponseKind};
 
 use crate::allocations::allocated_by;

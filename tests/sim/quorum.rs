@@ -23,8 +23,8 @@ use dohle::quorum::{
     EncodedRecords, HardState, Member, ProposeError, Quorum, RaftLog, RaftTuning, ReplicatedState, SetOnce,
     SnapshotEncoder, StateMachine as RaftMachine,
 };
-use dohle::server::grpc;
-use dohle::server::peer::{PeerPort, PeerServices};
+use dohle::server::peer_port::{PeerPort, PeerServices};
+use dohle::server::peer_services;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Server;
@@ -272,7 +272,7 @@ async fn serve(cluster: &Arc<Cluster>, slot: usize, world: &World, trace: &Trace
             .map_err(io::Error::other)?;
     cluster.quorums().insert(slot, quorum.clone());
     let peers = world.network.listen(&format!(":{PEER_PORT}")).await?;
-    let control = Server::builder().add_service(grpc::peer::raft_service(quorum.clone(), |_, _| {}));
+    let control = Server::builder().add_service(peer_services::peer::raft_service(quorum.clone(), |_, _| {}));
     let _peer_port = PeerPort::open(
         world,
         peers,

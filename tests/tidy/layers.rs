@@ -14,7 +14,7 @@ pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut
             source.path,
             1,
             format!("module `{name}` is missing from the layer table"),
-            "add it to MODULES in tests/tidy/rules.rs",
+            "add it to the layers in docs/architecture.md",
         );
         return;
     };
@@ -53,7 +53,7 @@ fn check_import(source: &Source<'_>, path_ref: &PathRef, module: &Module, rules:
         let fix = match module.imports.is_empty() {
             true => "this module may not import any other module".to_owned(),
             false => {
-                format!("the allowed imports are {}; see MODULES in tests/tidy/rules.rs", module.imports.join(", "))
+                format!("the allowed imports are {}; see the layers in docs/architecture.md", module.imports.join(", "))
             }
         };
         report.add(source.path, line, problem, fix);

@@ -234,7 +234,7 @@ mod tests {
 
     /// Returns the tokens of `text`, separated by spaces.
     fn words(text: &str) -> String {
-        let source = Source::read("src/wire/frame.rs", text);
+        let source = Source::read("src/kafka_wire/frame.rs", text);
         (0..source.len()).map(|token| source.word(token)).collect::<Vec<_>>().join(" ")
     }
 
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn preserves_line_numbers() {
-        let source = Source::read("src/wire/frame.rs", "/* one\n two */ \"three\nfour\"\nfive 'ü' six");
+        let source = Source::read("src/kafka_wire/frame.rs", "/* one\n two */ \"three\nfour\"\nfive 'ü' six");
         let line_of = |word: &str| source.find(word).into_iter().map(|token| source.line(token)).collect::<Vec<_>>();
         assert_eq!(line_of("five"), [4]);
         assert_eq!(line_of("six"), [4]);
@@ -284,10 +284,10 @@ mod tests {
     #[test]
     fn test_code_ends_with_its_block() {
         let text = "fn a() {}\n#[cfg(test)]\n#[rustfmt::skip]\nmod tests {\n  const S: &str = \"}\";\n}\nfn b() {}";
-        let source = Source::read("src/wire/frame.rs", text);
+        let source = Source::read("src/kafka_wire/frame.rs", text);
         assert_eq!((1..=7).filter(|line| source.is_test(*line)).collect::<Vec<_>>(), [2, 3, 4, 5, 6]);
 
-        let declared = Source::read("src/wire/frame.rs", "#[cfg(test)]\nmod tests;\nfn b() {}");
+        let declared = Source::read("src/kafka_wire/frame.rs", "#[cfg(test)]\nmod tests;\nfn b() {}");
         assert_eq!((1..=3).filter(|line| declared.is_test(*line)).collect::<Vec<_>>(), [1, 2]);
     }
 }

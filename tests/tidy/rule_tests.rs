@@ -73,22 +73,22 @@ fn reports_forbidden_imports() {
         use super::reader::Reader;
         use crate::{base::ids::{Offset, Epoch}, log};
         use crate::base::{self, ids};
-        use crate::{base::ids::Uuid, replica::Leader}; //~
-        pub use crate::wire; //~
+        use crate::{base::ids::Uuid, replication_rules::Leader}; //~
+        pub use crate::kafka_wire; //~
         use super::super::base::World; //~
         use crate::*; //~
         pub(in crate::log) fn a() {}
         pub(in crate::broker) fn b() {} //~
         fn c() -> crate::record::Batch { dohle::record::read() }
-        fn d() -> crate::net::Link { self::e() } //~
+        fn d() -> crate::peer_transport::Link { self::e() } //~
         fn f() { crate::nowhere::g() } //~
-        // use crate::wire; \"
-        const TEXT: &str = \"crate::wire::Frame\";
-        const RAW: &str = r#\"\" crate::wire::Frame // \"#;
+        // use crate::kafka_wire; \"
+        const TEXT: &str = \"crate::kafka_wire::Frame\";
+        const RAW: &str = r#\"\" crate::kafka_wire::Frame // \"#;
         const SIGNS: [char; 2] = ['\"', '\\''];
-        /* /* crate::wire */ crate::wire */
-        /// A doc comment may mention `crate::wire` without importing it.
-        fn h<'a>(x: &'a str) -> crate::wire::Frame<'a> {} //~
+        /* /* crate::kafka_wire */ crate::kafka_wire */
+        /// A doc comment may mention `crate::kafka_wire` without importing it.
+        fn h<'a>(x: &'a str) -> crate::kafka_wire::Frame<'a> {} //~
         #[cfg(test)]
         mod tests {
             use super::*;
@@ -100,7 +100,7 @@ fn reports_forbidden_imports() {
 
 #[test]
 fn super_in_mod_rs_refers_to_the_crate_root() {
-    let text = "//! A module.\nuse super::base::World;\nuse super::wire::Frame;\n";
+    let text = "//! A module.\nuse super::base::World;\nuse super::kafka_wire::Frame;\n";
     assert_eq!(reported_lines("src/log/mod.rs", text), [3]);
 }
 
@@ -137,7 +137,7 @@ fn reports_impure_code_in_pure_modules() {
         ",
     );
     assert_marked_lines(
-        "src/wire/frame.rs",
+        "src/kafka_wire/frame.rs",
         "\nuse std::collections::HashMap;\nuse std::io::Read;\nuse std::fs::File; //~\n",
     );
 }
@@ -169,8 +169,8 @@ fn reports_io_outside_host() {
 
 #[test]
 fn reports_missing_file_headers() {
-    assert_eq!(reported_lines("src/wire/frame.rs", "use crate::base;\n//! Late.\n"), [1]);
-    assert_eq!(reported_lines("src/wire/frame.rs", "//! \n"), [1]);
+    assert_eq!(reported_lines("src/kafka_wire/frame.rs", "use crate::base;\n//! Late.\n"), [1]);
+    assert_eq!(reported_lines("src/kafka_wire/frame.rs", "//! \n"), [1]);
     assert_eq!(reported_lines("proto/raft.proto", "syntax = \"proto3\";\n"), [1]);
     assert_eq!(reported_lines("proto/kafka/fetch.wire", "api 1 Fetch\n"), [1]);
     assert_eq!(reported_lines("deploy/up.sh", "#!/bin/sh\nset -e\n"), [2]);
@@ -182,12 +182,12 @@ fn reports_missing_file_headers() {
 #[test]
 fn reports_long_files_and_lines() {
     let file = |lines: usize| format!("//! A file.\n{}", "\n".repeat(lines - 1));
-    assert_tidy("src/wire/frame.rs", &file(MAX_FILE_LINES));
-    assert_eq!(reported_lines("src/wire/frame.rs", &file(MAX_FILE_LINES + 1)), [1]);
+    assert_tidy("src/kafka_wire/frame.rs", &file(MAX_FILE_LINES));
+    assert_eq!(reported_lines("src/kafka_wire/frame.rs", &file(MAX_FILE_LINES + 1)), [1]);
 
     let line = |columns: usize| format!("//! A file.\n//{}\n", "ü".repeat(columns - 2));
-    assert_tidy("src/wire/frame.rs", &line(MAX_LINE_COLUMNS));
-    assert_eq!(reported_lines("src/wire/frame.rs", &line(MAX_LINE_COLUMNS + 1)), [2]);
+    assert_tidy("src/kafka_wire/frame.rs", &line(MAX_LINE_COLUMNS));
+    assert_eq!(reported_lines("src/kafka_wire/frame.rs", &line(MAX_LINE_COLUMNS + 1)), [2]);
 }
 
 #[test]

@@ -1,43 +1,10 @@
-//! Settings for the tidy checks: allowed imports, banned paths and size limits.
+//! Settings for the tidy checks: banned paths and size limits. The allowed imports are in `docs/architecture.md`.
 //!
 //! To change a rule, edit it here and explain why in the commit message. To exempt a path, add an [`Exemption`] with a
 //! reason.
 
-/// The modules of `src/`, lowest layer first. A module may import only modules listed before it.
-///
-/// In the last column, `..5` means every module up to layer 5, and `-host` excludes `host`. The module kinds are:
-/// - `async`: may await and log, but does I/O only through the traits in `base`.
-/// - `pure`: no async code, I/O, clocks, randomness or logging.
-/// - `core`: like `pure`, and also no hash maps, because their iteration order would affect behaviour.
-/// - `world`: the only module that may open files and sockets, start threads, and use real clocks and randomness.
-const MODULES: &str = "
-    layer  module       nature  may import
-    0      base         async
-    1      telemetry    async   base
-    1      config       pure    base
-    1      wire         pure    base
-    1      schema       core    base
-    1      record       pure    base schema
-    1      rpc          async   base
-    2      metadata     core    base config rpc
-    3      security     pure    base config wire metadata
-    3      controller   core    base config rpc wire metadata
-    3      replica      core    base wire record metadata
-    3      coordinator  core    base config wire record schema metadata
-    4      host         world   base
-    4      log          async   base telemetry config record
-    4      net          async   base telemetry config security
-    4      web          async   base telemetry config
-    5      partition    async   base config wire record metadata replica log
-    5      quorum       async   base telemetry config wire rpc metadata controller net
-    5      client       async   base wire record metadata security net
-    6      replication  async   base wire record rpc metadata replica log net partition
-    7      broker       async   ..6 -host -web -client -quorum
-    8      server       async   ..7 -host
-    9      node         async   ..8 -host -client
-    9      cli          async   ..4 -controller -replica -coordinator client node
-    10     main         async   cli
-";
+/// The guide whose table of layers lists the modules of `src/` and their allowed imports.
+const ARCHITECTURE: &str = include_str!("../../docs/architecture.md");
 
 /// Prefixes of Rust paths that access the operating system. Only the `host` module may use them.
 pub const HOST_ONLY_PATHS: &[&str] = &[
@@ -137,7 +104,7 @@ const EXEMPTIONS: &[Exemption] = &[
     Exemption { path: "src/log/tests/model.rs", word: "std::env", reason: "test code; DOHLE_SEED replays one seed" },
 ];
 
-/// Determines whether a module of `src/` may use async code, I/O and hash maps. [`MODULES`] describes each kind.
+/// Determines whether a module of `src/` may use async code, I/O and hash maps. The guide describes each kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ModuleKind {
     Async,
@@ -163,7 +130,8 @@ pub struct Rules {
 impl Rules {
     pub fn for_project() -> Self {
         let mut modules: Vec<Module> = Vec::new();
-        for line in MODULES.trim().lines().skip(1) {
+        let table = ARCHITECTURE.lines().skip_while(|line| !line.starts_with("| Layer | Module |"));
+        for line in table.skip(2).take_while(|line| line.starts_with('|')) {
             modules.push(parse_module(line, &modules));
         }
         Self { modules, exemptions: EXEMPTIONS }
@@ -182,14 +150,14 @@ impl Rules {
     }
 }
 
-/// Parses one row of the [`MODULES`] table: a module's layer, name, kind and allowed imports. `earlier` holds the
-/// modules from the preceding rows.
+/// Parses one row of the table of layers. `earlier` holds the modules from the preceding rows.
 fn parse_module(line: &'static str, earlier: &[Module]) -> Module {
-    let mut words = line.split_whitespace();
-    let mut next = || words.next().unwrap_or_else(|| panic!("a MODULES row needs a layer, a name and a kind: {line}"));
-    let (layer, name, kind) = (next(), next(), next());
+    let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
+    let [layer, name, _purpose, kind, allowed] = cells[..] else { panic!("a row of layers needs five cells: {line}") };
+    let name = name.trim_matches('`');
+
     let mut imports = Vec::new();
-    for word in words {
+    for word in allowed.split_whitespace() {
         if let Some(top) = word.strip_prefix("..") {
             let top: usize = top.parse().expect("`..` must be followed by a layer number");
             imports.extend(earlier.iter().filter(|module| module.layer <= top).map(|module| module.name));

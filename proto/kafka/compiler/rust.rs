@@ -1,7 +1,7 @@
 //! Generates a Rust struct, with `read` and `write` methods, from a list of schema fields.
 //!
 //! Each struct has the fields of all versions. The generated code only determines which fields are present and in which
-//! order. Encoding and validating the bytes is left to `wire/reader.rs` and `wire/writer.rs`.
+//! order. Encoding and validating the bytes is left to `kafka_wire/reader.rs` and `kafka_wire/writer.rs`.
 
 use std::fmt::Write;
 

@@ -15,7 +15,7 @@ use crate::broker::Broker;
 use crate::controller::{AlterPartition, AlterPartitions, AlteredPartition, Command, IsrMember, RejectionCode, Reply};
 use crate::metadata::partitions::LeaderRecovery;
 use crate::partition::Partition;
-use crate::replica::isr::{IsrProposal, ProposalOutcome};
+use crate::replication_rules::isr::{IsrProposal, ProposalOutcome};
 
 /// Sends a batch of ISR proposals as one command, and reports each outcome to its partition.
 pub(crate) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, IsrProposal)>) {

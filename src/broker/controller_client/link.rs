@@ -23,13 +23,13 @@ use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
 use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT, CONTROLLER_RETRY, MAX_PEER_MESSAGE_BYTES};
 use crate::controller::codec::{decode_reply, encode_command};
 use crate::controller::{Command, DeleteTopics, Rejection, RejectionCode, Reply, TopicNameOrId};
+use crate::grpc::controller as proto;
+use crate::grpc::controller::controller_client::ControllerClient;
 use crate::metadata::Image;
 use crate::metadata::codec::encode_origin;
 use crate::metadata::nodes::Node;
 use crate::metadata::record::RecordOrigin;
-use crate::net::{Lane, Peer};
-use crate::rpc::controller as proto;
-use crate::rpc::controller::controller_client::ControllerClient;
+use crate::peer_transport::{Lane, Peer};
 
 /// The broker's client for the controller quorum. It tracks the known controllers and which one is active.
 pub struct ControllerLink {

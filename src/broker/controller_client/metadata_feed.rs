@@ -28,10 +28,10 @@ use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::broker::Broker;
 use crate::controller::{AlterPartitions, Command};
+use crate::grpc::controller as proto;
 use crate::metadata::codec::{MetadataError, decode, decode_chunk};
 use crate::metadata::{Delta, Image, MetadataRecord, StateHash, snapshot};
-use crate::net::Peer;
-use crate::rpc::controller as proto;
+use crate::peer_transport::Peer;
 
 /// Streams metadata from a controller for as long as the broker runs, switching controllers when a stream ends.
 pub(crate) async fn follow(broker: Broker) {

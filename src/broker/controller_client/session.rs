@@ -26,11 +26,11 @@ use crate::controller::{
     AlterConfigs, Command, ConfigOperation, ConfigTarget, Register, Rejection, RejectionCode, ReplicaHealth, Reply,
     ReportHealth, ReportLogDirs, Unfence, describe_duplicate_id,
 };
+use crate::grpc::controller as proto;
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::nodes::Node;
-use crate::net::{LivenessResult, Prober};
-use crate::rpc::controller as proto;
+use crate::peer_transport::{LivenessResult, Prober};
 
 /// Registers the broker and keeps it unfenced. On shutdown, tries to notify every controller before returning.
 pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {

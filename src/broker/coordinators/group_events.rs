@@ -14,7 +14,7 @@ use crate::base::limits::{
 };
 use crate::base::time::Millis;
 use crate::coordinator::group::{GroupEvent, GroupEventKind};
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 /// The estimated memory of an event, excluding its strings. It includes unused queue capacity and map entries.
 const EVENT_OVERHEAD_BYTES: usize = 1_024;

@@ -9,7 +9,7 @@ use crate::base::time::Millis;
 use crate::broker::Broker;
 use crate::coordinator::Reply;
 use crate::coordinator::group::{Diagnosis, GroupCoordinatorShard, GroupEvent};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// A snapshot of a group's state and recent events on its coordinator.
 pub(crate) struct GroupReport {

@@ -20,9 +20,9 @@ use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, Rejection
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::partition_for;
 use crate::coordinator::transaction::TxnCoordinatorShard;
+use crate::kafka_wire::ErrorCode;
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
-use crate::wire::ErrorCode;
 
 impl Broker {
     /// Returns an image that contains the internal topic, creating the topic if necessary.

@@ -13,8 +13,8 @@ use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT_MS};
 use crate::base::time::Millis;
 use crate::coordinator::{Reply, RequestId};
+use crate::kafka_wire::ErrorCode;
 use crate::partition::PartitionError;
-use crate::wire::ErrorCode;
 
 /// The work that a queued request performs once its coordinator has loaded.
 type Action<C> = Box<dyn FnOnce(&Shard<C>, &mut ShardState<C>, LeaderEpoch) + Send>;

@@ -18,9 +18,9 @@ use crate::coordinator::group::{
     ShareSettings,
 };
 use crate::coordinator::{CoordinatorLog, DelayedReply};
+use crate::kafka_wire::DecodeError;
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Moment};
-use crate::wire::DecodeError;
 
 const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
 

@@ -18,11 +18,11 @@ use crate::metadata::Image;
 use crate::metadata::nodes::{LogReport, LogReports, Node, Registration};
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState};
 use crate::metadata::record::FeatureLevel;
-use crate::replica::effect::{FollowerEffect, FollowerId, LeaderEffect};
-use crate::replica::follower::{DataAction, DataHeader, FollowerEffects, Leadership, Watermarks};
-use crate::replica::isr::{BrokerStatus, IsrPolicy, IsrProposal, ProposalOutcome, ReplicaInfo};
-use crate::replica::leader::{Leader, LeaderAssignment, LeaderEffects};
-use crate::replica::{Durability, StreamId};
+use crate::replication_rules::effect::{FollowerEffect, FollowerId, LeaderEffect};
+use crate::replication_rules::follower::{DataAction, DataHeader, FollowerEffects, Leadership, Watermarks};
+use crate::replication_rules::isr::{BrokerStatus, IsrPolicy, IsrProposal, ProposalOutcome, ReplicaInfo};
+use crate::replication_rules::leader::{Leader, LeaderAssignment, LeaderEffects};
+use crate::replication_rules::{Durability, StreamId};
 
 const CLUSTER: ClusterId = ClusterId(Uuid([0x4d; 16]));
 const TOPIC_NAME: &str = "orders";

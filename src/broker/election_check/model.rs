@@ -1,6 +1,6 @@
 //! The parameters of a search, its steps, and the violations that it can find.
 
-use crate::replica::Durability;
+use crate::replication_rules::Durability;
 
 pub(super) const REPLICAS: usize = 3;
 pub(super) const MIN_ISR: usize = 2;

@@ -4,9 +4,9 @@ use std::mem;
 
 use super::model::{Outage, Settings};
 use crate::base::ids::{LeaderEpoch, LogEnd, LogState, Offset};
-use crate::replica::follower::Follower;
-use crate::replica::leader::Leader;
-use crate::replica::{EpochEnd, EpochLookup, LogOffsets};
+use crate::replication_rules::follower::Follower;
+use crate::replication_rules::leader::Leader;
+use crate::replication_rules::{EpochEnd, EpochLookup, LogOffsets};
 
 #[derive(Clone, Default)]
 pub(super) struct Log {

@@ -11,8 +11,8 @@ use crate::base::World;
 use crate::base::ids::{NodeId, TopicId, Uuid};
 use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, PEER_REQUEST_TIMEOUT};
 use crate::broker::Broker;
-use crate::net::{Lane, Peer};
-use crate::rpc::peer::peer_client::PeerClient;
+use crate::grpc::peer::peer_client::PeerClient;
+use crate::peer_transport::{Lane, Peer};
 
 /// The connections to other brokers, by address.
 #[derive(Default)]

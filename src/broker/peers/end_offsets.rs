@@ -9,12 +9,12 @@ use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::limits::METRIC_END_OFFSETS_TIMEOUT;
 use crate::broker::Broker;
 use crate::broker::transactions::peer_requests::PeerRequest;
-use crate::partition::Isolation;
-use crate::wire::messages::list_offsets::{
+use crate::kafka_wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
     ListOffsetsTopicResponse,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::partition::Isolation;
 
 /// The timestamp that selects the latest offset.
 const LATEST: i64 = -1;

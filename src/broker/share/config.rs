@@ -2,11 +2,11 @@
 
 use crate::base::ids::NodeId;
 use crate::config::{GroupKeyName, KeyName, OffsetReset, ResolvedConfig, key};
+use crate::coordinator::share_window::DeliveryLimits;
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::features::SHARE_VERSION;
 use crate::partition::Isolation;
-use crate::replica::share::DeliveryLimits;
 
 /// A group's own settings, or else those of the broker.
 #[derive(Clone, Copy)]

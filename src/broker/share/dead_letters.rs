@@ -28,17 +28,17 @@ use crate::broker::transactions::peer_requests::PeerRequest;
 use crate::broker::{Broker, Confirmation};
 use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
 use crate::coordinator::share::PartitionKey;
+use crate::coordinator::share_window::{DeadLetter, DeliveryEvent};
+use crate::kafka_wire::messages::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
+    TopicProduceResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::configs::{ConfigScope, DEAD_LETTERS_ENABLED};
 use crate::partition::{Partition, PartitionError, TopicSettings};
 use crate::record::check::{self, BatchRules, MAX_STORED_EXPANDED_BYTES, Validation};
 use crate::record::{Batch, BatchBuilder, Record};
-use crate::replica::leader::Acks;
-use crate::replica::share::{DeadLetter, DeliveryEvent};
-use crate::wire::messages::produce::{
-    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
-    TopicProduceResponse,
-};
-use crate::wire::{ErrorCode, Text};
+use crate::replication_rules::leader::Acks;
 
 /// The values of the header `__dlq.errors.message`, which are the same as in Kafka.
 const REJECTED: &str = "Offset rejected by client.";

@@ -13,10 +13,10 @@ use crate::base::limits::MAX_SHARE_PARTITIONS;
 use crate::base::time::Millis;
 use crate::config::{ResolvedConfig, key};
 use crate::coordinator::share::PartitionKey;
+use crate::coordinator::share_window::{DELIVERY_EVENTS, DeliveryEvent, DeliveryLimits, Lock, ShareWindow};
+use crate::kafka_wire::Text;
 use crate::partition::{Partition, Watch, WatchQueue, Watches};
-use crate::replica::share::{DELIVERY_EVENTS, DeliveryEvent, DeliveryLimits, Lock, ShareWindow};
 use crate::security::Principal;
-use crate::wire::Text;
 
 /// The share groups that have a session or dead letters on this broker, or that had a session a moment ago.
 pub(in crate::broker) struct ShareGroups {

@@ -6,8 +6,8 @@
 //!                 └────────────────────── respond once the state is committed ◄───────────────────────┘
 //! ```
 //!
-//! Requests change the windows (`replica/share.rs`) at once, under one lock for each group. A task for each group
-//! writes the changed windows, with one write in flight, so the requests of all members share a write.
+//! Requests change the windows (`coordinator/share_window.rs`) at once, under one lock for each group. A task for each
+//! group writes the changed windows, with one write in flight, so the requests of all members share a write.
 //!
 //! A fetch also waits for a write before it returns records. That write fails if another leader has loaded the
 //! partition, so a deposed leader cannot deliver a record that has been accepted elsewhere.

@@ -16,9 +16,9 @@ use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::broker::Broker;
 use crate::broker::peers::connections::parse_topic_id;
 use crate::coordinator::share::PartitionKey;
+use crate::grpc::peer::{PendingDeadLetters, ResumeDeadLettersRequest};
+use crate::kafka_wire::Text;
 use crate::partition::Partition;
-use crate::rpc::peer::{PendingDeadLetters, ResumeDeadLettersRequest};
-use crate::wire::Text;
 
 /// The most partitions in one request. A group id has up to 32 KiB, so this keeps the request below the peer limit.
 const MAX_REMINDERS_PER_REQUEST: usize = 500;

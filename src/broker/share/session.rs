@@ -19,12 +19,12 @@ use crate::base::limits::{MAX_SHARE_READ_BYTES, MIN_SHARE_READ_BYTES, SHARE_WRIT
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::coordinator::share::PartitionKey;
+use crate::coordinator::share_window::{BatchSpan, Demand, Lock, RENEW};
+use crate::kafka_wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRecords};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::{FetchSpec, NotLeaderReason, Partition, PartitionError, TrafficKind, Watch};
 use crate::record::{AbortedTransaction, BatchHeader};
-use crate::replica::share::{BatchSpan, Demand, Lock, RENEW};
 use crate::security::Principal;
-use crate::wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRecords};
-use crate::wire::{ErrorCode, Text};
 
 /// The number of groups that may be writing their last changes or their dead letters, in addition to those that have
 /// sessions.

@@ -23,16 +23,16 @@ use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::share::{
     Env, PartitionKey, Results, ShareCoordinatorShard, StartPosition, StateVersion, StoredState,
 };
-use crate::partition::Moment;
-use crate::wire::internal_topics::share_group_state::share_snapshot::StateBatch;
-use crate::wire::messages::share_group_describe::{
+use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::StateBatch;
+use crate::kafka_wire::messages::share_group_describe::{
     DescribedGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
 };
-use crate::wire::messages::{
+use crate::kafka_wire::messages::{
     delete_share_group_state as delete, initialize_share_group_state as initialize, read_share_group_state as read,
     read_share_group_state_summary as summary, write_share_group_state as write,
 };
-use crate::wire::{DecodeError, ErrorCode, Text};
+use crate::kafka_wire::{DecodeError, ErrorCode, Text};
+use crate::partition::Moment;
 
 /// The state epoch with which InitializeShareGroupState only creates missing state.
 const CREATE: i32 = -1;

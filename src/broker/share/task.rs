@@ -23,9 +23,9 @@ use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::config::OffsetReset;
 use crate::coordinator::share::{PartitionKey, StartPosition, StoredState};
+use crate::coordinator::share_window::ShareWindow;
+use crate::kafka_wire::ErrorCode;
 use crate::partition::{Isolation, Partition, PartitionError};
-use crate::replica::share::ShareWindow;
-use crate::wire::ErrorCode;
 
 /// How often a task that waits for a read checks whether the disk has stalled. The watchdog is no more precise.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -27,10 +27,10 @@ use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::HostedCoordinator;
 use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinatorShard};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::write_txn_markers::WriteTxnMarkersResponse;
 use crate::metadata::Image;
 use crate::record::TransactionMarker;
-use crate::wire::ErrorCode;
-use crate::wire::messages::write_txn_markers::WriteTxnMarkersResponse;
 
 /// The result of one attempt to write a marker to a set of partitions.
 #[derive(Default)]

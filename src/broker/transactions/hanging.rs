@@ -21,13 +21,13 @@ use crate::base::ids::{NodeId, PartitionIndex, ProducerEpoch, ProducerId};
 use crate::broker::peers::connections::parse_topic_id;
 use crate::broker::{Broker, TRANSACTION_STATE};
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict};
-use crate::partition::{Partition, PartitionError};
-use crate::record::TransactionMarker;
-use crate::replica::producers::UnendedTransaction;
-use crate::rpc::peer::{
+use crate::grpc::peer::{
     self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
 };
-use crate::wire::ErrorCode;
+use crate::kafka_wire::ErrorCode;
+use crate::partition::{Partition, PartitionError};
+use crate::record::TransactionMarker;
+use crate::replication_rules::producers::UnendedTransaction;
 
 /// The most transactions in one request. A coordinator handles a request in one step, during which its clients wait.
 const MAX_TRANSACTIONS_PER_REQUEST: usize = 1_000;

@@ -16,15 +16,15 @@ use crate::broker::coordinators::{CONSUMER_OFFSETS, HostedCoordinator};
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::PartitionId;
-use crate::metadata::Image;
-use crate::partition::{NotLeaderReason, Partition, PartitionError};
-use crate::record::TransactionMarker;
-use crate::replica::producers::UnendedTransaction;
-use crate::wire::messages::write_txn_markers::{
+use crate::kafka_wire::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopic,
     WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
-use crate::wire::{ApiKey, ErrorCode, Text};
+use crate::kafka_wire::{ApiKey, ErrorCode, Text};
+use crate::metadata::Image;
+use crate::partition::{NotLeaderReason, Partition, PartitionError};
+use crate::record::TransactionMarker;
+use crate::replication_rules::producers::UnendedTransaction;
 
 const API: ApiKey = ApiKey::WriteTxnMarkers;
 

@@ -10,19 +10,19 @@ use tonic::Status;
 use crate::base::ids::NodeId;
 use crate::base::limits::PEER_REQUEST_TIMEOUT;
 use crate::broker::Broker;
-use crate::rpc::peer::KafkaRequest;
-use crate::wire::header::ResponseHeader;
-use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
-use crate::wire::messages::delete_share_group_state::DeleteShareGroupStateRequest;
-use crate::wire::messages::initialize_share_group_state::InitializeShareGroupStateRequest;
-use crate::wire::messages::list_offsets::ListOffsetsRequest;
-use crate::wire::messages::produce::ProduceRequest;
-use crate::wire::messages::read_share_group_state::ReadShareGroupStateRequest;
-use crate::wire::messages::read_share_group_state_summary::ReadShareGroupStateSummaryRequest;
-use crate::wire::messages::share_group_describe::ShareGroupDescribeRequest;
-use crate::wire::messages::write_share_group_state::WriteShareGroupStateRequest;
-use crate::wire::messages::write_txn_markers::WriteTxnMarkersRequest;
-use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
+use crate::grpc::peer::KafkaRequest;
+use crate::kafka_wire::header::ResponseHeader;
+use crate::kafka_wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
+use crate::kafka_wire::messages::delete_share_group_state::DeleteShareGroupStateRequest;
+use crate::kafka_wire::messages::initialize_share_group_state::InitializeShareGroupStateRequest;
+use crate::kafka_wire::messages::list_offsets::ListOffsetsRequest;
+use crate::kafka_wire::messages::produce::ProduceRequest;
+use crate::kafka_wire::messages::read_share_group_state::ReadShareGroupStateRequest;
+use crate::kafka_wire::messages::read_share_group_state_summary::ReadShareGroupStateSummaryRequest;
+use crate::kafka_wire::messages::share_group_describe::ShareGroupDescribeRequest;
+use crate::kafka_wire::messages::write_share_group_state::WriteShareGroupStateRequest;
+use crate::kafka_wire::messages::write_txn_markers::WriteTxnMarkersRequest;
+use crate::kafka_wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
 
 /// A Kafka request that brokers send to each other. One handler serves both brokers and clients.
 pub(in crate::broker) trait PeerRequest: Request {

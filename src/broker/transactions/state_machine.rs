@@ -10,7 +10,7 @@ use crate::broker::controller_client::producer_ids::ProducerIds;
 use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE};
 use crate::config::{ResolvedConfig, key};
 use crate::coordinator::transaction::{Env, MarkerRequest, TransactionSettings, TxnCoordinatorShard, TxnResponse};
-use crate::wire::DecodeError;
+use crate::kafka_wire::DecodeError;
 
 /// The resources that all transaction coordinators of a broker share.
 pub struct TransactionContext {

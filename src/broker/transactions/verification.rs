@@ -22,13 +22,13 @@ use crate::broker::{Broker, Shard, TRANSACTION_STATE};
 use crate::config::key;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::{TxnCoordinatorShard, TxnResponse, build_result};
-use crate::partition::Partition;
-use crate::wire::messages::add_partitions_to_txn::{
+use crate::kafka_wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,
 };
-use crate::wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::partition::Partition;
 
 /// Maximum number of attempts to verify that a batch belongs to an open transaction. If the marker of the previous
 /// transaction arrives during an attempt, verification starts over. That can happen only once. Another attempt may be

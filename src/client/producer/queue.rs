@@ -25,8 +25,8 @@ use super::{Completion, NewRecord, PendingRecord};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
 use crate::client::{ClientError, LeaderAndEpoch, backoff};
+use crate::kafka_wire::ErrorCode;
 use crate::record::BatchBuilder;
-use crate::wire::ErrorCode;
 
 /// A producer id and epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -20,13 +20,13 @@ use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
 use crate::client::metadata::is_same_topic;
 use crate::client::pool::ConnectionPool;
 use crate::client::{BrokerConnection, ClientError, KafkaCluster, TopicPartition};
-use crate::record::compression::Compression;
-use crate::record::{Batch, Codec};
-use crate::wire::messages::init_producer_id::InitProducerIdRequest;
-use crate::wire::messages::produce::{
+use crate::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use crate::kafka_wire::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::record::compression::Compression;
+use crate::record::{Batch, Codec};
 
 /// The interval for checking backoffs and delivery timeouts while records are undelivered.
 const TICK: Duration = Duration::from_millis(10);

@@ -18,18 +18,18 @@ use crate::base::executor::{BoxFuture, Executor, FailureSignal, Reactor, Task, W
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
 use crate::base::network::{ByteStream, Connection, DetachedStream, Listener, Network};
 use crate::client::ClientRuntime;
-use crate::record::Batch;
-use crate::wire::frame::next_frame;
-use crate::wire::messages::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
-use crate::wire::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
-use crate::wire::messages::init_producer_id::InitProducerIdResponse;
-use crate::wire::messages::metadata::{
+use crate::kafka_wire::frame::next_frame;
+use crate::kafka_wire::messages::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use crate::kafka_wire::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
+use crate::kafka_wire::messages::init_producer_id::InitProducerIdResponse;
+use crate::kafka_wire::messages::metadata::{
     MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::wire::messages::produce::{
+use crate::kafka_wire::messages::produce::{
     LeaderIdAndEpoch, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
-use crate::wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Text, Writer};
+use crate::kafka_wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Text, Writer};
+use crate::record::Batch;
 
 pub(super) const TOPIC: Text = Text::from_static("orders");
 const TOPIC_ID: Uuid = Uuid([7; 16]);

@@ -5,13 +5,13 @@ use crate::controller::{
     AlterQuotas, AlterUsers, Command, CreateAcls, DeleteAcls, QuotaAlteration, Rejection, Reply, SetSecurityStage,
     UserAlteration,
 };
+use crate::grpc::controller as proto;
 use crate::metadata::acls::{Acl, AclFilter, Effect, Operation, PatternFilter, ResourceType};
 use crate::metadata::codec::MalformedRecord;
 use crate::metadata::security_codec::{
     decode_acl, decode_code, decode_credential, decode_entity, decode_quota, decode_stage, encode_acl,
     encode_credential, encode_entity, encode_quota,
 };
-use crate::rpc::controller as proto;
 
 type Decoded<T> = Result<T, MalformedRecord>;
 

@@ -8,9 +8,9 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
 use crate::base::time::Millis;
 use crate::coordinator::{self, CoordinatorLog};
+use crate::kafka_wire::messages::join_group::JoinGroupResponse;
+use crate::kafka_wire::messages::sync_group::SyncGroupResponse;
 use crate::metadata::Image;
-use crate::wire::messages::join_group::JoinGroupResponse;
-use crate::wire::messages::sync_group::SyncGroupResponse;
 
 /// The context in which the group coordinator handles one request or timer: its inputs and outputs.
 pub struct Env<'a> {

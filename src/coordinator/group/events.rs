@@ -5,7 +5,7 @@
 
 use crate::base::limits::MAX_GROUP_EVENT_TEXT_BYTES;
 use crate::base::time::Millis;
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 /// A change to the members of a group, or a step of its rebalance.
 #[derive(Clone, PartialEq, Eq, Debug)]

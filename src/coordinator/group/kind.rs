@@ -11,7 +11,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 /// A group of any protocol, with its members and committed offsets.
 pub(crate) struct Group {

@@ -7,11 +7,11 @@ use super::shard::GroupCoordinatorShard;
 use crate::base::ids::Offset;
 use crate::base::limits::{MAX_GROUP_MEMBER_BYTES, MAX_GROUP_PROTOCOLS};
 use crate::coordinator::{AppendError, Reply, RequestId};
-use crate::wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
-use crate::wire::messages::join_group::JoinGroupRequest;
-use crate::wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity};
-use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
+use crate::kafka_wire::messages::join_group::JoinGroupRequest;
+use crate::kafka_wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity};
+use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The first LeaveGroup version with a list of members. Older versions have one member and one top-level error.
 const MIN_BATCH_LEAVE_VERSION: i16 = 3;

@@ -10,9 +10,11 @@ use super::kind::{Group, GroupKind};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::shard::GroupCoordinatorShard;
 use crate::coordinator::{AppendError, Reply};
-use crate::wire::messages::consumer_group_describe::DescribedGroup;
-use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::consumer_group_describe::DescribedGroup;
+use crate::kafka_wire::messages::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 
 impl GroupCoordinatorShard {
     /// Handles ConsumerGroupHeartbeat, with which a member joins, reports the partitions it owns, or leaves.

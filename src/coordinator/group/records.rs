@@ -3,13 +3,13 @@
 use crate::base::ids::Offset;
 use crate::coordinator::log::collect_batch;
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
-use crate::wire::{ErrorCode, Writer};
+use crate::kafka_wire::{ErrorCode, Writer};
 
-pub use crate::wire::internal_topics::consumer_offsets::OffsetsRecord;
-pub use crate::wire::internal_topics::consumer_offsets::group_metadata::{
+pub use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
+pub use crate::kafka_wire::internal_topics::consumer_offsets::group_metadata::{
     GroupMetadataKey, GroupMetadataValue, MemberMetadata,
 };
-pub use crate::wire::internal_topics::consumer_offsets::offset_commit::{OffsetCommitKey, OffsetCommitValue};
+pub use crate::kafka_wire::internal_topics::consumer_offsets::offset_commit::{OffsetCommitKey, OffsetCommitValue};
 
 /// The delay before a failed append is retried.
 pub(crate) const RETRY_BACKOFF_MS: u64 = 1_000;

@@ -13,10 +13,10 @@ use super::records::{self, OffsetCommitKey, OffsetsRecord, RETRY_BACKOFF_MS};
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::{AppendError, Reply};
-use crate::wire::consumer_protocol::PROTOCOL_TYPE;
-use crate::wire::messages::describe_groups::DescribedGroup;
-use crate::wire::messages::list_groups::{ListGroupsRequest, ListedGroup};
-use crate::wire::{DecodeError, ErrorCode, Text};
+use crate::kafka_wire::consumer_protocol::PROTOCOL_TYPE;
+use crate::kafka_wire::messages::describe_groups::DescribedGroup;
+use crate::kafka_wire::messages::list_groups::{ListGroupsRequest, ListedGroup};
+use crate::kafka_wire::{DecodeError, ErrorCode, Text};
 
 /// The groups of one `__consumer_offsets` partition, with their members and offsets.
 ///

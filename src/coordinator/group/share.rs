@@ -16,19 +16,19 @@ use crate::base::ids::{Offset, TopicId};
 use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
 use crate::coordinator::{AppendError, Reply};
-use crate::metadata::Image;
-use crate::metadata::configs::ConfigScope;
-use crate::wire::internal_topics::consumer_offsets::share_group_member_metadata::{
+use crate::kafka_wire::internal_topics::consumer_offsets::share_group_member_metadata::{
     ShareGroupMemberMetadataKey, ShareGroupMemberMetadataValue as MemberInfo,
 };
-use crate::wire::internal_topics::consumer_offsets::share_group_metadata::{
+use crate::kafka_wire::internal_topics::consumer_offsets::share_group_metadata::{
     ShareGroupMetadataKey, ShareGroupMetadataValue,
 };
-use crate::wire::messages::share_group_describe as describe;
-use crate::wire::messages::share_group_heartbeat::{
+use crate::kafka_wire::messages::share_group_describe as describe;
+use crate::kafka_wire::messages::share_group_heartbeat::{
     Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::Image;
+use crate::metadata::configs::ConfigScope;
 
 pub(crate) struct ShareGroup {
     id: Text,

@@ -10,9 +10,9 @@ use super::share::ShareGroup;
 use crate::base::ids::Offset;
 use crate::base::limits::MAX_SHARE_GROUPS;
 use crate::coordinator::Reply;
-use crate::wire::messages::share_group_describe::DescribedGroup;
-use crate::wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::share_group_describe::DescribedGroup;
+use crate::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 
 impl GroupCoordinatorShard {
     /// Handles ShareGroupHeartbeat, with which a member joins, stays alive, gets its assignment, or leaves.

@@ -9,10 +9,10 @@ use super::metadata::{ProducerIdAndEpoch, TXN_VERSION_2, TxnPartition, TxnState}
 use super::shard::TxnCoordinatorShard;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::coordinator::{AppendError, partition_for};
+use crate::kafka_wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use crate::kafka_wire::messages::add_partitions_to_txn::{AddPartitionsToTxnResult, AddPartitionsToTxnTransaction};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
-use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-use crate::wire::messages::add_partitions_to_txn::{AddPartitionsToTxnResult, AddPartitionsToTxnTransaction};
-use crate::wire::{ErrorCode, Text};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 

@@ -16,8 +16,8 @@ use super::metadata::{Decision, DeferredMarkers, PartitionId, TxnMetadata};
 use super::shard::{RETRY_BACKOFF_MS, TxnCoordinatorShard, TxnEntry};
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
+use crate::kafka_wire::Text;
 use crate::metadata::Image;
-use crate::wire::Text;
 
 /// How far the active coordinator has got with the deferred markers of one transactional ID.
 #[derive(Default)]

@@ -5,14 +5,14 @@ use super::env::{DelayedTxnReply, Env, TxnResponse};
 use super::shard::TxnCoordinatorShard;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
-use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-use crate::wire::messages::add_partitions_to_txn::{
+use crate::kafka_wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use crate::kafka_wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
     AddPartitionsToTxnTransaction,
 };
-use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
-use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+use crate::kafka_wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// How long a request may wait for the previous transaction to end before failing with CONCURRENT_TRANSACTIONS.
 const MAX_WAIT_MS: u64 = 1_000;

@@ -6,9 +6,9 @@ use super::metadata::{EndAttempt, ProducerIdAndEpoch, TxnMetadata};
 use super::shard::TxnCoordinatorShard;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
+use crate::kafka_wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::record::TxnOutcome;
-use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
-use crate::wire::{ErrorCode, Text};
 
 /// The first EndTxn version whose clients expect an epoch bump at the end of each transaction.
 const MIN_EPOCH_BUMP_VERSION: i16 = 5;

@@ -5,13 +5,13 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::{self, CoordinatorLog};
+use crate::kafka_wire::Text;
+use crate::kafka_wire::messages::add_offsets_to_txn::AddOffsetsToTxnResponse;
+use crate::kafka_wire::messages::add_partitions_to_txn::AddPartitionsToTxnResult;
+use crate::kafka_wire::messages::end_txn::EndTxnResponse;
+use crate::kafka_wire::messages::init_producer_id::InitProducerIdResponse;
 use crate::metadata::Image;
 use crate::record::TransactionMarker;
-use crate::wire::Text;
-use crate::wire::messages::add_offsets_to_txn::AddOffsetsToTxnResponse;
-use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnResult;
-use crate::wire::messages::end_txn::EndTxnResponse;
-use crate::wire::messages::init_producer_id::InitProducerIdResponse;
 
 /// The context in which the transaction coordinator handles one request or timer: its inputs and outputs.
 pub struct Env<'a> {

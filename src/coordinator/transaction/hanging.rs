@@ -11,9 +11,9 @@ use super::env::Env;
 use super::metadata::{Decision, PartitionId, ProducerIdAndEpoch, TxnMetadata};
 use super::shard::{TxnCoordinatorShard, TxnEntry};
 use crate::coordinator::{AppendError, Reply};
+use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::record::TransactionMarker;
-use crate::wire::Text;
 
 /// A transaction that is open in a partition, according to the partition's leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

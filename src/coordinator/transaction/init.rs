@@ -5,8 +5,8 @@ use super::metadata::{ProducerIdAndEpoch, TxnMetadata, TxnState};
 use super::shard::TxnCoordinatorShard;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
-use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 
 impl TxnCoordinatorShard {
     /// Handles InitProducerId. Any ongoing transaction is first aborted with an epoch bump, which fences requests that

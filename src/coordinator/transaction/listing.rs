@@ -9,9 +9,9 @@ use super::shard::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
 use crate::coordinator::Reply;
 use crate::coordinator::pattern::compile;
-use crate::wire::messages::describe_transactions::{self, TopicData};
-use crate::wire::messages::list_transactions::{self, ListTransactionsRequest};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::describe_transactions::{self, TopicData};
+use crate::kafka_wire::messages::list_transactions::{self, ListTransactionsRequest};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The filters of a ListTransactions request.
 pub struct TransactionFilter {

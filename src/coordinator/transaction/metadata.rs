@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::record::{TransactionMarker, TxnOutcome};
-use crate::wire::{ErrorCode, Text};
 
 /// The first transaction version that bumps the producer epoch at the end of every transaction (KIP-890).
 pub(crate) const TXN_VERSION_2: i16 = 2;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use super::metadata::{Decision, DeferredMarkers, ProducerIdAndEpoch, TxnMetadata, TxnPartition, TxnState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
-use crate::wire::Text;
-use crate::wire::internal_topics::transaction_state::transaction_log::{
+use crate::kafka_wire::Text;
+use crate::kafka_wire::internal_topics::transaction_state::transaction_log::{
     DeferredMarkerGroup, PartitionsSchema, TransactionLogKey, TransactionLogValue,
 };
 
-pub use crate::wire::internal_topics::transaction_state::TransactionRecord;
+pub use crate::kafka_wire::internal_topics::transaction_state::TransactionRecord;
 
 /// The value that a record stores in place of a missing producer ID, epoch or timestamp.
 const NONE: i8 = -1;

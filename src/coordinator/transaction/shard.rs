@@ -14,9 +14,9 @@ use crate::base::ids::{Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::log::{collect_batch, write_in_chunks};
 use crate::coordinator::{AppendError, LogRecord};
+use crate::kafka_wire::{DecodeError, ErrorCode, Text, Writer};
 use crate::metadata::Image;
 use crate::record::{TransactionMarker, TxnOutcome};
-use crate::wire::{DecodeError, ErrorCode, Text, Writer};
 
 /// The delay before retrying a failed write to the `__transaction_state` log.
 pub(super) const RETRY_BACKOFF_MS: u64 = 1_000;

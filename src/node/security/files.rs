@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::disk::Disk;
 use crate::metadata::security::SecurityStage;
-use crate::net::authority::parse_secret;
 use crate::security::secret::ClusterSecret;
+use crate::tls::authority::parse_secret;
 
 const STATE_FILE: &str = "security.toml";
 const CA_FILE: &str = "ca.pem";

@@ -8,7 +8,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::partition::PartitionError;
 use crate::record::Batch;
-use crate::replica::leader::Acks;
+use crate::replication_rules::leader::Acks;
 
 /// The result of a successful append. For a duplicate batch, it describes the copy that is already in the log.
 #[derive(Debug)]

@@ -17,9 +17,9 @@ use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{AppendResult, Moment, NotLeaderReason, PartitionError};
 use crate::record::Batch;
-use crate::replica::follower::Watermarks;
-use crate::replica::leader::{Acks, Leader};
-use crate::replica::producers::{BatchCheck, BatchInfo};
+use crate::replication_rules::follower::Watermarks;
+use crate::replication_rules::leader::{Acks, Leader};
+use crate::replication_rules::producers::{BatchCheck, BatchInfo};
 
 impl Partition {
     /// Appends validated batches, or returns their original offsets if they are duplicates.

@@ -1,5 +1,5 @@
-//! Tracks idempotent producers (`replica/producers.rs`), verifies transactional appends and writes transaction markers.
-//! The transaction coordinator, not this module, decides whether a transaction commits or aborts.
+//! Tracks idempotent producers (`replication_rules/producers.rs`), verifies transactional appends and writes
+//! transaction markers. The transaction coordinator, not this module, decides whether a transaction commits or aborts.
 //!
 //! ```text
 //!   produce:  begin_verification ──► query the coordinator ──► mark_verified ──► produce opens the transaction
@@ -21,11 +21,11 @@ use crate::partition::effects::PostUnlock;
 use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{Moment, PartitionError};
 use crate::record::{AbortedTransaction, Batch, BatchHeader, EndTxnMarker, NO_SEQUENCE, TransactionMarker};
-use crate::replica::leader::Acks;
-use crate::replica::producers::{
+use crate::replication_rules::leader::Acks;
+use crate::replication_rules::producers::{
     BatchInfo, ProducerRow, ProducerStamp, Producers, Rollback, Sequence, UnendedTransaction,
 };
-use crate::replica::verifications::VerificationGuard;
+use crate::replication_rules::verifications::VerificationGuard;
 
 /// How long an open transaction must have been idle before its leader queries the coordinators. Most
 /// transactions end much sooner. The value affects only the number of requests, and how long a transaction can hang.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, Uuid};
 use crate::base::limits::MAX_INITIAL_VOTERS;
+use crate::grpc::controller as proto;
 use crate::quorum::raft::types::Member;
-use crate::rpc::controller as proto;
 
 /// The identity and controllers of an existing or planned cluster. The first controller leads the bootstrap.
 #[derive(Clone, PartialEq, Eq, Debug)]

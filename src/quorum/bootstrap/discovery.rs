@@ -37,8 +37,8 @@ use crate::base::data_format::DATA_FORMAT;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
 use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY, SEED_TIMEOUT, SOLE_SEED_WAIT};
 use crate::base::mutants::Mutant;
+use crate::grpc::controller as proto;
 use crate::quorum::raft::types::Member;
-use crate::rpc::controller as proto;
 use proto::probe_reply::State;
 
 /// The identity and configuration of this node, as needed for cluster discovery.

@@ -10,10 +10,10 @@ use super::seeds::{Seed, Seeds, call};
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId};
 use crate::base::limits::{REDISCOVERY_INTERVAL, SEED_RETRY, WAIT_LOG_INTERVAL};
-use crate::net::Peer;
+use crate::grpc::controller as proto;
+use crate::peer_transport::Peer;
 use crate::quorum::raft::handle::Quorum;
 use crate::quorum::raft::types::Member;
-use crate::rpc::controller as proto;
 
 /// Requests a node id from the cluster, retrying until it succeeds. Retries for one data directory get the same id.
 pub(crate) async fn allocate_node_id(world: &World, roster: &Roster, directory: DirectoryId) -> NodeId {

@@ -21,14 +21,14 @@ use crate::base::data_format::{DATA_FORMAT, check_format};
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::limits::SEED_TIMEOUT;
 use crate::base::store::{Store, StoreBatch, Table};
+use crate::grpc::controller::probe_reply::State;
+use crate::grpc::{controller as proto, raft};
 use crate::metadata::{self, Image};
 use crate::quorum::image::{decode_image, encode_image, invalid_data};
 use crate::quorum::raft::codec;
 use crate::quorum::raft::log::{PURGED_KEY, VOTE_KEY, parse_entry};
 use crate::quorum::raft::state_machine::SNAPSHOT_KEY;
 use crate::quorum::raft::types::{Member, RaftId, Types};
-use crate::rpc::controller::probe_reply::State;
-use crate::rpc::{controller as proto, raft};
 
 /// The start of a backup file's first line, which ends with the data format. A CRC-32C of the rest follows that line.
 const BACKUP_MAGIC: &str = "dohle metadata backup ";

@@ -8,10 +8,10 @@ use bytes::BytesMut;
 use super::frame::{self, Content};
 use crate::base::clock::WallMillis;
 use crate::base::ids::MetadataIndex;
+use crate::grpc::controller as proto;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::{Image, MetadataRecord, codec};
 use crate::quorum::image::invalid_data;
-use crate::rpc::controller as proto;
 
 /// One command's effect on the metadata.
 ///

@@ -11,10 +11,10 @@ use prost::Message;
 use crate::base::ids::MetadataIndex;
 use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_SNAPSHOT_FRAME_RECORDS};
 use crate::config::{ValueType, table};
+use crate::grpc::controller as proto;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::{Image, MetadataRecord, StateHash, codec, snapshot};
 use crate::quorum::image::invalid_data;
-use crate::rpc::controller as proto;
 pub(super) use proto::history_frame::Content;
 
 const PREFIX_BYTES: usize = 8;

@@ -37,7 +37,7 @@ use crate::base::limits::{
     HISTORY_CHECK_INTERVAL, HISTORY_READ_BYTES, HISTORY_WAIT, MAX_FEED_ENTRIES, MAX_HISTORY_READS,
 };
 use crate::config::{ResolvedConfig, key};
-use crate::rpc::controller as proto;
+use crate::grpc::controller as proto;
 pub use decoder::{Change, SegmentDecoder, Step};
 use segments::{Segments, Settings};
 

@@ -18,8 +18,8 @@ use crate::base::limits::{
     HISTORY_CLOCK_TOLERANCE_MS, HISTORY_EXPIRY_SPEEDUP, HISTORY_MIN_FREE_BYTES, HISTORY_MIN_KEPT_BYTES,
     HISTORY_READ_BYTES, HISTORY_SEGMENT_BYTES, HISTORY_SEGMENTS_PER_RETENTION,
 };
+use crate::grpc::controller as proto;
 use crate::metadata::Image;
-use crate::rpc::controller as proto;
 
 /// Enough bytes to hold the first frame of a segment.
 const HEADER_READ_BYTES: u64 = 512;

@@ -12,11 +12,11 @@ use crate::base::disk::OpenMode;
 use crate::base::ids::{ControllerEpoch, MetadataIndex};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
+use crate::grpc::controller as proto;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::record::{FeatureLevel, MetadataHeader, RecordOrigin};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, codec};
-use crate::rpc::controller as proto;
 
 const HOUR: i64 = 3_600_000;
 const DAY: i64 = 24 * HOUR;

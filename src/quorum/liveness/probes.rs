@@ -14,7 +14,7 @@ use tracing::info;
 use crate::base::ids::NodeId;
 use crate::base::limits::{MAX_PROBES, PORT_PROBE_PAUSE, PORT_PROBE_TIMEOUT};
 use crate::base::network::Network;
-use crate::net::{LivenessResult, Prober};
+use crate::peer_transport::{LivenessResult, Prober};
 
 /// A receiver for the list of nodes that have missed heartbeats. The controller forwards this list to the brokers.
 pub(crate) type SuspectsReceiver = watch::Receiver<Vec<NodeId>>;

@@ -27,12 +27,12 @@ use crate::base::network::Network;
 use crate::base::time::Millis;
 use crate::controller::liveness::{FailureDetectorConfig, FenceReason, FenceVerdict, Liveness};
 use crate::controller::{Command, Fence};
+use crate::grpc::controller as proto;
 use crate::metadata::nodes::Node;
-use crate::net::LivenessResult;
+use crate::peer_transport::LivenessResult;
 use crate::quorum::active::decision_loop::{PendingCommand, internal_origin};
 use crate::quorum::image::ImageReceiver;
 use crate::quorum::raft::handle::{LeaderTerm, Quorum};
-use crate::rpc::controller as proto;
 use proto::session_request::Message;
 
 /// The id of a session stream, which is the gRPC stream on which a node sends heartbeats to a controller.

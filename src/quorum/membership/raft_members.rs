@@ -16,7 +16,7 @@ use crate::base::ids::MetadataIndex;
 use crate::base::limits::{MAX_LEARNER_LAG, MAX_TRANSFER_TARGET_SILENCE};
 use crate::controller::ControllerLevel;
 use crate::metadata::record::FeatureLevel;
-use crate::net::Peer;
+use crate::peer_transport::Peer;
 use crate::quorum::raft::handle::{ProposeError, Quorum};
 use crate::quorum::raft::types::{Member, RaftId};
 

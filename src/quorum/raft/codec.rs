@@ -16,8 +16,8 @@ use super::types::{EncodedRecords, Member, RaftId, Types};
 use crate::base::ids::{DirectoryId, NodeId, Uuid};
 use crate::base::limits::RAFT_SNAPSHOT_CHUNK_BYTES;
 use crate::base::mutants::Mutant;
+use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
-use crate::rpc::raft as proto;
 
 type RaftMembership = Membership<RaftId, Member>;
 

@@ -28,9 +28,9 @@ use crate::base::limits::{
     ELECTION_STAGGER, LEADER_TRANSFER_TIMEOUT, MAX_QUORUM_ACK_AGE, MAX_STALENESS, MAX_VOTER_SILENCE,
 };
 use crate::base::mutants::Mutant;
+use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::membership::raft_members::{PeerVoter, transfer_target};
-use crate::rpc::raft as proto;
 
 /// A cloneable handle to this node's Raft instance.
 #[derive(Clone)]

@@ -28,7 +28,7 @@ use super::codec;
 use super::timeouts::MAX_LATENCY;
 use super::types::Types;
 use crate::base::disk::{Disk, File, OpenMode};
-use crate::rpc::raft as proto;
+use crate::grpc::raft as proto;
 
 /// The name of the file that holds a second copy of the vote and last log id. It is stored beside the metadata store.
 pub(crate) const HARD_STATE_FILE: &str = "hard_state";

@@ -32,7 +32,7 @@ use crate::base::ids::MetadataIndex;
 use crate::base::limits::{MAX_RAFT_APPEND_BYTES, MAX_RAFT_READ_ENTRIES, MAX_RAFT_TAIL_BYTES};
 use crate::base::mutants::Mutant;
 use crate::base::store::{Store, StoreBatch, Table};
-use crate::rpc::raft as proto;
+use crate::grpc::raft as proto;
 
 pub(crate) const VOTE_KEY: &[u8] = b"vote";
 const COMMITTED_KEY: &[u8] = b"committed";

@@ -39,9 +39,9 @@ use crate::base::limits::{
     SNAPSHOT_STALL_TIMEOUT,
 };
 use crate::base::network::Network;
+use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
-use crate::net::{Lane, Peer};
-use crate::rpc::raft as proto;
+use crate::peer_transport::{Lane, Peer};
 use proto::install_part::Part;
 use proto::raft_client::RaftClient;
 

@@ -20,7 +20,7 @@ use crate::base::executor::Worker;
 use crate::base::ids::MetadataIndex;
 use crate::base::mutants::Mutant;
 use crate::base::store::{Store, StoreBatch, Table};
-use crate::rpc::raft as proto;
+use crate::grpc::raft as proto;
 
 pub(crate) const SNAPSHOT_KEY: &[u8] = b"snapshot";
 

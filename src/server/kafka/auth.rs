@@ -25,6 +25,7 @@ pub use self::access::{ClientAccess, Resource};
 use super::request::api_error::ApiError;
 use crate::base::ids::{MetadataIndex, TopicId, Uuid};
 use crate::base::mutants::Mutant;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 pub use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::Configs;
@@ -32,7 +33,6 @@ use crate::metadata::image::Cluster;
 use crate::metadata::nodes::Nodes;
 use crate::metadata::topics::Topic;
 use crate::partition::PartitionError;
-use crate::wire::{ErrorCode, Text};
 
 /// The permission that an API requires: an operation on a type of resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

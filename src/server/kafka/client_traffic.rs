@@ -14,9 +14,9 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use crate::base::limits::{CLOSED_CLIENT_RETENTION, MAX_TRACKED_CLIENT_ID_BYTES, MAX_TRACKED_CLIENTS};
-use crate::rpc::admin::ClientRates;
+use crate::grpc::admin::ClientRates;
+use crate::kafka_wire::RequestHeader;
 use crate::security::Principal;
-use crate::wire::RequestHeader;
 
 /// The size of the length prefix, which request frames no longer have when they are counted.
 const LENGTH_PREFIX_BYTES: usize = 4;

@@ -16,7 +16,7 @@ use crate::broker::{HostedCoordinator, Shard};
 use crate::coordinator::group::{Env, GroupCoordinatorShard, GroupResponse};
 use crate::coordinator::transaction::{self, TxnCoordinatorShard};
 use crate::coordinator::{Reply, RequestId};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
 
 impl RequestContext {
     /// Runs `act` on the group's coordinator. The future resolves once the result is committed.

@@ -25,9 +25,9 @@ use super::sasl::session::SaslSession;
 use super::transport::connection::RequestHandler;
 use super::transport::disconnect::DisconnectReason;
 use super::transport::response_queue::{ApiResponse, CompletedRequest, ResponseQueue};
-use crate::wire::header::HeaderError;
-use crate::wire::messages::produce::ProduceRequest;
-use crate::wire::{ApiKey, Message, Request, RequestHeader};
+use crate::kafka_wire::header::HeaderError;
+use crate::kafka_wire::messages::produce::ProduceRequest;
+use crate::kafka_wire::{ApiKey, Message, Request, RequestHeader};
 
 /// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
 /// `custom` one chooses between the two. A `command` handler is a deferred one that changes metadata, and may be run

@@ -16,8 +16,8 @@ use crate::base::limits::MAX_STARTUP_HOLD;
 use crate::base::network::Connection;
 use crate::config::listener::Protocol;
 use crate::metadata::security::SecurityStage;
-use crate::net::tls::{self, ServerTls};
 use crate::security::Principal;
+use crate::tls::{self, ServerTls};
 
 /// A client's identity, as established by the TLS or SASL handshake of its connection.
 pub(super) enum Identity {

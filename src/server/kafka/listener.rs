@@ -49,10 +49,10 @@ use crate::config::listener::Protocol;
 use crate::config::{ResolvedConfig, key};
 use crate::metadata::Image;
 use crate::metadata::security::SecurityStage;
-use crate::net::tls::ServerTls;
 use crate::security::Principal;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
+use crate::tls::ServerTls;
 
 /// The broker's open Kafka listeners. Dropping this closes them and their connections.
 pub struct KafkaPort {

@@ -14,11 +14,11 @@ use crate::base::ids::NodeId;
 use crate::base::limits::{DECOMPRESSION_THREADS, MAX_FETCH_SESSION_PARTITIONS, MAX_REQUEST_MEMORY_BYTES};
 use crate::broker::Broker;
 use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
+use crate::kafka_wire::Text;
 use crate::record::check::{DeferredBatch, SchemaIds};
 use crate::record::{Batch, RecordError};
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
-use crate::wire::Text;
 
 /// The broker and settings for the handlers of one listener. Clones share all mutable state.
 #[derive(Clone)]

@@ -15,14 +15,14 @@ use super::transport::connection_quotas::ConnectionQuotas;
 use super::transport::handshake_slots::HandshakeSlots;
 use super::transport::response_queue::CompletedRequest;
 use crate::base::limits::MAX_LOGIN_FAILURE_LOGS_PER_SECOND;
-use crate::net::tls::ServerTls;
+use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::telemetry::Latencies;
-use crate::wire::{ApiKey, ErrorCode};
+use crate::tls::ServerTls;
 
 /// The metrics of all listeners combined. Clones share the same counters.
 ///
 /// To add a metric, add a field here, update it through the listener's context, export it in
-/// `server/http/metrics.rs`, and test it in `tests/it/kafka_api/metrics.rs`.
+/// `admin/metrics.rs`, and test it in `tests/it/kafka_api/metrics.rs`.
 #[derive(Clone)]
 pub struct PortMetrics {
     pub times: RequestTimes,

@@ -14,7 +14,7 @@ use super::metrics::{PortMetrics, RequestTimes};
 use crate::base::executor::BoxFuture;
 use crate::base::network::Connection;
 use crate::broker::Broker;
-use crate::rpc::peer::KafkaRequest;
+use crate::grpc::peer::KafkaRequest;
 use crate::server::registry::SchemaRegistry;
 
 /// A function that runs the handshake of a relayed connection, and passes the connection to a reactor.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::base::limits::{MAX_PLAINTEXT_CLIENT_ID_CHARS, MAX_PLAINTEXT_CLIENTS};
-use crate::wire::RequestHeader;
+use crate::kafka_wire::RequestHeader;
 
 /// How long a client is still listed after it has disconnected. Some clients connect only briefly.
 const RETENTION: Duration = Duration::from_secs(60);

@@ -32,12 +32,13 @@ use super::request::api_error::ApiError;
 use super::transport::disconnect::DisconnectReason;
 use crate::base::limits::{MAX_PARTITIONS_PER_REQUEST, MAX_QUOTA_HOLD, THROTTLE_LOG_INTERVAL};
 use crate::config::{ResolvedConfig, key};
-use crate::metadata::quotas::QuotaKind::{ConsumerByteRate, ControllerMutationRate};
-use crate::metadata::quotas::QuotaKind::{ProducerByteRate, RequestPercentage};
+use crate::kafka_wire::{ApiKey, ErrorCode, RequestHeader, Text};
+use crate::metadata::quotas::QuotaKind::{
+    ConsumerByteRate, ControllerMutationRate, ProducerByteRate, RequestPercentage,
+};
 use crate::metadata::quotas::{QuotaKind, Quotas};
 use crate::security::Principal;
 use crate::security::quota::{self, Buckets, Limit, TokenBucket, Windows};
-use crate::wire::{ApiKey, ErrorCode, RequestHeader, Text};
 
 /// The shortest time for which a client is throttled. `throttle_time_ms` cannot express a shorter delay, so such a
 /// delay is carried over to the next request.

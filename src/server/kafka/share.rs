@@ -9,10 +9,10 @@ use super::request::context::RequestContext;
 use super::request::partitions;
 use crate::broker::{Confirmation, SessionGuard, ShareSession};
 use crate::coordinator::share::{PartitionKey, StateVersion};
+use crate::coordinator::share_window::are_well_formed;
+use crate::kafka_wire::messages::share_fetch::AcknowledgementBatch;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::PartitionError;
-use crate::replica::share::are_well_formed;
-use crate::wire::messages::share_fetch::AcknowledgementBatch;
-use crate::wire::{ErrorCode, Text};
 
 /// The session epochs with which a request opens or closes its session.
 pub(crate) const OPEN_EPOCH: i32 = 0;

@@ -23,8 +23,8 @@ use crate::base::disk::{Disk, OpenMode};
 use crate::base::executor::{Task, Worker};
 use crate::base::limits::{KEY_SET_TIMEOUT, MAX_KEY_SET_BYTES, MIN_KEY_SET_INTERVAL, UNKNOWN_KEY_RELOAD_INTERVAL};
 use crate::config::sasl::{KeyLocation, KeySource, TokenRules};
-use crate::net::tls;
 use crate::security::oauth::{KeySet, TokenError, VerifiedToken};
+use crate::tls;
 
 type LoadError = Box<dyn Error + Send + Sync>;
 

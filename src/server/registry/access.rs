@@ -16,7 +16,7 @@ use std::cell::Cell;
 use crate::coordinator::registry::{Action, Outcome, Permission, Registry, Request};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
-use crate::server::admin_auth::Caller;
+use crate::server::http_auth::Caller;
 
 /// Handles a request with the permissions of `caller`. A denial is logged only if it fails the request, because
 /// listings check every subject.

@@ -21,12 +21,12 @@ use crate::base::network::Network;
 use crate::broker::check_schemas_topic;
 use crate::config::internal_topics::SCHEMAS;
 use crate::coordinator::registry::{Request, RequestKind, Response};
+use crate::grpc::peer::registry_leader_client::RegistryLeaderClient;
+use crate::grpc::peer::registry_request::Operation as OperationMessage;
+use crate::grpc::peer::{RegistryReply, RegistryRequest, SubjectId};
 use crate::metadata::Image;
-use crate::net::{Lane, Peer, PeerError};
-use crate::rpc::peer::registry_leader_client::RegistryLeaderClient;
-use crate::rpc::peer::registry_request::Operation as OperationMessage;
-use crate::rpc::peer::{RegistryReply, RegistryRequest, SubjectId};
-use crate::server::admin_auth::Caller;
+use crate::peer_transport::{Lane, Peer, PeerError};
+use crate::server::http_auth::Caller;
 
 pub(super) struct Forwarder {
     network: Arc<dyn Network>,
@@ -253,7 +253,7 @@ mod tests {
 
     use super::*;
     use crate::base::network::{Connection, Listener};
-    use crate::rpc::peer::RestRequest;
+    use crate::grpc::peer::RestRequest;
 
     /// A network on which no node ever responds.
     struct SilentNetwork;

@@ -19,9 +19,9 @@ use crate::config::internal_topics::SCHEMAS;
 use crate::controller::RejectionCode;
 use crate::coordinator::AppendError;
 use crate::coordinator::registry::{Outcome, Registry, RegistryEvent, Request, RequestKind, Response};
-use crate::rpc::peer::RestRequest;
+use crate::grpc::peer::RestRequest;
 use crate::security::Principal;
-use crate::server::admin_auth::{Caller, Limiter};
+use crate::server::http_auth::{Caller, Limiter};
 use crate::server::lazy_reactor::LazyReactor;
 use crate::server::security::NodeSecurity;
 

@@ -30,7 +30,6 @@ use tracing::error;
 use self::forward::Forwarder;
 use self::leader::{Leader, Operation};
 pub use self::port::RegistryPort;
-use super::admin_auth::Caller;
 use super::lazy_reactor::LazyReactor;
 use super::security::NodeSecurity;
 use crate::base::World;
@@ -38,8 +37,9 @@ use crate::base::ids::ClusterIdentity;
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::coordinator::registry::{Registry, Request, RequestKind, Response};
+use crate::grpc::peer::{RegistryReply, RegistryRequest, RestRequest};
 use crate::metadata::Image;
-use crate::rpc::peer::{RegistryReply, RegistryRequest, RestRequest};
+use crate::server::http_auth::Caller;
 
 /// The error codes that this service adds to those of the state machine.
 mod codes {
@@ -189,7 +189,7 @@ impl SchemaRegistry {
 }
 
 /// Turns a panic into an error response, so that a client cannot stop one node after another by retrying a request.
-pub(super) async fn catch_panic<T>(future: impl Future<Output = T>) -> Result<T, Response> {
+pub(crate) async fn catch_panic<T>(future: impl Future<Output = T>) -> Result<T, Response> {
     AssertUnwindSafe(future).catch_unwind().await.map_err(|_| {
         error!(event = "registry.panicked", "a schema registry request panicked; this is a bug");
         Response::error(500, "internal error; see the node's log")

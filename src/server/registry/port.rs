@@ -23,10 +23,10 @@ use crate::base::limits::{
 use crate::base::network::Listener;
 use crate::broker::Broker;
 use crate::coordinator::registry::Response;
+use crate::grpc::peer::RestRequest;
 use crate::metadata::Image;
-use crate::rpc::peer::RestRequest;
 use crate::security::Principal;
-use crate::server::admin_auth::{self, AdminGate, Limiter, Permit, PortKind, RegistryLogin, has_loaded_metadata};
+use crate::server::http_auth::{self, AdminGate, Limiter, Permit, PortKind, RegistryLogin, has_loaded_metadata};
 
 /// The open registry port. Dropping it closes the port and its connections.
 pub struct RegistryPort {
@@ -57,7 +57,7 @@ impl RegistryPort {
             tokio::select! {
                 biased;
                 _ = closed => {}
-                () = admin_auth::serve(listener, gate, routes, PortKind::Registry) => {}
+                () = http_auth::serve(listener, gate, routes, PortKind::Registry) => {}
             }
         };
         registry.0.reactor.spawn(serve).await;

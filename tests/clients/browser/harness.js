@@ -1,6 +1,6 @@
 // Starts a cluster and a headless browser, for the console's tests and screenshots.
 //
-// With CONSOLE_FROM_SOURCE=1, the browser loads the console's files from src/web/assets instead of from the binary, so
+// With CONSOLE_FROM_SOURCE=1, the browser loads the console's files from src/web_console/assets instead of from the binary, so
 // that a change to them needs no build.
 
 const { execFile, execFileSync, spawn } = require('node:child_process');
@@ -13,7 +13,7 @@ const { setTimeout: sleep } = require('node:timers/promises');
 const { chromium } = require('playwright-core');
 
 const TIMEOUT_MS = 60_000;
-const ASSETS = path.join(__dirname, '../../../src/web/assets');
+const ASSETS = path.join(__dirname, '../../../src/web_console/assets');
 
 /** Runs a program, and returns its standard output. */
 function run(program, args, { input = '', env } = {}) {

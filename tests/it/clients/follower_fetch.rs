@@ -1,7 +1,7 @@
 //! Tests of consumers that read from a follower in their own rack (KIP-392).
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
 use super::load::Load;

@@ -3,12 +3,14 @@
 use std::fs;
 
 use dohle::base::ids::{ProducerEpoch, ProducerId};
-use dohle::record::BatchBuilder;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::txn_offset_commit::{
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use dohle::wire::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use dohle::kafka_wire::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use dohle::record::BatchBuilder;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::Producer;
 use rdkafka::{Offset, TopicPartitionList};

@@ -3,15 +3,15 @@
 use std::process::Command;
 use std::time::Instant;
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::alter_partition_reassignments::{
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use dohle::wire::messages::create_topics::CreatableReplicaAssignment;
-use dohle::wire::messages::incremental_alter_configs::{
+use dohle::kafka_wire::messages::create_topics::CreatableReplicaAssignment;
+use dohle::kafka_wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use dohle::wire::messages::list_partition_reassignments::ListPartitionReassignmentsRequest;
+use dohle::kafka_wire::messages::list_partition_reassignments::ListPartitionReassignmentsRequest;
 use serde_json::{Value, json};
 
 use super::failover::{PARTITIONS, Reader, TOPIC, java_load, leader_count, verify_load};

@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::elect_leaders::ElectLeadersRequest;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::record::BatchHeader;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::Value;
 

@@ -9,8 +9,8 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use dohle::base::data_format::DATA_FORMAT;
+use dohle::kafka_wire::ErrorCode;
 use dohle::metadata::record::FeatureLevel;
-use dohle::wire::ErrorCode;
 use serde_json::Value;
 use tempfile::TempDir;
 

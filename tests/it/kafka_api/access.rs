@@ -9,31 +9,33 @@ use dohle::config::listener::Protocol;
 use dohle::config::problem::has_errors;
 use dohle::config::{NodeConfig, RawSetting};
 use dohle::host;
+use dohle::kafka_wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use dohle::kafka_wire::messages::add_raft_voter::AddRaftVoterRequest;
+use dohle::kafka_wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntryData};
+use dohle::kafka_wire::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResource};
+use dohle::kafka_wire::messages::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
+use dohle::kafka_wire::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion,
+};
+use dohle::kafka_wire::messages::api_versions::ApiVersionsRequest;
+use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::kafka_wire::messages::create_acls::{AclCreation, CreateAclsRequest};
+use dohle::kafka_wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
+use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use dohle::kafka_wire::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestTopic};
+use dohle::kafka_wire::messages::offset_fetch::OffsetFetchRequest;
+use dohle::kafka_wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
+use dohle::kafka_wire::messages::update_features::UpdateFeaturesRequest;
+use dohle::kafka_wire::{ApiKey, ErrorCode, RequestHeader};
 use dohle::metadata::acls::{Effect, Operation, ResourceType};
 use dohle::node::RunningNode;
 use dohle::server::kafka::listener::{BoundListener, KafkaPort};
 use dohle::server::security::NodeSecurity;
-use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
-use dohle::wire::messages::add_raft_voter::AddRaftVoterRequest;
-use dohle::wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntryData};
-use dohle::wire::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResource};
-use dohle::wire::messages::alter_replica_log_dirs::{
-    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
-};
-use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialDeletion};
-use dohle::wire::messages::api_versions::ApiVersionsRequest;
-use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use dohle::wire::messages::create_acls::{AclCreation, CreateAclsRequest};
-use dohle::wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
-use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
-use dohle::wire::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use dohle::wire::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestTopic};
-use dohle::wire::messages::offset_fetch::OffsetFetchRequest;
-use dohle::wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
-use dohle::wire::messages::update_features::UpdateFeaturesRequest;
-use dohle::wire::{ApiKey, ErrorCode, RequestHeader};
 use tempfile::TempDir;
 use tokio::runtime::Builder;
 

@@ -1,29 +1,29 @@
 //! Tests of the admin APIs and their error codes, and request helpers shared with other tests.
 
 use dohle::base::ids::Uuid;
-use dohle::wire::messages::alter_configs::{self, AlterConfigsRequest};
-use dohle::wire::messages::create_partitions::{
+use dohle::kafka_wire::messages::alter_configs::{self, AlterConfigsRequest};
+use dohle::kafka_wire::messages::create_partitions::{
     CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use dohle::wire::messages::create_topics::{
+use dohle::kafka_wire::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use dohle::wire::messages::describe_configs::{
+use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use dohle::kafka_wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResult,
 };
-use dohle::wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
-use dohle::wire::messages::describe_topic_partitions::{self, DescribeTopicPartitionsRequest};
-use dohle::wire::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
-use dohle::wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use dohle::wire::messages::incremental_alter_configs::{
+use dohle::kafka_wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
+use dohle::kafka_wire::messages::describe_topic_partitions::{self, DescribeTopicPartitionsRequest};
+use dohle::kafka_wire::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
+use dohle::kafka_wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use dohle::kafka_wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use dohle::wire::messages::offset_for_leader_epoch::{
+use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use dohle::kafka_wire::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::{ErrorCode, Text};
 
 use super::coordinators::group_coordinator;
 use super::wire::{WireClient, batch, produce_request};

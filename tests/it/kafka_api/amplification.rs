@@ -1,15 +1,17 @@
 //! Small requests that repeat an entry must not cause large responses or repeated work.
 
 use dohle::base::limits::MAX_DESCRIBED_GROUP_CONFIGS;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::delete_groups::DeleteGroupsRequest;
-use dohle::wire::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use dohle::wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use dohle::wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
-use dohle::wire::messages::list_config_resources::ListConfigResourcesRequest;
-use dohle::wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use dohle::wire::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
+use dohle::kafka_wire::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use dohle::kafka_wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use dohle::kafka_wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::messages::list_config_resources::ListConfigResourcesRequest;
+use dohle::kafka_wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use dohle::kafka_wire::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
 
 use super::admin::TOPIC;
 use super::{WireClient, create, topic_on};

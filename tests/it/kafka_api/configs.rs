@@ -4,10 +4,10 @@ use std::io::BufRead;
 use std::process::Command;
 
 use dohle::config::{Key, ignore_reason, table, unsupported_reason};
-use dohle::wire::messages::describe_configs::DescribeConfigsResourceResult;
-use dohle::wire::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
-use dohle::wire::messages::list_config_resources::ListConfigResourcesRequest;
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::messages::describe_configs::DescribeConfigsResourceResult;
+use dohle::kafka_wire::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
+use dohle::kafka_wire::messages::list_config_resources::ListConfigResourcesRequest;
+use dohle::kafka_wire::{ErrorCode, Text};
 
 use super::admin::{
     BROKER, DEFAULT_SOURCE, DELETE, SET, TOPIC, alter, change, create, describe, topic, topic_on, value,

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use dohle::wire::messages::api_versions::ApiVersionsRequest;
-use dohle::wire::{ApiKey, ErrorCode};
+use dohle::kafka_wire::messages::api_versions::ApiVersionsRequest;
+use dohle::kafka_wire::{ApiKey, ErrorCode};
 use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, ResourceSpecifier};
 use rdkafka::client::DefaultClientContext;
 
@@ -134,6 +134,6 @@ fn try_connect(cluster: &Cluster) -> Option<WireClient> {
 
 fn is_alive(wire: &mut WireClient) -> bool {
     let (header, request) = (header(ApiKey::ApiVersions, 0, 1), ApiVersionsRequest::default());
-    let frame = dohle::wire::Frame::request(&mut dohle::wire::Writer::new(), &header, &request).unwrap();
+    let frame = dohle::kafka_wire::Frame::request(&mut dohle::kafka_wire::Writer::new(), &header, &request).unwrap();
     wire.send_frame(&frame.body()).is_ok() && wire.receive().is_some()
 }

@@ -5,23 +5,23 @@ use std::thread;
 use std::time::Instant;
 
 use dohle::base::ids::{ProducerEpoch, ProducerId};
-use dohle::record::BatchBuilder;
-use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use dohle::wire::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use dohle::wire::messages::describe_groups::DescribeGroupsRequest;
-use dohle::wire::messages::describe_transactions::DescribeTransactionsRequest;
-use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
-use dohle::wire::messages::end_txn::EndTxnRequest;
-use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
-use dohle::wire::messages::heartbeat::HeartbeatRequest;
-use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
-use dohle::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use dohle::wire::messages::leave_group::LeaveGroupRequest;
-use dohle::wire::messages::offset_commit::{
+use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::kafka_wire::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use dohle::kafka_wire::messages::describe_groups::DescribeGroupsRequest;
+use dohle::kafka_wire::messages::describe_transactions::DescribeTransactionsRequest;
+use dohle::kafka_wire::messages::elect_leaders::ElectLeadersRequest;
+use dohle::kafka_wire::messages::end_txn::EndTxnRequest;
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::messages::heartbeat::HeartbeatRequest;
+use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use dohle::kafka_wire::messages::leave_group::LeaveGroupRequest;
+use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use dohle::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic};
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic};
+use dohle::kafka_wire::{ErrorCode, Text};
+use dohle::record::BatchBuilder;
 
 use super::admin::{create, topic};
 use super::wire::{WireClient, batch, now};

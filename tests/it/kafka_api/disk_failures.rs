@@ -4,14 +4,14 @@
 use std::process::Command;
 
 use dohle::base::ids::Uuid;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use dohle::wire::messages::describe_log_dirs::DescribeLogDirsRequest;
-use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use dohle::wire::messages::produce::PartitionProduceResponse;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use dohle::kafka_wire::messages::describe_log_dirs::DescribeLogDirsRequest;
+use dohle::kafka_wire::messages::elect_leaders::ElectLeadersRequest;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use dohle::kafka_wire::messages::produce::PartitionProduceResponse;
 
 use super::admin::{self, topic_on};
 use super::wire::{WireClient, batch, produce_request};

@@ -7,20 +7,20 @@
 //! are rejected.
 
 use dohle::base::ids::Uuid;
-use dohle::wire::messages::create_partitions::{
+use dohle::kafka_wire::messages::create_partitions::{
     CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use dohle::wire::messages::create_topics::{
+use dohle::kafka_wire::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use dohle::wire::messages::describe_acls::DescribeAclsRequest;
-use dohle::wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
-use dohle::wire::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
-use dohle::wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use dohle::wire::messages::incremental_alter_configs::{AlterConfigsResource, IncrementalAlterConfigsRequest};
-use dohle::wire::messages::produce::BatchIndexAndErrorMessage;
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use dohle::kafka_wire::messages::describe_acls::DescribeAclsRequest;
+use dohle::kafka_wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
+use dohle::kafka_wire::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
+use dohle::kafka_wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use dohle::kafka_wire::messages::incremental_alter_configs::{AlterConfigsResource, IncrementalAlterConfigsRequest};
+use dohle::kafka_wire::messages::produce::BatchIndexAndErrorMessage;
+use dohle::kafka_wire::{ErrorCode, Text};
 
 use super::admin::{BROKER, SET, TOPIC, change, create, describe, topic};
 use super::wire::{WireClient, batch, produce_request};

@@ -1,9 +1,9 @@
 //! Tests of `dohle explain group`, and of the log lines and metrics for group events.
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use dohle::wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
-use dohle::wire::messages::sync_group::SyncGroupRequest;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use dohle::kafka_wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
+use dohle::kafka_wire::messages::sync_group::SyncGroupRequest;
 use serde_json::Value;
 
 use super::coordinators::group_coordinator;

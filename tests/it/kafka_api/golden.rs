@@ -4,8 +4,8 @@
 //! The comparison ignores cluster-specific values (ids, addresses, metadata log offsets), topic configs that Kafka
 //! lacks, and the wording of error messages. A message must still be present wherever Kafka sends one.
 
-use dohle::wire::RequestHeader;
-use dohle::wire::messages::incremental_alter_configs::{
+use dohle::kafka_wire::RequestHeader;
+use dohle::kafka_wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 

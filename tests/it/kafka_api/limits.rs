@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::rng::Rng;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::api_versions::ApiVersionsRequest;
+use dohle::kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use dohle::kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest};
 use dohle::record::{BatchBuilder, Codec, compression};
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::api_versions::ApiVersionsRequest;
-use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use dohle::wire::messages::produce::{PartitionProduceData, ProduceRequest};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
@@ -320,7 +320,7 @@ fn compressed(codec: i16, count: i32, body: &[u8]) -> Bytes {
 /// The broker must limit the memory it uses for clients that send large fetches and never read the responses.
 #[test]
 fn unread_responses_use_bounded_memory() {
-    use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+    use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
     const READERS: usize = 60;
     const REQUESTS: usize = 20;
     let cluster = Cluster::start(1, &[]);

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use dohle::wire::messages::metadata::MetadataRequest;
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
 use tempfile::TempDir;
 
 use super::wire::WireClient;

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Instant;
 
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 use super::admin::{create, topic};
 use super::wire::{WireClient, batch, produce_request};

@@ -6,11 +6,11 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::Command;
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
-use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
-use dohle::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use dohle::wire::messages::offset_commit::{
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use regex::Regex;

@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 use dohle::base::ids::{ProducerEpoch, ProducerId, Uuid};
-use dohle::record::compression::Compression;
-use dohle::record::{BatchBuilder, Codec};
-use dohle::wire::messages::offset_for_leader_epoch::{
+use dohle::kafka_wire::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use dohle::wire::messages::produce::ProduceRequest;
-use dohle::wire::{ErrorCode, Request};
+use dohle::kafka_wire::messages::produce::ProduceRequest;
+use dohle::kafka_wire::{ErrorCode, Request};
+use dohle::record::compression::Compression;
+use dohle::record::{BatchBuilder, Codec};
 
 use super::disk_failures::create;
 use super::wire::{WireClient, batch, framed, now, produce_request};

@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use dohle::base::ids::Uuid;
-use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic};
-use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
-use dohle::wire::{ApiKey, ErrorCode, Records};
+use dohle::kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic};
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::{ApiKey, ErrorCode, Records};
 
 use super::wire::{WireClient, framed};
 use crate::cluster::Cluster;

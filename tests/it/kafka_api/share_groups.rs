@@ -6,23 +6,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use dohle::base::ids::Uuid;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::alter_share_group_offsets::{
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
-use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use dohle::wire::messages::delete_groups::DeleteGroupsRequest;
-use dohle::wire::messages::delete_share_group_offsets::{
+use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
+use dohle::kafka_wire::messages::delete_share_group_offsets::{
     DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic,
 };
-use dohle::wire::messages::describe_share_group_offsets::{
+use dohle::kafka_wire::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
 };
-use dohle::wire::messages::share_acknowledge::{
+use dohle::kafka_wire::messages::share_acknowledge::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, ShareAcknowledgeRequest,
 };
-use dohle::wire::messages::share_fetch::{FetchPartition, FetchTopic, ShareFetchRequest};
-use dohle::wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use dohle::kafka_wire::messages::share_fetch::{FetchPartition, FetchTopic, ShareFetchRequest};
+use dohle::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 use super::admin::{SET, alter, change, create, topic, topic_on};
 use super::coordinators::group_coordinator;

@@ -2,11 +2,11 @@
 
 use std::net::TcpStream;
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use dohle::wire::messages::metadata::MetadataRequest;
-use dohle::wire::messages::offset_for_leader_epoch::{
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
+use dohle::kafka_wire::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 

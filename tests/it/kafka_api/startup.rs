@@ -5,10 +5,10 @@
 use std::net::TcpStream;
 
 use dohle::base::ids::Uuid;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
-use dohle::wire::messages::metadata::MetadataRequest;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
 
 use super::admin::{create, topic};
 use super::wire::WireClient;

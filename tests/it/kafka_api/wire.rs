@@ -7,14 +7,14 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::Uuid;
-use dohle::record::BatchBuilder;
-use dohle::wire::header::ResponseHeader;
-use dohle::wire::messages::metadata::{
+use dohle::kafka_wire::header::ResponseHeader;
+use dohle::kafka_wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponsePartition, MetadataResponseTopic,
 };
-use dohle::wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use dohle::wire::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
-use dohle::wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Writer};
+use dohle::kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use dohle::kafka_wire::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use dohle::kafka_wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Writer};
+use dohle::record::BatchBuilder;
 
 use crate::process::TIMEOUT;
 

@@ -28,13 +28,13 @@ use dohle::partition::{
 use dohle::quorum::{Quorum, SetOnce};
 use dohle::record::check::TimestampType;
 use dohle::record::{Batch, BatchBuilder};
-use dohle::replica::Durability;
-use dohle::replica::follower::Leadership;
-use dohle::replica::isr::{BrokerStatus, IsrPolicy, ProposalOutcome, ReplicaInfo};
-use dohle::replica::leader::{Acks, LeaderAssignment};
-use dohle::replication::{BrokerView, ReplicationFollower, ReplicationLeader};
-use dohle::server::grpc;
-use dohle::server::peer::{PeerPort, PeerServices};
+use dohle::replication_rules::Durability;
+use dohle::replication_rules::follower::Leadership;
+use dohle::replication_rules::isr::{BrokerStatus, IsrPolicy, ProposalOutcome, ReplicaInfo};
+use dohle::replication_rules::leader::{Acks, LeaderAssignment};
+use dohle::replication_streams::{BrokerView, ReplicationFollower, ReplicationLeader};
+use dohle::server::peer_port::{PeerPort, PeerServices};
+use dohle::server::peer_services;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot::Receiver;
@@ -381,7 +381,7 @@ impl BrokerParts {
         let listener = world.network.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let no_quorum: SetOnce<Quorum> = SetOnce::default();
-        let control = Server::builder().add_service(grpc::peer::raft_service(no_quorum, |_, _| {}));
+        let control = Server::builder().add_service(peer_services::peer::raft_service(no_quorum, |_, _| {}));
         let services =
             PeerServices { control, leader: SetOnce::from(Arc::clone(&leading)), broker: SetOnce::default(), reactors };
         let port = PeerPort::open(&world, listener, services, Default::default());

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Read;
 use std::sync::mpsc;
 
-use dohle::replica::leader::Acks;
+use dohle::replication_rules::leader::Acks;
 use futures_util::FutureExt;
 
 use super::cluster::{Broker, Cluster, TIMEOUT, batch};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dohle::base::ids::Offset;
 use dohle::partition::{Partition, PartitionError};
-use dohle::replica::leader::Acks;
+use dohle::replication_rules::leader::Acks;
 
 use super::cluster::{Cluster, TIMEOUT};
 

@@ -11,9 +11,9 @@ use dohle::base::rng::Rng;
 use dohle::log::LogOptions;
 use dohle::partition::{AppendResult, Partition, PartitionError, TopicSettings};
 use dohle::record::{Batch, BatchBuilder, BatchHeader};
-use dohle::replica::Durability;
-use dohle::replica::isr::IsrPolicy;
-use dohle::replica::leader::Acks;
+use dohle::replication_rules::Durability;
+use dohle::replication_rules::isr::IsrPolicy;
+use dohle::replication_rules::leader::Acks;
 
 use super::cluster::settings;
 use super::node::{NAME, Setup, TOPIC, image_of, leaderless, sole_leader};

@@ -15,10 +15,10 @@ use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::{Image, MetadataRecord};
 use dohle::partition::{Partition, PartitionEffect, PartitionError, TargetRole, TopicSettings};
 use dohle::record::BatchBuilder;
-use dohle::replica::effect::OpenResponse;
-use dohle::replica::follower::{DataHeader, Leadership, Watermarks};
-use dohle::replica::leader::Acks;
-use dohle::replica::{EpochEnd, StreamId};
+use dohle::replication_rules::effect::OpenResponse;
+use dohle::replication_rules::follower::{DataHeader, Leadership, Watermarks};
+use dohle::replication_rules::leader::Acks;
+use dohle::replication_rules::{EpochEnd, StreamId};
 use futures_util::FutureExt;
 use tempfile::TempDir;
 

@@ -11,7 +11,7 @@ use dohle::metadata::deleted::Deletion;
 use dohle::metadata::partitions::{PartitionState, ReplicaSet};
 use dohle::metadata::{Image, MetadataRecord};
 use dohle::partition::Partition;
-use dohle::replica::leader::Acks;
+use dohle::replication_rules::leader::Acks;
 
 use super::cluster::{batch, flush};
 use super::node::{

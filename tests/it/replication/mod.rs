@@ -29,9 +29,9 @@ use dohle::partition::{
     AckSink, FetchSpec, FlushPolicy, Isolation, NotLeaderReason, PartitionError, Watch, WatchQueue,
 };
 use dohle::record::BatchBuilder;
-use dohle::replica::Durability;
-use dohle::replica::effect::Ack;
-use dohle::replica::leader::Acks;
+use dohle::replication_rules::Durability;
+use dohle::replication_rules::effect::Ack;
+use dohle::replication_rules::leader::Acks;
 
 use cluster::{Cluster, flush, outcome, wait_until};
 

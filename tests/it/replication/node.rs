@@ -20,8 +20,8 @@ use dohle::metadata::partitions::{Partition as Assigned, PartitionState, Replica
 use dohle::metadata::record::PartitionChange;
 use dohle::metadata::{Delta, Image, MetadataRecord};
 use dohle::partition::{BrokerContext, Partition, TargetRole};
-use dohle::replica::isr::{BrokerStatus, ReplicaInfo};
-use dohle::replica::leader::{Acks, LeaderAssignment};
+use dohle::replication_rules::isr::{BrokerStatus, ReplicaInfo};
+use dohle::replication_rules::leader::{Acks, LeaderAssignment};
 
 use super::cluster::batch;
 use crate::controller::registration;

@@ -14,9 +14,9 @@ use dohle::metadata::partitions::{Partition as Assigned, PartitionState, Replica
 use dohle::metadata::{Image, MetadataRecord};
 use dohle::partition::{CleanupPolicy, Partition, PartitionEffect, TopicSettings};
 use dohle::record::BatchBuilder;
-use dohle::replica::StreamId;
-use dohle::replica::effect::OpenResponse;
-use dohle::replica::leader::Acks;
+use dohle::replication_rules::StreamId;
+use dohle::replication_rules::effect::OpenResponse;
+use dohle::replication_rules::leader::Acks;
 use futures_util::FutureExt;
 
 use super::AckCounter;

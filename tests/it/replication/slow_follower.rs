@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use dohle::base::ids::NodeId;
-use dohle::replica::leader::Acks;
-use dohle::rpc::Streaming;
-use dohle::rpc::replication as proto;
-use dohle::rpc::replication::follower_frame::Frame as FollowerMessage;
-use dohle::rpc::replication::leader_frame::Frame as LeaderMessage;
-use dohle::rpc::replication::replication_client::ReplicationClient;
+use dohle::grpc::replication::follower_frame::Frame as FollowerMessage;
+use dohle::grpc::replication::leader_frame::Frame as LeaderMessage;
+use dohle::grpc::replication::replication_client::ReplicationClient;
+use dohle::grpc::{Streaming, replication as proto};
+use dohle::replication_rules::leader::Acks;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

@@ -7,8 +7,8 @@ use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
 use dohle::log::{CleanerConfig, ReadLocation};
 use dohle::partition::{FetchSpec, Isolation, Partition, PartitionError, Watch, WatchQueue};
 use dohle::record::{Batch, BatchBuilder, TransactionMarker};
-use dohle::replica::leader::Acks;
-use dohle::replica::producers::Sequence;
+use dohle::replication_rules::leader::Acks;
+use dohle::replication_rules::producers::Sequence;
 
 use super::cluster::{Cluster, batch, wait_until};
 

@@ -3,8 +3,8 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use dohle::rpc::admin::records_client::RecordsClient;
-use dohle::rpc::admin::{ProduceRecordsRequest, TopicRecord};
+use dohle::grpc::admin::records_client::RecordsClient;
+use dohle::grpc::admin::{ProduceRecordsRequest, TopicRecord};
 use rdkafka::ClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::RDKafkaErrorCode::{self, InvalidRecord, InvalidTopic};

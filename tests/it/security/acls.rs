@@ -3,42 +3,46 @@
 //! `kafka_api/access.rs` tests that every API rejects a user who has no permissions at all.
 
 use dohle::base::ids::{ProducerEpoch, ProducerId, Uuid};
+use dohle::kafka_wire::ErrorCode::{
+    self, ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed,
+    TransactionalIdAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition,
+};
+use dohle::kafka_wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use dohle::kafka_wire::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialUpsertion,
+};
+use dohle::kafka_wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
+use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::kafka_wire::messages::create_acls::{AclCreation, CreateAclsRequest};
+use dohle::kafka_wire::messages::create_topics::{CreatableTopicResult, CreateTopicsRequest};
+use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use dohle::kafka_wire::messages::describe_transactions::DescribeTransactionsRequest;
+use dohle::kafka_wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use dohle::kafka_wire::messages::list_groups::ListGroupsRequest;
+use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use dohle::kafka_wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use dohle::kafka_wire::messages::offset_delete::{
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
+use dohle::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use dohle::kafka_wire::messages::produce::ProduceRequest;
+use dohle::kafka_wire::messages::sasl_authenticate::SaslAuthenticateRequest;
+use dohle::kafka_wire::messages::sasl_handshake::SaslHandshakeRequest;
+use dohle::kafka_wire::messages::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use dohle::kafka_wire::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
 use dohle::metadata::acls::Operation::{self, All, Alter, Create, Delete, Describe, Read, Write};
 use dohle::metadata::acls::ResourceType::{self, Group, Topic, TransactionalId};
 use dohle::metadata::acls::{CLUSTER_NAME, Effect};
 use dohle::record::BatchBuilder;
-use dohle::wire::ErrorCode::{
-    self, ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed,
-    TransactionalIdAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition,
-};
-use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
-use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialUpsertion};
-use dohle::wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
-use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use dohle::wire::messages::create_acls::{AclCreation, CreateAclsRequest};
-use dohle::wire::messages::create_topics::{CreatableTopicResult, CreateTopicsRequest};
-use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use dohle::wire::messages::describe_transactions::DescribeTransactionsRequest;
-use dohle::wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
-use dohle::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use dohle::wire::messages::list_groups::ListGroupsRequest;
-use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use dohle::wire::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use dohle::wire::messages::offset_delete::{
-    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-};
-use dohle::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use dohle::wire::messages::produce::ProduceRequest;
-use dohle::wire::messages::sasl_authenticate::SaslAuthenticateRequest;
-use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
-use dohle::wire::messages::txn_offset_commit::{
-    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
-};
-use dohle::wire::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 
 use super::commands::run;
 use crate::cluster::Cluster;

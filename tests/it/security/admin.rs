@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dohle::rpc::Streaming;
-use dohle::rpc::admin::events_client::EventsClient;
-use dohle::rpc::admin::records_client::RecordsClient;
-use dohle::rpc::admin::topics_client::TopicsClient;
-use dohle::rpc::admin::{
+use dohle::grpc::Streaming;
+use dohle::grpc::admin::events_client::EventsClient;
+use dohle::grpc::admin::records_client::RecordsClient;
+use dohle::grpc::admin::topics_client::TopicsClient;
+use dohle::grpc::admin::{
     DeleteTopicRequest, DeletedTopic, Event, ListTopicsRequest, ProduceRecordsRequest, TopicRecord, WatchRequest,
 };
 use futures_util::{StreamExt, stream};
@@ -356,8 +356,8 @@ fn settings_sizes_and_topic_changes_need_permissions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partition_lists_hide_other_topics() {
-    use dohle::rpc::admin::ListPartitionsRequest;
-    use dohle::rpc::admin::partitions_client::PartitionsClient;
+    use dohle::grpc::admin::ListPartitionsRequest;
+    use dohle::grpc::admin::partitions_client::PartitionsClient;
 
     let node = TestNode::start(&[SECURE]);
     let alice = node.create_user("alice");

@@ -1,17 +1,17 @@
 //! The Kafka APIs for ACLs, SCRAM users and client quotas, on real nodes. All clients are anonymous.
 
-use dohle::metadata::acls::{CLUSTER_NAME, Effect, Operation, PatternType, ResourceType};
-use dohle::wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
-use dohle::wire::messages::alter_user_scram_credentials::{
+use dohle::kafka_wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use dohle::kafka_wire::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use dohle::wire::messages::create_acls::{AclCreation, CreateAclsRequest};
-use dohle::wire::messages::create_topics::CreateTopicsRequest;
-use dohle::wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
-use dohle::wire::messages::describe_acls::DescribeAclsRequest;
-use dohle::wire::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
-use dohle::wire::messages::describe_user_scram_credentials::DescribeUserScramCredentialsRequest;
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::messages::create_acls::{AclCreation, CreateAclsRequest};
+use dohle::kafka_wire::messages::create_topics::CreateTopicsRequest;
+use dohle::kafka_wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
+use dohle::kafka_wire::messages::describe_acls::DescribeAclsRequest;
+use dohle::kafka_wire::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
+use dohle::kafka_wire::messages::describe_user_scram_credentials::DescribeUserScramCredentialsRequest;
+use dohle::kafka_wire::{ErrorCode, Text};
+use dohle::metadata::acls::{CLUSTER_NAME, Effect, Operation, PatternType, ResourceType};
 
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};

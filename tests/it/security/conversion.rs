@@ -8,10 +8,10 @@ use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::metadata::MetadataRequest;
-use dohle::wire::messages::unregister_broker::UnregisterBrokerRequest;
-use dohle::wire::messages::update_features::UpdateFeaturesRequest;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
+use dohle::kafka_wire::messages::unregister_broker::UnregisterBrokerRequest;
+use dohle::kafka_wire::messages::update_features::UpdateFeaturesRequest;
 use serde_json::{Value, json};
 
 use super::commands::{kcat, run, shell};

@@ -9,8 +9,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::metadata::MetadataRequest;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
 use rdkafka::ClientContext;
 use rdkafka::message::DeliveryResult;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};

@@ -5,14 +5,14 @@
 use std::time::{Duration, Instant};
 
 use dohle::base::ids::Uuid;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
-use dohle::wire::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use dohle::wire::messages::create_topics::CreateTopicsRequest;
-use dohle::wire::messages::delete_topics::DeleteTopicsRequest;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use dohle::wire::messages::produce::ProduceRequest;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use dohle::kafka_wire::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use dohle::kafka_wire::messages::create_topics::CreateTopicsRequest;
+use dohle::kafka_wire::messages::delete_topics::DeleteTopicsRequest;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use dohle::kafka_wire::messages::produce::ProduceRequest;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};

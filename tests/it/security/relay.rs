@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
 use dohle::base::ids::Uuid;
-use dohle::rpc::peer::{RelayAccess, RelayHeader};
+use dohle::grpc::peer::{RelayAccess, RelayHeader};
 use prost::Message;
 
 use super::commands::shell;

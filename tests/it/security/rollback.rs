@@ -5,21 +5,23 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use dohle::admin::port::{AdminGate, AdminPort, NodeServices};
 use dohle::config::listener::Protocol;
 use dohle::config::{NodeConfig, RawSetting};
 use dohle::host;
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialUpsertion,
+};
 use dohle::metadata::security::SecurityStage;
 use dohle::metadata::users::ScramMechanism;
 use dohle::node::RunningNode;
 use dohle::quorum::SetOnce;
 use dohle::security::scram;
-use dohle::server::admin::{AdminGate, AdminPort, NodeServices};
 use dohle::server::kafka::listener::{BoundListener, KafkaPort};
 use dohle::server::registry::SchemaRegistry;
 use dohle::server::security::NodeSecurity;
 use dohle::telemetry::Health;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialUpsertion};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 

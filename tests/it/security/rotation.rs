@@ -9,8 +9,8 @@ use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use dohle::base::ids::Uuid;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::{ErrorCode, Records};
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::{ErrorCode, Records};
 use rustls::ClientConfig;
 
 use super::certificates::TestCa;

@@ -10,18 +10,18 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use dohle::base::ids::Uuid;
-use dohle::metadata::users::ScramMechanism;
-use dohle::security::scram::{self, ScramClient};
-use dohle::wire::messages::alter_user_scram_credentials::{
+use dohle::kafka_wire::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use dohle::wire::messages::api_versions::ApiVersionsRequest;
-use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::messages::metadata::MetadataRequest;
-use dohle::wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
-use dohle::wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-use dohle::wire::{ApiKey, ErrorCode};
+use dohle::kafka_wire::messages::api_versions::ApiVersionsRequest;
+use dohle::kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
+use dohle::kafka_wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+use dohle::kafka_wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
+use dohle::kafka_wire::{ApiKey, ErrorCode};
+use dohle::metadata::users::ScramMechanism;
+use dohle::security::scram::{self, ScramClient};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};

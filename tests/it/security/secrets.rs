@@ -2,15 +2,17 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use dohle::metadata::users::ScramMechanism;
-use dohle::security::scram;
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialUpsertion};
-use dohle::wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use dohle::wire::messages::incremental_alter_configs::{
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialUpsertion,
+};
+use dohle::kafka_wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use dohle::kafka_wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
+use dohle::kafka_wire::messages::sasl_handshake::SaslHandshakeRequest;
+use dohle::metadata::users::ScramMechanism;
+use dohle::security::scram;
 use rustix::process::Signal;
 use tempfile::TempDir;
 

@@ -8,16 +8,16 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dohle::kafka_wire::header::ResponseHeader;
+use dohle::kafka_wire::messages::api_versions::ApiVersionsRequest;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
+use dohle::kafka_wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+use dohle::kafka_wire::messages::sasl_handshake::SaslHandshakeRequest;
+use dohle::kafka_wire::{ErrorCode, Message, Records, Request};
 use dohle::metadata::users::ScramMechanism;
-use dohle::net::tls::client_config;
 use dohle::security::scram::ScramClient;
-use dohle::wire::header::ResponseHeader;
-use dohle::wire::messages::api_versions::ApiVersionsRequest;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
-use dohle::wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
-use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
-use dohle::wire::{ErrorCode, Message, Records, Request};
+use dohle::tls::client_config;
 use rustix::process::Signal;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use tempfile::TempDir;
@@ -330,7 +330,7 @@ fn renewed_certificate_is_used_and_a_half_written_one_is_not() {
 
 #[test]
 fn dynamic_tls_settings_are_rejected() {
-    use dohle::wire::messages::incremental_alter_configs::*;
+    use dohle::kafka_wire::messages::incremental_alter_configs::*;
     let setup = Setup::new();
     let node = setup.start(&["SSL"], &[KEY_STORE]);
     let name = "listener.name.ssl.ssl.keystore.location".into();

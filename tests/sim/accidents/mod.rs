@@ -14,10 +14,10 @@ use dohle::controller::{
     AdoptStrays, AlterReassignments, Command, CreatePartitions, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind,
     NewPartitions, NewTopic, Reassignment, TopicNameOrId,
 };
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::metadata::Image;
 use dohle::quorum::{Backup, StoredMetadata};
-use dohle::wire::ErrorCode;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use tokio::time::sleep;
 
 use crate::hosts::{Host, NAMES, node_at};

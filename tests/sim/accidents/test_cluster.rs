@@ -14,13 +14,13 @@ use dohle::client::{
     ClientError, ClientRuntime, Consumer, KafkaCluster, Producer, ProducerOptions, TopicPartition, TopicSpec,
 };
 use dohle::controller::Command;
+use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
 use dohle::metadata::partitions::Partition;
 use dohle::metadata::record::RecordOrigin;
 use dohle::metadata::topics::Topic;
 use dohle::node::recovery::PreparedRecovery;
 use dohle::quorum::Backup;
-use dohle::wire::Text;
 use futures_util::future::try_join_all;
 
 use crate::hosts::{Hosts, NAMES, are_serving};

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dohle::base::ids::PartitionIndex;
 use dohle::client::{BrokerConnection, ClientError};
-use dohle::wire::consumer_protocol::{ConsumerAssignment, PROTOCOL_TYPE};
-use dohle::wire::messages::heartbeat::HeartbeatRequest;
-use dohle::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use dohle::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::consumer_protocol::{ConsumerAssignment, PROTOCOL_TYPE};
+use dohle::kafka_wire::messages::heartbeat::HeartbeatRequest;
+use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use dohle::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use dohle::kafka_wire::{ErrorCode, Text};
 use tokio::time::Instant;
 
 use super::groups::SESSION_TIMEOUT;

@@ -8,7 +8,7 @@ use dohle::client::{
     ClientError, ClientRuntime, Consumer, KafkaCluster as Client, Producer, ProducerOptions, TopicPartition, TopicSpec,
 };
 use dohle::config::internal_topics::SCHEMAS;
-use dohle::wire::Text;
+use dohle::kafka_wire::Text;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 
 use dohle::base::ids::PartitionIndex;
 use dohle::client::{BrokerConnection, ClientError};
-use dohle::wire::Text;
-use dohle::wire::messages::consumer_group_heartbeat::{Assignment, ConsumerGroupHeartbeatRequest, TopicPartitions};
+use dohle::kafka_wire::Text;
+use dohle::kafka_wire::messages::consumer_group_heartbeat::{
+    Assignment, ConsumerGroupHeartbeatRequest, TopicPartitions,
+};
 use tokio::time::Instant;
 
 use super::TOPIC;

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex};
-use dohle::wire::Text;
+use dohle::kafka_wire::Text;
 use tokio::time::Instant;
 
 use super::GroupProtocol;

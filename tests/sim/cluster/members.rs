@@ -10,12 +10,14 @@ use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex, Uuid};
 use dohle::client::{BrokerConnection, ClientError, Consumer, FetchedRecords, KafkaCluster as Client, TopicPartition};
-use dohle::wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
-use dohle::wire::messages::offset_commit::{
+use dohle::kafka_wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
+use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use dohle::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::messages::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
+};
+use dohle::kafka_wire::{ErrorCode, Text};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until};

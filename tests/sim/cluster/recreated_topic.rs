@@ -16,9 +16,9 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use dohle::base::ids::{Offset, PartitionIndex, TopicId};
 use dohle::client::{ClientError, KafkaCluster as Client, Producer, TopicSpec};
+use dohle::kafka_wire::Text;
+use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use dohle::record::Batch;
-use dohle::wire::Text;
-use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 

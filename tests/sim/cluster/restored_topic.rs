@@ -16,8 +16,8 @@ use dohle::base::ids::{Offset, PartitionIndex, TopicId};
 use dohle::broker::SubmitError;
 use dohle::client::{KafkaCluster as Client, Producer, TopicSpec};
 use dohle::controller::{AdoptStrays, Command, DeleteTopics, Rejection, RejectionCode, TopicNameOrId};
+use dohle::kafka_wire::Text;
 use dohle::record::Record;
-use dohle::wire::Text;
 use tokio::time::{sleep, timeout};
 
 use super::clients::OPTIONS;

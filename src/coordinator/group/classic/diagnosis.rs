@@ -4,7 +4,7 @@ use super::member::ClassicMember;
 use super::{ClassicGroup, ClassicState};
 use crate::coordinator::group::diagnosis::{AwaitedAction, Diagnosis, MemberStatus};
 use crate::coordinator::group::events::MemberLabel;
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 impl ClassicGroup {
     pub fn diagnose(&self) -> Diagnosis {

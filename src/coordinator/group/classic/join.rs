@@ -11,8 +11,8 @@ use crate::base::limits::{MAX_KAFKA_STRING_BYTES, MAX_PENDING_GROUP_MEMBERS};
 use crate::coordinator::group::env::{ClientInfo, DelayedGroupReply, Env, GroupResponse};
 use crate::coordinator::group::events::{Cause, GroupEventKind, Reason};
 use crate::coordinator::{AppendError, RequestId};
-use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The first JoinGroup version in which a client must obtain a member id before joining, so that an abandoned join
 /// leaves no member behind (KIP-394).

@@ -9,9 +9,9 @@ use crate::coordinator::group::env::{ClientInfo, DelayedGroupReply, GroupRespons
 use crate::coordinator::group::events::MemberLabel;
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use crate::coordinator::group::records::MemberMetadata;
-use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use crate::wire::messages::sync_group::SyncGroupResponse;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use crate::kafka_wire::messages::sync_group::SyncGroupResponse;
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// How long a new member may wait for its first JoinGroup response (five minutes, as in Kafka). A new member has no
 /// session yet, so only this timeout can detect that its client has died.

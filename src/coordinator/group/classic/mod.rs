@@ -34,10 +34,10 @@ use crate::coordinator::group::env::DelayedGroupReply;
 use crate::coordinator::group::events::Rebalance;
 use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::group::offsets::TopicsInUse;
-use crate::wire::consumer_protocol::{ConsumerSubscription, PROTOCOL_TYPE};
-use crate::wire::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
-use crate::wire::messages::join_group::JoinGroupRequestProtocol;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::consumer_protocol::{ConsumerSubscription, PROTOCOL_TYPE};
+use crate::kafka_wire::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
+use crate::kafka_wire::messages::join_group::JoinGroupRequestProtocol;
+use crate::kafka_wire::{ErrorCode, Text};
 
 pub use join::JoinContext;
 pub use member::ClassicMember;

@@ -8,7 +8,7 @@ use crate::base::ids::Offset;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::records::{self, GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord};
 use crate::coordinator::{AppendError, LogRecord};
-use crate::wire::{Text, Writer};
+use crate::kafka_wire::{Text, Writer};
 
 impl ClassicGroup {
     /// Restores a group from its latest record, which is at `offset`.

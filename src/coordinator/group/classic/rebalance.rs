@@ -9,8 +9,8 @@ use crate::base::time::Millis;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::env::{DelayedGroupReply, Env, GroupResponse};
 use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason, Rebalance};
-use crate::wire::messages::leave_group::{MemberIdentity, MemberResponse};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::leave_group::{MemberIdentity, MemberResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 
 impl ClassicGroup {
     /// Starts or continues a rebalance after a membership change. Waiting JoinGroup requests get their responses once

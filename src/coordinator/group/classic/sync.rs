@@ -11,9 +11,9 @@ use crate::base::time::Millis;
 use crate::coordinator::group::env::{DelayedGroupReply, Env, GroupResponse};
 use crate::coordinator::group::events::Reason;
 use crate::coordinator::{AppendError, RequestId};
-use crate::wire::messages::heartbeat::HeartbeatRequest;
-use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::heartbeat::HeartbeatRequest;
+use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 
 impl ClassicGroup {
     /// Handles SyncGroup. The response is delayed until the leader has sent the assignment. On error, the caller sends

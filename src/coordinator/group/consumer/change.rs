@@ -6,14 +6,15 @@ use super::codec::{decode_target, encode_target};
 use super::member::{CurrentAssignment, MemberInfo};
 use crate::base::clock::WallMillis;
 use crate::coordinator::group::assignor::TopicIdPartition;
-use crate::wire::Text;
-use crate::wire::internal_topics::consumer_offsets::{
-    OffsetsRecord, consumer_group_current_member_assignment::ConsumerGroupCurrentMemberAssignmentKey,
-    consumer_group_member_metadata::ConsumerGroupMemberMetadataKey, consumer_group_metadata::ConsumerGroupMetadataKey,
-    consumer_group_regular_expression::ConsumerGroupRegularExpressionKey,
-    consumer_group_target_assignment_member::ConsumerGroupTargetAssignmentMemberKey,
-    consumer_group_target_assignment_metadata::ConsumerGroupTargetAssignmentMetadataKey,
-};
+use crate::kafka_wire::Text;
+use crate::kafka_wire::internal_topics::consumer_offsets;
+use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
+use consumer_offsets::consumer_group_current_member_assignment::ConsumerGroupCurrentMemberAssignmentKey;
+use consumer_offsets::consumer_group_member_metadata::ConsumerGroupMemberMetadataKey;
+use consumer_offsets::consumer_group_metadata::ConsumerGroupMetadataKey;
+use consumer_offsets::consumer_group_regular_expression::ConsumerGroupRegularExpressionKey;
+use consumer_offsets::consumer_group_target_assignment_member::ConsumerGroupTargetAssignmentMemberKey;
+use consumer_offsets::consumer_group_target_assignment_metadata::ConsumerGroupTargetAssignmentMetadataKey;
 
 /// A change to a consumer group. A `None` value is a tombstone.
 #[derive(Clone, PartialEq, Debug)]

@@ -23,13 +23,13 @@ use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::leave_result;
 use crate::coordinator::group::events::{Cause, Reason};
 use crate::coordinator::group::{ClientInfo, Env, MigrationPolicy};
+use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
+use crate::kafka_wire::messages::heartbeat::HeartbeatRequest;
+use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use crate::kafka_wire::messages::leave_group::{MemberIdentity, MemberResponse};
+use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
-use crate::wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
-use crate::wire::messages::heartbeat::HeartbeatRequest;
-use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use crate::wire::messages::leave_group::{MemberIdentity, MemberResponse};
-use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use crate::wire::{ErrorCode, Text};
 
 /// The first JoinGroup version in which a client must obtain a member id before joining (KIP-394).
 const MEMBER_ID_REQUIRED_VERSION: i16 = 4;

@@ -12,17 +12,20 @@ use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState,
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::coordinator::group::assignor::TopicIdPartition;
-use crate::wire::Text;
-use crate::wire::internal_topics::consumer_offsets::{
-    consumer_group_current_member_assignment::{ConsumerGroupCurrentMemberAssignmentValue, TopicPartitions},
-    consumer_group_member_metadata::{ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue},
-    consumer_group_metadata::ConsumerGroupMetadataValue,
-    consumer_group_regular_expression::ConsumerGroupRegularExpressionValue,
-    consumer_group_target_assignment_member::{
-        ConsumerGroupTargetAssignmentMemberValue, TopicPartition as TopicWithPartitions,
-    },
-    consumer_group_target_assignment_metadata::ConsumerGroupTargetAssignmentMetadataValue,
+use crate::kafka_wire::Text;
+use crate::kafka_wire::internal_topics::consumer_offsets;
+use consumer_offsets::consumer_group_current_member_assignment::{
+    ConsumerGroupCurrentMemberAssignmentValue, TopicPartitions,
 };
+use consumer_offsets::consumer_group_member_metadata::{
+    ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
+};
+use consumer_offsets::consumer_group_metadata::ConsumerGroupMetadataValue;
+use consumer_offsets::consumer_group_regular_expression::ConsumerGroupRegularExpressionValue;
+use consumer_offsets::consumer_group_target_assignment_member::{
+    ConsumerGroupTargetAssignmentMemberValue, TopicPartition as TopicWithPartitions,
+};
+use consumer_offsets::consumer_group_target_assignment_metadata::ConsumerGroupTargetAssignmentMetadataValue;
 
 impl From<GroupEpoch> for ConsumerGroupMetadataValue {
     fn from(it: GroupEpoch) -> Self {

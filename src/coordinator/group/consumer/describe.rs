@@ -10,11 +10,11 @@ use crate::coordinator::Reply;
 use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::offsets::TopicsInUse;
-use crate::metadata::Image;
-use crate::wire::Text;
-use crate::wire::messages::consumer_group_describe::{
+use crate::kafka_wire::Text;
+use crate::kafka_wire::messages::consumer_group_describe::{
     Assignment, DescribedGroup, Member as Described, TopicPartitions,
 };
+use crate::metadata::Image;
 
 impl ConsumerGroup {
     /// Returns Kafka's name for the group's state, which admin clients display and filter by.

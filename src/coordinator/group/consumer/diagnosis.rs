@@ -8,7 +8,7 @@ use super::member::{ConsumerMember, MemberState, STATIC_LEAVE_EPOCH};
 use crate::coordinator::group::Env;
 use crate::coordinator::group::diagnosis::{AwaitedAction, Diagnosis, MemberStatus};
 use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason, Rebalance};
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 impl ConsumerGroup {
     pub(super) fn emit(&self, env: &mut Env<'_>, kind: GroupEventKind, cause: Cause) {

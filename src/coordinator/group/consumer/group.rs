@@ -14,10 +14,10 @@ use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, Reason, Rebalance};
 use crate::coordinator::group::{Env, TopicFilter, records};
+use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::Acls;
 use crate::metadata::configs::ConfigScope;
-use crate::wire::internal_topics::consumer_offsets::OffsetsRecord;
-use crate::wire::{ErrorCode, Text};
 
 /// A group whose coordinator assigns the partitions (KIP-848).
 pub struct ConsumerGroup {

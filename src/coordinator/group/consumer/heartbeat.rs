@@ -15,10 +15,10 @@ use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, GroupEventKind, Reason};
 use crate::coordinator::group::{ClientInfo, Env};
 use crate::coordinator::{AppendError, Reply};
-use crate::wire::messages::consumer_group_heartbeat::{
+use crate::kafka_wire::messages::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
 
 type Heartbeat = ConsumerGroupHeartbeatRequest;
 type HeartbeatReply = Reply<ConsumerGroupHeartbeatResponse>;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::MemberLabel;
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 /// The epoch of a static member that has left and may return.
 pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;

@@ -16,7 +16,7 @@ use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason};
 use crate::coordinator::log::write_in_chunks;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The partitions that a member reports as owned, or `None` if the request omits them.
 pub(crate) type OwnedPartitions = Option<BTreeSet<TopicIdPartition>>;

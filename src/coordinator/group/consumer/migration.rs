@@ -11,9 +11,9 @@ use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::{ClassicGroup, ClassicMember};
 use crate::coordinator::group::records::{GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord};
 use crate::coordinator::group::{Env, MigrationPolicy};
+use crate::kafka_wire::Text;
+use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
 use crate::metadata::Image;
-use crate::wire::Text;
-use crate::wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
 
 impl ConsumerGroup {
     /// Returns the log records that convert a classic group to a consumer group. Members keep their partitions.

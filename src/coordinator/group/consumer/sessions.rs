@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 #[derive(Default)]
 pub(crate) struct MemberSessions {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::change::{AssignmentEpoch, Change, GroupEpoch, ResolvedRegex};
 use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, Subscription};
 use crate::coordinator::group::assignor::TopicIdPartition;
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 #[derive(Clone, PartialEq, Default, Debug)]
 pub(crate) struct GroupState {

@@ -17,8 +17,8 @@ use crate::coordinator::AppendError;
 use crate::coordinator::group::events::Reason;
 use crate::coordinator::group::{Env, TopicFilter};
 use crate::coordinator::pattern::compile;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
-use crate::wire::{ErrorCode, Text};
 
 /// Throttles regex matching to about 1% of a core: between scans, a group waits 1 ms per this many topics.
 const TOPICS_MATCHED_PER_MS: usize = 10;

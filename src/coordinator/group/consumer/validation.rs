@@ -4,8 +4,8 @@ use super::member::STATIC_LEAVE_EPOCH;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::ConsumerSettings;
 use crate::coordinator::pattern::compile;
-use crate::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// The first ConsumerGroupHeartbeat version in which clients generate their own member ids.
 const CLIENT_MEMBER_ID_VERSION: i16 = 1;

@@ -9,12 +9,12 @@ use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::GroupKind;
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord, commit_error};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
-use crate::metadata::topics::Topic;
-use crate::wire::messages::offset_commit::{
+use crate::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::topics::Topic;
 
 /// The first OffsetCommit version that identifies topics by ID.
 const MIN_TOPIC_ID_VERSION: i16 = 10;

@@ -11,11 +11,11 @@ use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, Off
 use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::log::write_in_chunks;
 use crate::coordinator::{AppendError, Reply};
-use crate::wire::messages::offset_delete::{
+use crate::kafka_wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
 
 impl GroupCoordinatorShard {
     /// Deletes an empty group with its offsets.

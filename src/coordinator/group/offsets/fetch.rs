@@ -10,12 +10,12 @@ use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::OffsetCommitValue;
 use crate::coordinator::group::shard::GroupCoordinatorShard;
-use crate::metadata::topics::{Topic, Topics};
-use crate::wire::messages::offset_fetch::{
+use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponseGroup, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopics,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::topics::{Topic, Topics};
 
 /// The first OffsetFetch version that identifies topics by ID.
 const MIN_TOPIC_ID_VERSION: i16 = 10;

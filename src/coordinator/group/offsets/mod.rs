@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::records::OffsetCommitValue;
 use crate::base::ids::{Offset, ProducerId, Uuid};
-use crate::wire::Text;
+use crate::kafka_wire::Text;
 
 /// The offsets of one group.
 #[derive(Default)]

@@ -12,12 +12,12 @@ use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::{self, OffsetCommitValue, OffsetsRecord, commit_error};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::{AppendError, Reply};
-use crate::record::TransactionMarker;
-use crate::wire::messages::txn_offset_commit::{
+use crate::kafka_wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
-use crate::wire::{DecodeError, ErrorCode, Text};
+use crate::kafka_wire::{DecodeError, ErrorCode, Text};
+use crate::record::TransactionMarker;
 
 impl GroupCoordinatorShard {
     /// Handles TxnOffsetCommit. The caller has verified that this `__consumer_offsets` partition is in the transaction.

@@ -3,8 +3,8 @@
 use super::harness::*;
 use crate::base::limits::{MAX_GROUP_PROTOCOLS, MAX_KAFKA_STRING_BYTES};
 use crate::coordinator::AppendError;
-use crate::wire::ErrorCode;
-use crate::wire::messages::join_group::JoinGroupResponse;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::join_group::JoinGroupResponse;
 
 #[test]
 fn consumers_that_start_together_are_in_the_first_generation() {

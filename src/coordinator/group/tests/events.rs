@@ -5,9 +5,9 @@ use crate::base::limits::{MAX_EXPLAINED_MEMBERS, MAX_GROUP_EVENT_TEXT_BYTES};
 use crate::base::time::Millis;
 use crate::coordinator::group::diagnosis::AwaitedAction;
 use crate::coordinator::group::{Diagnosis, GroupEvent};
-use crate::wire::ErrorCode;
-use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, TopicPartitions};
-use crate::wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, TopicPartitions};
+use crate::kafka_wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
 
 /// Takes the events since the last call, each as its kind and reason.
 fn take_events(shard: &mut TestShard) -> Vec<String> {

@@ -10,14 +10,18 @@ use crate::base::time::Millis;
 use crate::coordinator::group::*;
 use crate::coordinator::tests::fixtures::{LogEntry, Origin, TestLog};
 use crate::coordinator::{AppendError, RequestId};
+use crate::kafka_wire::messages::consumer_group_heartbeat::*;
+use crate::kafka_wire::messages::heartbeat::*;
+use crate::kafka_wire::messages::join_group::*;
+use crate::kafka_wire::messages::leave_group::*;
+use crate::kafka_wire::messages::offset_commit::*;
+use crate::kafka_wire::messages::offset_fetch::*;
+use crate::kafka_wire::messages::sync_group::*;
+use crate::kafka_wire::messages::txn_offset_commit::*;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::partitions::Partition;
 use crate::metadata::{Image, MetadataRecord};
 use crate::record::TransactionMarker;
-use crate::wire::messages::{
-    consumer_group_heartbeat::*, heartbeat::*, join_group::*, leave_group::*, offset_commit::*, offset_fetch::*,
-    sync_group::*, txn_offset_commit::*,
-};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 pub(crate) const TRACES: TopicId = TopicId(Uuid([8; 16]));

@@ -2,9 +2,9 @@
 
 use super::harness::*;
 use crate::coordinator::group::MemberBudget;
-use crate::wire::ErrorCode;
-use crate::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 
 const LIMIT_BYTES: usize = 400_000;
 

@@ -7,11 +7,11 @@ use crate::base::limits::MAX_GROUP_PROTOCOLS;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::kind::GroupKind;
 use crate::coordinator::group::{GroupResponse, MigrationPolicy};
-use crate::wire::consumer_protocol::ConsumerAssignment;
-use crate::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use crate::wire::messages::join_group::JoinGroupResponse;
-use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::consumer_protocol::ConsumerAssignment;
+use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use crate::kafka_wire::messages::join_group::JoinGroupResponse;
+use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// Creates a stable classic group in which each member is assigned one partition of `orders`.
 fn classic_group(shard: &mut TestShard, size: i32) -> Vec<JoinGroupResponse> {

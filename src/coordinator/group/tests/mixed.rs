@@ -8,11 +8,11 @@ use crate::base::rng::Rng;
 use crate::coordinator::group::GroupResponse;
 use crate::coordinator::tests::fixtures::for_seeds;
 use crate::coordinator::{AppendError, RequestId};
-use crate::wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription};
-use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, TopicPartitions};
-use crate::wire::messages::join_group::JoinGroupResponse;
-use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription};
+use crate::kafka_wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, TopicPartitions};
+use crate::kafka_wire::messages::join_group::JoinGroupResponse;
+use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use crate::kafka_wire::{ErrorCode, Text};
 
 const SEEDS: u64 = 100;
 const STEPS: usize = 300;

@@ -4,10 +4,10 @@ use super::harness::*;
 use crate::base::ids::{TopicId, Uuid};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::records::{self, OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
-use crate::wire::messages::offset_commit::OffsetCommitRequest;
-use crate::wire::messages::offset_delete::*;
-use crate::wire::messages::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::offset_commit::OffsetCommitRequest;
+use crate::kafka_wire::messages::offset_delete::*;
+use crate::kafka_wire::messages::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
+use crate::kafka_wire::{ErrorCode, Text};
 
 const HOUR: u64 = 60 * 60 * 1000;
 const DAY: u64 = 24 * HOUR;

@@ -10,8 +10,8 @@ use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::tests::fixtures::{compact, for_seeds};
 use crate::coordinator::{AppendError, RequestId};
-use crate::wire::messages::join_group::JoinGroupResponse;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::join_group::JoinGroupResponse;
+use crate::kafka_wire::{ErrorCode, Text};
 
 const SEEDS: u64 = 60;
 const STEPS: usize = 400;

@@ -3,8 +3,8 @@
 use super::harness::*;
 use crate::base::ids::ProducerId;
 use crate::coordinator::AppendError;
-use crate::wire::messages::join_group::JoinGroupResponse;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::messages::join_group::JoinGroupResponse;
+use crate::kafka_wire::{ErrorCode, Text};
 
 const DAY: u64 = 24 * 60 * 60 * 1000;
 const PRODUCER_1: ProducerId = ProducerId(1);

@@ -5,8 +5,8 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::ProducerId;
 use crate::coordinator::AppendError;
 use crate::coordinator::transaction::metadata::{EndAttempt, TxnMetadata, TxnState};
+use crate::kafka_wire::ErrorCode;
 use crate::record::TxnOutcome::{self, Abort, Commit};
-use crate::wire::ErrorCode;
 
 const FIRST: Result<EndAttempt, ErrorCode> = Ok(EndAttempt::First);
 const RETRY: Result<EndAttempt, ErrorCode> = Ok(EndAttempt::Retry);

@@ -4,8 +4,8 @@ use super::harness::*;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::coordinator::AppendError;
 use crate::coordinator::transaction::{MarkerRequest, ProducerIdAndEpoch};
+use crate::kafka_wire::ErrorCode;
 use crate::metadata::MetadataRecord;
-use crate::wire::ErrorCode;
 
 const NEW_ORDERS: TopicId = TopicId(Uuid([3; 16]));
 

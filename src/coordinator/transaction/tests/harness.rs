@@ -9,12 +9,15 @@ use crate::coordinator::RequestId;
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
 use crate::coordinator::transaction::metadata::ProducerIdAndEpoch;
 use crate::coordinator::transaction::*;
+use crate::kafka_wire::messages::add_offsets_to_txn::*;
+use crate::kafka_wire::messages::add_partitions_to_txn::*;
+use crate::kafka_wire::messages::end_txn::*;
+use crate::kafka_wire::messages::init_producer_id::*;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::deleted::Deletion;
 use crate::metadata::partitions::{Partition, PartitionState};
 use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
-use crate::wire::messages::{add_offsets_to_txn::*, add_partitions_to_txn::*, end_txn::*, init_producer_id::*};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const ID: &str = "copier";
 pub(crate) const TIMEOUT_MS: i32 = 60_000;

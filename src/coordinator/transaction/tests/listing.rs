@@ -2,8 +2,8 @@
 
 use super::harness::*;
 use crate::coordinator::transaction::TransactionFilter;
-use crate::wire::ErrorCode;
-use crate::wire::messages::list_transactions::ListTransactionsRequest;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::list_transactions::ListTransactionsRequest;
 
 /// Creates three transactional IDs: `idle` has no transaction, `old` started one 41 s ago, and `new` 1 s ago.
 fn shard_with_three_ids() -> TestShard {

@@ -7,8 +7,8 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::coordinator::transaction::metadata::{TxnMetadata, TxnPartition, TxnState};
 use crate::coordinator::transaction::records::{TransactionRecord, from_value, to_record};
+use crate::kafka_wire::Writer;
 use crate::record::TxnOutcome;
-use crate::wire::Writer;
 
 const KEY: &str = "00000006636f70696572";
 const START: i64 = 1_700_000_000_000;

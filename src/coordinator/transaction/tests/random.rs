@@ -16,8 +16,8 @@ use crate::coordinator::transaction::metadata::{ProducerIdAndEpoch, TxnMetadata}
 use crate::coordinator::transaction::records::to_record;
 use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinatorShard};
 use crate::coordinator::{AppendError, CoordinatorLog, RequestId};
+use crate::kafka_wire::{ErrorCode, Text, Writer};
 use crate::record::TransactionMarker;
-use crate::wire::{ErrorCode, Text, Writer};
 
 const SEEDS: u64 = 150;
 const STEPS: usize = 500;

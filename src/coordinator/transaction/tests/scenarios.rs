@@ -4,7 +4,7 @@ use super::harness::*;
 use crate::base::ids::ProducerId;
 use crate::coordinator::AppendError;
 use crate::coordinator::transaction::metadata::ProducerIdAndEpoch;
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
 
 #[test]
 fn transaction_is_complete_when_all_partitions_have_their_markers() {

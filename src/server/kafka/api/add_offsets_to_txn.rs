@@ -7,11 +7,11 @@ use std::rc::Rc;
 
 use crate::broker::CONSUMER_OFFSETS;
 use crate::coordinator::transaction::TxnResponse;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

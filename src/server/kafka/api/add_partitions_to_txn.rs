@@ -18,14 +18,14 @@ use futures_util::future::{Either, join_all, ready};
 
 use crate::base::ids::{PartitionIndex, Uuid};
 use crate::coordinator::transaction::build_result;
+use crate::kafka_wire::messages::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTransaction,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
-use crate::wire::messages::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTransaction,
-};
-use crate::wire::{ErrorCode, Text};
 
 /// The first version that can carry several transactions.
 const MIN_BATCHED_VERSION: i16 = 4;

@@ -11,12 +11,12 @@
 use std::rc::Rc;
 
 use crate::base::ids::{DirectoryId, NodeId};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::raft_voters::{RaftVoter, check_cluster_id};
-use crate::wire::ErrorCode;
-use crate::wire::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 

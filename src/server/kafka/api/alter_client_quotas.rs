@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::controller::{AlterQuotas, Command, QuotaAlteration};
+use crate::kafka_wire::messages::alter_client_quotas::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse, EntityData, EntryData, EntryResult,
+};
 use crate::metadata::acls::Operation;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::server::kafka::auth::{Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::security::{invalid_request, shorten};
-use crate::wire::messages::alter_client_quotas::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, EntityData, EntryData, EntryResult,
-};
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::AlterConfigs);
 

@@ -19,6 +19,13 @@ use std::rc::Rc;
 use crate::base::ids::NodeId;
 use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
+use crate::kafka_wire::messages::alter_configs::{
+    AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
+};
+use crate::kafka_wire::messages::incremental_alter_configs::{
+    self as incremental, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::configs::loggers;
 use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
@@ -26,11 +33,6 @@ use crate::server::kafka::request::api_error;
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
-use crate::wire::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse};
-use crate::wire::messages::incremental_alter_configs::{
-    self as incremental, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
-};
-use crate::wire::{ErrorCode, Text};
 
 // The operation codes of IncrementalAlterConfigs.
 const SET: i8 = 0;

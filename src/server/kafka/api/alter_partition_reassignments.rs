@@ -10,14 +10,14 @@ use std::rc::Rc;
 
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::controller::{AlterReassignments, Command, PartitionOutcome, Reassignment, Reply};
-use crate::server::kafka::auth::{Operation, Permission, Resource};
-use crate::server::kafka::request::api_error::{ApiError, check_topic_lengths, error_fields, group_by_topic};
-use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::alter_partition_reassignments::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartitionResponse,
     ReassignableTopic, ReassignableTopicResponse,
 };
+use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::{ApiError, check_topic_lengths, error_fields, group_by_topic};
+use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 

@@ -13,13 +13,13 @@ use std::rc::Rc;
 
 use crate::base::ids::PartitionIndex;
 use crate::broker::MoveError;
-use crate::server::kafka::auth::{Operation, Permission, Resource};
-use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::alter_replica_log_dirs::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::alter_replica_log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
 };
+use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 

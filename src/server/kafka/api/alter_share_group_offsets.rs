@@ -12,14 +12,14 @@ use std::rc::Rc;
 
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::coordinator::share::StartPosition;
-use crate::server::kafka::auth::{Operation, Permission, TopicRef};
-use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::share::READ_TOPIC;
-use crate::wire::ErrorCode;
-use crate::wire::messages::alter_share_group_offsets::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse,
     AlterShareGroupOffsetsResponsePartition as ResponsePartition, AlterShareGroupOffsetsResponseTopic as ResponseTopic,
 };
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::share::READ_TOPIC;
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

@@ -10,17 +10,17 @@ use std::rc::Rc;
 
 use crate::base::limits::MAX_SECURITY_CHANGES;
 use crate::controller::{AlterUsers, Command, UserAlteration};
+use crate::kafka_wire::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
+    ScramCredentialUpsertion,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::Operation;
 use crate::metadata::users::ScramMechanism;
 use crate::security::scram;
 use crate::server::kafka::auth::{Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::alter_user_scram_credentials::{
-    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
-    ScramCredentialUpsertion,
-};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 

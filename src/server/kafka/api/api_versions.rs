@@ -7,16 +7,16 @@
 //! - UNSUPPORTED_VERSION for an unknown version. The response uses v0 and includes the supported range (KIP-511).
 //! - INVALID_REQUEST if the client's software name or version is malformed.
 
+use crate::kafka_wire::messages::api_versions::{
+    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
+};
+use crate::kafka_wire::{ApiKey, ErrorCode, RequestHeader, Text};
 use crate::metadata::features::{DOHLE_VERSION, FEATURES, Feature};
 use crate::metadata::image::Cluster;
 use crate::metadata::record::FeatureLevel;
 use crate::server::kafka::auth::Permission;
 use crate::server::kafka::dispatch::SERVED;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::api_versions::{
-    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
-};
-use crate::wire::{ApiKey, ErrorCode, RequestHeader, Text};
 
 pub(crate) const NEEDS: Permission = Permission::Public;
 
@@ -87,7 +87,7 @@ fn is_valid_name(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{Frame, Writer};
+    use crate::kafka_wire::{Frame, Writer};
 
     #[test]
     fn unsupported_version_response_matches_kafka() {

@@ -17,11 +17,13 @@ use crate::base::ids::TopicId;
 use crate::config::key;
 use crate::coordinator::Reply;
 use crate::coordinator::group::{ClientInfo, Env, GroupCoordinatorShard};
+use crate::kafka_wire::messages::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::features::Feature;
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

@@ -6,12 +6,12 @@
 use std::rc::Rc;
 
 use crate::controller::{Command, CreateAcls};
+use crate::kafka_wire::messages::create_acls::{AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 use crate::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use crate::server::kafka::auth::Permission;
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::security::parse_code;
-use crate::wire::messages::create_acls::{AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 

@@ -9,14 +9,14 @@ use std::rc::Rc;
 
 use crate::base::ids::NodeId;
 use crate::controller::{Command, CreatePartitions, NewPartitions, Reply};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
+};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
-use crate::wire::ErrorCode;
-use crate::wire::messages::create_partitions::{
-    CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
-};
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Alter);
 

@@ -17,16 +17,16 @@ use crate::base::ids::{NodeId, PartitionIndex};
 use crate::config::key::Key;
 use crate::config::{key, table};
 use crate::controller::{Command, CreateTopics, NewTopic, Reply, TopicSummary};
+use crate::kafka_wire::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::topics::{Topics, check_name};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::lookup::ConfigSource;
 use crate::server::kafka::request::api_error::{ApiError, merge_results};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
-use crate::wire::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
-};
-use crate::wire::{ErrorCode, Text};
 
 /// The name of Kafka's metadata log, which some Kafka tools treat as a topic.
 const METADATA_TOPIC: &str = "__cluster_metadata";

@@ -15,16 +15,16 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::base::ids::Offset;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
+    DeleteRecordsTopicResult,
+};
 use crate::partition::{DeleteResult, NotLeaderReason, Partition, PartitionError};
 use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
 use crate::server::kafka::request::partitions;
-use crate::wire::ErrorCode;
-use crate::wire::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
-    DeleteRecordsTopicResult,
-};
 
 const HIGH_WATERMARK: i64 = -1;
 

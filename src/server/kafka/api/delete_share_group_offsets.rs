@@ -8,14 +8,14 @@
 
 use std::rc::Rc;
 
-use crate::server::kafka::auth::{Operation, Permission, TopicRef};
-use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::share::READ_TOPIC;
-use crate::wire::ErrorCode;
-use crate::wire::messages::delete_share_group_offsets::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::delete_share_group_offsets::{
     DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
     DeleteShareGroupOffsetsResponseTopic as ResponseTopic,
 };
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::share::READ_TOPIC;
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Delete);
 

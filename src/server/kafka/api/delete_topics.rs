@@ -14,15 +14,15 @@ use std::rc::Rc;
 use crate::base::ids::TopicId;
 use crate::config::key;
 use crate::controller::{Command, DeleteTopics, DeletedTopic, Reply, TopicNameOrId};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::delete_topics::{
+    DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
+};
 use crate::partition::PartitionError;
 use crate::server::kafka::auth::{Authorized, MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
-use crate::wire::ErrorCode;
-use crate::wire::messages::delete_topics::{
-    DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
-};
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Delete);
 /// The permission to learn a topic's name, or that it does not exist.

@@ -2,16 +2,16 @@
 //!
 //! Errors: SECURITY_DISABLED without an authorizer; INVALID_REQUEST for an unknown code in the filter.
 
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::delete_acls::DeleteAclsFilter;
+use crate::kafka_wire::messages::describe_acls::{
+    AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
+};
 use crate::metadata::acls::{Acl, Operation};
 use crate::server::kafka::auth::{Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::security::parse_filter;
-use crate::wire::ErrorCode;
-use crate::wire::messages::delete_acls::DeleteAclsFilter;
-use crate::wire::messages::describe_acls::{
-    AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
-};
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 

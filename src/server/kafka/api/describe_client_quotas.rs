@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use crate::kafka_wire::messages::describe_client_quotas::{
+    ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData, EntryData, ValueData,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::Operation;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName};
 use crate::server::kafka::auth::{Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::security::{invalid_request, shorten};
-use crate::wire::messages::describe_client_quotas::{
-    ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData, EntryData, ValueData,
-};
-use crate::wire::{ErrorCode, Text};
 
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;

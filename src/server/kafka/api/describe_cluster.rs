@@ -7,11 +7,13 @@
 //! - MISMATCHED_ENDPOINT_TYPE if the client requests controllers, which this port does not serve.
 //! - UNSUPPORTED_ENDPOINT_TYPE for an unknown endpoint type.
 
+use crate::kafka_wire::messages::describe_cluster::{
+    DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::nodes::Node;
 use crate::server::kafka::auth::{NOT_REQUESTED, Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::describe_cluster::{DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse};
-use crate::wire::{ErrorCode, Text};
 
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;

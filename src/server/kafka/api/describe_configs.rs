@@ -17,6 +17,11 @@ use crate::base::ids::TopicId;
 use crate::base::limits::MAX_DESCRIBED_GROUP_CONFIGS;
 use crate::config::key::{Key, Value, ValueType};
 use crate::config::{ignore_reason, table, unsupported_reason};
+use crate::kafka_wire::messages::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
+    DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::topics::check_name;
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
@@ -27,11 +32,6 @@ use crate::server::kafka::configs::lookup::{
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
-use crate::wire::messages::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
-    DescribeConfigsResult, DescribeConfigsSynonym,
-};
-use crate::wire::{ErrorCode, Text};
 
 /// The prefix of per-listener settings.
 const LISTENER_PREFIX: &str = "listener.name.";

@@ -14,17 +14,17 @@ use std::rc::Rc;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
+use crate::kafka_wire::messages::consumer_group_describe::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup as ConsumerGroup,
+};
+use crate::kafka_wire::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup};
+use crate::kafka_wire::messages::share_group_describe::{
+    DescribedGroup as ShareGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
-use crate::wire::messages::consumer_group_describe::{
-    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup as ConsumerGroup,
-};
-use crate::wire::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup};
-use crate::wire::messages::share_group_describe::{
-    DescribedGroup as ShareGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
-};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 

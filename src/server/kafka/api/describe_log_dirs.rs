@@ -10,14 +10,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::broker::{LogDirReport, LogMove};
-use crate::partition::Partition;
-use crate::server::kafka::auth::{Operation, Permission, Resource};
-use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::describe_log_dirs::{
+use crate::kafka_wire::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::partition::Partition;
+use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 

@@ -3,16 +3,16 @@
 //!
 //! Errors (per partition): INVALID_TOPIC_EXCEPTION, UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER.
 
+use crate::kafka_wire::messages::describe_producers::{
+    DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicRequest, TopicResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::topics::check_name;
-use crate::replica::producers::ProducerRow;
+use crate::replication_rules::producers::ProducerRow;
 use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
 use crate::server::kafka::request::partitions;
-use crate::wire::messages::describe_producers::{
-    DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicRequest, TopicResponse,
-};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Read);
 

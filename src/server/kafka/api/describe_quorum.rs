@@ -14,14 +14,14 @@ use std::rc::Rc;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
 use crate::base::limits::KAFKA_QUORUM_TIMEOUT;
-use crate::rpc::controller::{MemberState, QuorumState};
+use crate::grpc::controller::{MemberState, QuorumState};
+use crate::kafka_wire::messages::describe_quorum::{
+    DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionResult, ReplicaState, TopicResult,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::describe_quorum::{
-    DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionResult, ReplicaState, TopicResult,
-};
-use crate::wire::{ErrorCode, Text};
 
 const TOPIC: &str = "__cluster_metadata";
 
@@ -125,7 +125,7 @@ fn node_id(voter: &MemberState) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::controller::Member;
+    use crate::grpc::controller::Member;
 
     #[test]
     fn lagging_voter_has_no_caught_up_timestamp() {

@@ -14,17 +14,17 @@ use futures_util::future::join_all;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::broker::Broker;
 use crate::coordinator::share::{PartitionKey, StoredState};
-use crate::partition::PartitionError;
-use crate::server::kafka::auth::{MetadataView, Operation, Permission, TopicRef};
-use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::fields::dedup;
-use crate::wire::messages::describe_share_group_offsets::{
+use crate::kafka_wire::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup as RequestGroup,
     DescribeShareGroupOffsetsResponse, DescribeShareGroupOffsetsResponseGroup as ResponseGroup,
     DescribeShareGroupOffsetsResponsePartition as ResponsePartition,
     DescribeShareGroupOffsetsResponseTopic as ResponseTopic,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::partition::PartitionError;
+use crate::server::kafka::auth::{MetadataView, Operation, Permission, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::fields::dedup;
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 

@@ -9,17 +9,17 @@ use std::collections::BTreeSet;
 
 use crate::base::ids::PartitionIndex;
 use crate::config::key;
+use crate::kafka_wire::messages::describe_topic_partitions::{
+    Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
+    DescribeTopicPartitionsResponseTopic,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::partition::PartitionError;
 use crate::server::kafka::auth::{MetadataView, NOT_REQUESTED, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::partitions;
-use crate::wire::messages::describe_topic_partitions::{
-    Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
-    DescribeTopicPartitionsResponseTopic,
-};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 
@@ -129,8 +129,8 @@ fn to_partition(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kafka_wire::messages::describe_topic_partitions::TopicRequest;
     use crate::server::kafka::tests::fixtures;
-    use crate::wire::messages::describe_topic_partitions::TopicRequest;
 
     /// The topics and partition indexes on a page, and the start of the next page.
     type PageSummary = (Vec<(String, Vec<i32>)>, Option<(String, i32)>);

@@ -10,13 +10,13 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 
+use crate::kafka_wire::Text;
+use crate::kafka_wire::messages::describe_transactions::{
+    DescribeTransactionsRequest, DescribeTransactionsResponse, TransactionState,
+};
 use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
-use crate::wire::Text;
-use crate::wire::messages::describe_transactions::{
-    DescribeTransactionsRequest, DescribeTransactionsResponse, TransactionState,
-};
 
 pub(crate) const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 

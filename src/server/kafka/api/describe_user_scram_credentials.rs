@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use crate::kafka_wire::messages::describe_user_scram_credentials::{
+    CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::Operation;
 use crate::metadata::users::Users;
 use crate::server::kafka::auth::{Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::describe_user_scram_credentials::{
-    CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
-    DescribeUserScramCredentialsResult,
-};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 

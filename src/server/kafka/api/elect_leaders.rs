@@ -11,13 +11,13 @@ use std::rc::Rc;
 
 use crate::base::ids::PartitionIndex;
 use crate::controller::{Command, ElectLeaders, ElectionKind, PartitionOutcome, Reply};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::elect_leaders::{
+    ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
+};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, check_topic_lengths, group_by_topic};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::elect_leaders::{
-    ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
-};
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 

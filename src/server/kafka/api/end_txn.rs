@@ -8,10 +8,10 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::transaction::TxnResponse;
+use crate::kafka_wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use crate::server::kafka::auth::Permission;
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
 pub(crate) const NEEDS: Permission = TXN_WRITE;
 

@@ -34,6 +34,11 @@ use tokio::time::{Instant, sleep_until};
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_PARKED;
 use crate::base::read_origin::ReadOrigin;
+use crate::kafka_wire::messages::fetch::{
+    AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
+    NodeEndpoint, PartitionData,
+};
+use crate::kafka_wire::{ErrorCode, Frame, Records};
 use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
@@ -43,11 +48,6 @@ use crate::server::kafka::request::partitions::LeaderHints;
 use crate::server::kafka::request::{fields, partitions};
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::server::kafka::transport::response_queue::ApiResponse;
-use crate::wire::messages::fetch::{
-    AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
-    NodeEndpoint, PartitionData,
-};
-use crate::wire::{ErrorCode, Frame, Records};
 
 /// The first version that identifies topics by id.
 const MIN_TOPIC_ID_VERSION: i16 = 13;

@@ -15,11 +15,11 @@ use futures_util::future::join_all;
 use crate::broker::HostedCoordinator;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::TxnCoordinatorShard;
+use crate::kafka_wire::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::fields::dedup;
-use crate::wire::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
-use crate::wire::{ErrorCode, Text};
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;

@@ -6,9 +6,9 @@
 use std::future::Future;
 use std::rc::Rc;
 
+use crate::kafka_wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

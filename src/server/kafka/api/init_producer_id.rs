@@ -14,11 +14,11 @@
 use std::rc::Rc;
 
 use crate::coordinator::transaction::TxnResponse;
+use crate::kafka_wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::wire::{ErrorCode, Text};
 
 const NONE: i64 = -1;
 

@@ -8,9 +8,9 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::group::{ClientInfo, GroupResponse};
+use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

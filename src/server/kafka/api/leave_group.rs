@@ -7,9 +7,9 @@
 use std::future::Future;
 use std::rc::Rc;
 
+use crate::kafka_wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse};
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

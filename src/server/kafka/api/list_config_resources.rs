@@ -3,15 +3,15 @@
 //!
 //! Errors: UNSUPPORTED_VERSION for an unknown resource type.
 
+use crate::kafka_wire::messages::list_config_resources::{
+    ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::configs::ConfigScope;
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
-use crate::wire::messages::list_config_resources::{
-    ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
-};
-use crate::wire::{ErrorCode, Text};
 
 const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use crate::broker::Shard;
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
+use crate::kafka_wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 

@@ -20,17 +20,17 @@ use std::sync::Arc;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+    ListOffsetsTopicResponse,
+};
 use crate::log::TimestampMatch;
 use crate::partition::{Isolation, Partition, PartitionError};
 use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
 use crate::server::kafka::request::{fields, partitions};
-use crate::wire::ErrorCode;
-use crate::wire::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
-    ListOffsetsTopicResponse,
-};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;

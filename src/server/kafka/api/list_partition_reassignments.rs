@@ -2,15 +2,15 @@
 //! topics if the list is null. Partitions that do not exist or are not being reassigned are omitted.
 
 use crate::base::ids::PartitionIndex;
+use crate::kafka_wire::messages::list_partition_reassignments::{
+    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, OngoingPartitionReassignment,
+    OngoingTopicReassignment,
+};
 use crate::metadata::partitions::{Partition, ReplicaSet};
 use crate::metadata::topics::Topic;
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::list_partition_reassignments::{
-    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, OngoingPartitionReassignment,
-    OngoingTopicReassignment,
-};
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use crate::broker::Shard;
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{TransactionFilter, TxnCoordinatorShard};
+use crate::kafka_wire::messages::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 
 pub(crate) const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 

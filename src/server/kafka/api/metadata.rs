@@ -21,17 +21,17 @@ use crate::base::ids::PartitionIndex;
 use crate::base::limits::KAFKA_AUTO_CREATE_TIMEOUT_MS;
 use crate::config::internal_topics::InternalTopic;
 use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
+use crate::kafka_wire::messages::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
+    MetadataResponseTopic,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::server::kafka::auth::{Authorized, MetadataView, NOT_REQUESTED, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::fields::dedup;
 use crate::server::kafka::request::partitions;
-use crate::wire::messages::metadata::{
-    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
-    MetadataResponseTopic,
-};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 

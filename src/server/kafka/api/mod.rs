@@ -16,7 +16,7 @@
 //!
 //! If the API only queries the active controller, follow `describe_quorum.rs`. `broker/handle.rs` and
 //! `broker/controller_client/link.rs` send the `Describe` RPC (`proto/controller.proto`), and
-//! `server/grpc/controller.rs` handles it.
+//! `server/peer_services/controller.rs` handles it.
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;

@@ -9,13 +9,13 @@ use std::rc::Rc;
 
 use futures_util::{FutureExt, TryFutureExt};
 
-use crate::server::kafka::auth::{Operation, Permission, TopicRef};
-use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::offset_commit::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 };
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
 
 /// The first version that identifies topics by id.
 const MIN_TOPIC_ID_VERSION: i16 = 10;

@@ -7,13 +7,13 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::server::kafka::auth::{Operation, Permission, TopicRef};
-use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::offset_delete::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 };
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Delete);
 

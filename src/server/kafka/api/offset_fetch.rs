@@ -11,15 +11,15 @@ use std::rc::Rc;
 use futures_util::future::join_all;
 
 use crate::base::ids::TopicId;
-use crate::server::kafka::auth::{Operation, Permission, Resource, TopicRef};
-use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::fields::dedup;
-use crate::wire::ErrorCode;
-use crate::wire::messages::offset_fetch::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
     OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
+use crate::server::kafka::auth::{Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::fields::dedup;
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 
@@ -106,7 +106,10 @@ fn empty_topic(topic: OffsetFetchRequestTopics, error_code: ErrorCode) -> Offset
     OffsetFetchResponseTopics { name: topic.name, topic_id: topic.topic_id, partitions, ..Default::default() }
 }
 
-fn from_legacy(group_id: crate::wire::Text, topics: Option<Vec<OffsetFetchRequestTopic>>) -> OffsetFetchRequestGroup {
+fn from_legacy(
+    group_id: crate::kafka_wire::Text,
+    topics: Option<Vec<OffsetFetchRequestTopic>>,
+) -> OffsetFetchRequestGroup {
     let topic = |topic: OffsetFetchRequestTopic| OffsetFetchRequestTopics {
         name: topic.name,
         partition_indexes: topic.partition_indexes,

@@ -10,16 +10,16 @@
 use std::rc::Rc;
 
 use crate::base::ids::LeaderEpoch;
+use crate::kafka_wire::Text;
+use crate::kafka_wire::messages::offset_for_leader_epoch::{
+    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition,
+    OffsetForLeaderTopicResult,
+};
 use crate::log::LogEpochEnd;
 use crate::partition::PartitionError;
 use crate::server::kafka::auth::{Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::{fields, partitions};
-use crate::wire::Text;
-use crate::wire::messages::offset_for_leader_epoch::{
-    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition,
-    OffsetForLeaderTopicResult,
-};
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 

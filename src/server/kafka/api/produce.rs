@@ -30,11 +30,16 @@ use bytes::Bytes;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_KAFKA_RECORD_ERRORS;
+use crate::kafka_wire::messages::produce::{
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
+    ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::topics::Topic;
 use crate::partition::{AppendResult, Partition, PartitionError, TrafficKind};
 use crate::record::check::{self, Validation};
 use crate::record::{BatchHeader, RecordError};
-use crate::replica::leader::Acks;
+use crate::replication_rules::leader::Acks;
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::produce::append::{
@@ -47,11 +52,6 @@ use crate::server::kafka::request::partitions;
 use crate::server::kafka::request::partitions::LeaderHints;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::server::kafka::transport::response_queue::{ApiResponse, ResponseQueue};
-use crate::wire::messages::produce::{
-    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
-    ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
-};
-use crate::wire::{ErrorCode, Text};
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Write);
 

@@ -10,12 +10,12 @@
 use std::rc::Rc;
 
 use crate::base::ids::{DirectoryId, NodeId};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::raft_voters::{RaftVoter, check_cluster_id};
-use crate::wire::ErrorCode;
-use crate::wire::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 
 /// The timeout for removing a voter. The request has no timeout field, so this value matches Kafka's admin clients.
 const TIMEOUT_MS: i32 = 30_000;

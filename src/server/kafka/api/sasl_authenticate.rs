@@ -8,10 +8,10 @@
 
 use std::rc::Rc;
 
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use crate::server::kafka::auth::Permission;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 
 pub(crate) const NEEDS: Permission = Permission::Public;
 

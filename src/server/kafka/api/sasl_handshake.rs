@@ -9,10 +9,10 @@
 
 use std::rc::Rc;
 
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use crate::server::kafka::auth::Permission;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 
 pub(crate) const NEEDS: Permission = Permission::Public;
 

@@ -15,16 +15,16 @@ use tokio::time::Instant;
 
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::limits::SHARE_WRITE_TIMEOUT;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::share_acknowledge::{
+    LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
+    ShareAcknowledgeTopicResponse,
+};
+use crate::kafka_wire::messages::share_fetch::AcknowledgementBatch;
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::partitions::LeaderHints;
 use crate::server::kafka::share::{CLOSE_EPOCH, OPEN_EPOCH, READ_TOPIC};
-use crate::wire::ErrorCode;
-use crate::wire::messages::share_acknowledge::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
-    ShareAcknowledgeTopicResponse,
-};
-use crate::wire::messages::share_fetch::AcknowledgementBatch;
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

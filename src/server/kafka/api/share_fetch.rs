@@ -22,16 +22,16 @@ use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::limits::{MAX_UNREADABLE_SHARE_PARTITIONS, SHARE_WRITE_TIMEOUT};
 use crate::broker::{Acquisition, ShareSession};
 use crate::coordinator::share::PartitionKey;
+use crate::coordinator::share_window::Demand;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::share_fetch::{
+    LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest, ShareFetchResponse, ShareFetchableTopicResponse,
+};
 use crate::partition::PartitionError;
-use crate::replica::share::Demand;
 use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::partitions::{self, LeaderHints};
 use crate::server::kafka::share::{CLOSE_EPOCH, OPEN_EPOCH, READ_TOPIC};
-use crate::wire::ErrorCode;
-use crate::wire::messages::share_fetch::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest, ShareFetchResponse, ShareFetchableTopicResponse,
-};
 
 /// The acquire mode in which `max_records` is a strict limit.
 const RECORD_LIMIT_MODE: i8 = 1;

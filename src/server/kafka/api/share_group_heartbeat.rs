@@ -15,11 +15,11 @@ use futures_util::TryFutureExt;
 
 use crate::base::ids::TopicId;
 use crate::coordinator::group::ClientInfo;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::share::check_member_id;
-use crate::wire::ErrorCode;
-use crate::wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

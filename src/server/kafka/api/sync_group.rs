@@ -7,9 +7,9 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::group::GroupResponse;
+use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

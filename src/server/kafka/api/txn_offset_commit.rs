@@ -13,14 +13,14 @@ use std::rc::Rc;
 
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::broker::offset_commit_error;
-use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource, TopicRef};
-use crate::server::kafka::coordinator::TXN_WRITE;
-use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::txn_offset_commit::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 };
+use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::coordinator::TXN_WRITE;
+use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 

@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use crate::base::ids::Uuid;
-use crate::server::kafka::auth::{Operation, Permission, Resource};
-use crate::server::kafka::request::context::RequestContext;
-use crate::wire::ErrorCode;
-use crate::wire::messages::write_txn_markers::{
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
+use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::ClusterAction);
 

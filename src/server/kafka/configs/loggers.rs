@@ -11,13 +11,13 @@ use tracing::warn;
 
 use super::lookup::ConfigSource;
 use crate::controller::ConfigOperation;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::describe_configs::DescribeConfigsResourceResult;
 use crate::server::kafka::api::alter_configs::{Alteration, invalid};
 use crate::server::kafka::auth::Resource;
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::telemetry::LogLevel;
-use crate::wire::ErrorCode;
-use crate::wire::messages::describe_configs::DescribeConfigsResourceResult;
 
 const ROOT: &str = "root";
 

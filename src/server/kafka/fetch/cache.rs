@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use super::session::FetchSession;
 use crate::base::limits::FETCH_SESSION_EVICTION;
 use crate::base::mutants::Mutant;
+use crate::kafka_wire::ErrorCode;
 use crate::security::Principal;
-use crate::wire::ErrorCode;
 
 /// The broker's cache of fetch sessions. Clones share the same cache.
 #[derive(Clone)]
@@ -209,7 +209,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::wire::messages::fetch::{FetchPartition, FetchTopic};
+    use crate::kafka_wire::messages::fetch::{FetchPartition, FetchTopic};
 
     fn session(partitions: i32) -> FetchSession {
         let partition = |partition| FetchPartition { partition, ..Default::default() };

@@ -6,13 +6,13 @@ use tokio::time::Instant;
 
 use super::session::{FetchSession, PartitionRequest, SessionPartition};
 use crate::base::ids::Offset;
+use crate::kafka_wire::Text;
 use crate::log::ReadLocation;
 use crate::metadata::nodes::Node;
 use crate::partition::{FetchResult, FetchSpec, Isolation, Partition, PartitionError, Watch};
 use crate::server::kafka::auth::MetadataView;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::partitions;
-use crate::wire::Text;
 
 /// The maximum number of zero-copy results in one pass, and also of results that wait for the disk. Each keeps files
 /// open, and the disk's file cache cannot close those.

@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
+use crate::kafka_wire::Text;
+use crate::kafka_wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
 use crate::partition::{Watch, WatchQueue};
 use crate::server::kafka::auth::{AccessVersion, TopicRef};
 use crate::server::kafka::request::fields;
-use crate::wire::Text;
-use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
 
 /// A Fetch request is checked for duplicate partitions only if it lists more partitions than this.
 const DEDUP_THRESHOLD: usize = 64;

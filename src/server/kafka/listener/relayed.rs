@@ -20,7 +20,7 @@ use super::{catch_panic, serve_client};
 use crate::base::executor::{LocalFuture, Reactor};
 use crate::base::limits::{LANE_HANDSHAKE_TIMEOUT, MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_ADDRESS};
 use crate::base::network::Connection;
-use crate::rpc::peer::{RelayAccess, RelayHeader};
+use crate::grpc::peer::{RelayAccess, RelayHeader};
 use crate::security::Principal;
 use crate::server::authorizer::Enforcement;
 use crate::server::kafka::handshake::Identity;

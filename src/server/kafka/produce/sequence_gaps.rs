@@ -22,7 +22,7 @@ use crate::base::limits::{MAX_SEQUENCE_GAPS, PRODUCER_RETRY_WINDOW_MS};
 use crate::metadata::topics::check_name;
 use crate::partition::{Partition, PartitionError};
 use crate::record::{Batch, BatchHeader};
-use crate::replica::producers::Sequence;
+use crate::replication_rules::producers::Sequence;
 use crate::server::kafka::auth::TopicRef;
 
 /// The sequence numbers that are missing on one connection because batches were rejected or delayed.

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::broker::TransactionClaim;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::Partition;
 use crate::record::BatchHeader;
-use crate::replica::producers::Sequence;
+use crate::replication_rules::producers::Sequence;
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::{ErrorCode, Text};
 
 /// The first Produce version whose clients understand TRANSACTION_ABORTABLE.
 const MIN_ABORTABLE_VERSION: i16 = 11;

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use tokio::time::advance;
 
 use super::*;
+use crate::kafka_wire::{Frame, Writer};
 use crate::security::quota::tests::entity;
-use crate::wire::{Frame, Writer};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -5,8 +5,8 @@ use std::fmt;
 
 use crate::broker::SubmitError;
 use crate::controller::{PartitionOutcome, Rejection};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::topics::MAX_NAME_LEN;
-use crate::wire::{ErrorCode, Text};
 
 /// A Kafka error code with a message, for an entire request or for one of its items.
 #[derive(Clone, PartialEq, Eq, Debug)]

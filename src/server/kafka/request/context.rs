@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use super::api_error::ApiError;
 use crate::base::ids::{NodeId, ProducerId};
-use crate::broker::Broker;
-use crate::broker::SessionGuard;
+use crate::broker::{Broker, SessionGuard};
 use crate::config::listener::Address;
+use crate::kafka_wire::{ErrorCode, Frame, Message, RequestHeader, Text, Writer};
 use crate::metadata::nodes::{Node, Nodes};
 use crate::metadata::security::AclVersion;
 use crate::metadata::topics::Topics;
@@ -22,7 +22,6 @@ use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
 use crate::server::kafka::quotas::{Mutations, Throttle};
 use crate::server::kafka::sasl::session::SaslSession;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
-use crate::wire::{ErrorCode, Frame, Message, RequestHeader, Text, Writer};
 
 /// The state of one client connection.
 pub struct Client {

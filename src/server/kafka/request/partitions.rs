@@ -8,12 +8,12 @@ use std::sync::Arc;
 use super::context::{Endpoint, RequestContext};
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_LOGGED_REJECTIONS;
+use crate::kafka_wire::ErrorCode;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition as PartitionMetadata;
 use crate::metadata::topics::{Topic, check_name};
 use crate::partition::{NotLeaderReason, Partition, PartitionError};
 use crate::server::kafka::auth::{MetadataView, TopicRef};
-use crate::wire::ErrorCode;
 
 /// Returns this broker's replica of the topic's partition.
 pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<Arc<Partition>, PartitionError> {

@@ -14,6 +14,9 @@ use tracing::{debug, warn};
 use crate::base::limits::{MAX_SASL_FRAME_BYTES, MAX_SASL_TOKEN_FRAME_BYTES};
 use crate::config::key;
 use crate::config::sasl::SaslMechanism;
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::sasl_authenticate::SaslAuthenticateResponse;
+use crate::kafka_wire::messages::sasl_handshake::SaslHandshakeResponse;
 use crate::metadata::Image;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 use crate::security::oauth::{self, TokenError};
@@ -22,9 +25,6 @@ use crate::security::{Principal, plain};
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::metrics::LoginEvent;
 use crate::server::login::ListenerLogins;
-use crate::wire::ErrorCode;
-use crate::wire::messages::sasl_authenticate::SaslAuthenticateResponse;
-use crate::wire::messages::sasl_handshake::SaslHandshakeResponse;
 
 /// The reason why a login failed. It is logged, but never sent to the client.
 #[derive(Debug, thiserror::Error)]

@@ -16,17 +16,17 @@ use super::exchange::{Exchange, LoginError, Step};
 use super::session::SaslSession;
 use crate::base::limits::{FAILED_LOGIN_LINGER, MAX_API_VERSIONS_BEFORE_LOGIN};
 use crate::base::network::Connection;
+use crate::kafka_wire::frame::{FrameError, peek_length};
+use crate::kafka_wire::header::HeaderError;
+use crate::kafka_wire::messages::api_versions::ApiVersionsRequest;
+use crate::kafka_wire::messages::sasl_authenticate::SaslAuthenticateRequest;
+use crate::kafka_wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
+use crate::kafka_wire::{ApiKey, ErrorCode, Frame, Message, RequestHeader, Writer};
 use crate::security::Principal;
 use crate::server::kafka::api::api_versions;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::request::context::{Client, RequestContext};
 use crate::server::kafka::transport::disconnect::DisconnectReason;
-use crate::wire::frame::{FrameError, peek_length};
-use crate::wire::header::HeaderError;
-use crate::wire::messages::api_versions::ApiVersionsRequest;
-use crate::wire::messages::sasl_authenticate::SaslAuthenticateRequest;
-use crate::wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-use crate::wire::{ApiKey, ErrorCode, Frame, Message, RequestHeader, Writer};
 
 /// Runs a connection's first login. The caller must wait for current metadata first, and limit how long this takes.
 pub(crate) async fn authenticate(

@@ -16,14 +16,14 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::exchange::{Exchange, Login, Step};
 use crate::base::limits::MIN_REAUTHENTICATION_INTERVAL;
 use crate::base::mutants::Mutant;
+use crate::kafka_wire::ApiKey;
+use crate::kafka_wire::messages::sasl_authenticate::SaslAuthenticateResponse;
+use crate::kafka_wire::messages::sasl_handshake::SaslHandshakeResponse;
 use crate::security::Principal;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::metrics::LoginEvent;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::server::kafka::transport::response_queue::ResponseQueue;
-use crate::wire::ApiKey;
-use crate::wire::messages::sasl_authenticate::SaslAuthenticateResponse;
-use crate::wire::messages::sasl_handshake::SaslHandshakeResponse;
 
 /// The SASL state of one connection.
 ///

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tracing::{debug, warn};
 
+use crate::kafka_wire::frame::FrameError;
+use crate::kafka_wire::header::HeaderError;
+use crate::kafka_wire::{ApiKey, DecodeError, EncodeError};
 use crate::security::Principal;
-use crate::wire::frame::FrameError;
-use crate::wire::header::HeaderError;
-use crate::wire::{ApiKey, DecodeError, EncodeError};
 
 /// The reason why a client connection was closed.
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::wire::frame::{FrameError, peek_length};
+use crate::kafka_wire::frame::{FrameError, peek_length};
 
 const LENGTH_BYTES: usize = 4;
 

@@ -13,7 +13,7 @@ use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
 use super::disconnect::DisconnectReason;
-use crate::wire::Frame;
+use crate::kafka_wire::Frame;
 
 /// The response that a handler returns, which may not be ready yet.
 pub enum ApiResponse {

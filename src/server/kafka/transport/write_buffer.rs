@@ -19,7 +19,7 @@ use tokio::io::AsyncWrite;
 use crate::base::disk::FileRange;
 use crate::base::network::Connection;
 use crate::base::read_origin::ReadOrigin;
-use crate::wire::{Frame, Records};
+use crate::kafka_wire::{Frame, Records};
 
 /// The maximum number of segments written by one system call.
 const MAX_SEGMENTS_PER_WRITE: usize = 64;

@@ -1,7 +1,7 @@
 //! Tests that a dry run needs the same permissions as the change, and that a list of clients needs one too.
 
-use dohle::rpc::admin::MeasureClientsRequest;
-use dohle::rpc::admin::clients_client::ClientsClient;
+use dohle::grpc::admin::MeasureClientsRequest;
+use dohle::grpc::admin::clients_client::ClientsClient;
 use tonic::Code;
 
 use super::{SECURE, TestNode, assert_fails, request};

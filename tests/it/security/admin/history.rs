@@ -1,9 +1,9 @@
 //! Tests of what the metadata history shows to a restricted user.
 
-use dohle::rpc::admin::cluster_client::ClusterClient;
-use dohle::rpc::admin::event::Kind;
-use dohle::rpc::admin::metadata_client::MetadataClient;
-use dohle::rpc::admin::{DescribeCapabilitiesRequest, DescribeTrafficRequest, MetadataAtRequest, MetadataLogRequest};
+use dohle::grpc::admin::cluster_client::ClusterClient;
+use dohle::grpc::admin::event::Kind;
+use dohle::grpc::admin::metadata_client::MetadataClient;
+use dohle::grpc::admin::{DescribeCapabilitiesRequest, DescribeTrafficRequest, MetadataAtRequest, MetadataLogRequest};
 use tonic::Code;
 
 use super::{SECURE, TestNode, assert_fails, request};

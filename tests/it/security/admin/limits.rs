@@ -1,8 +1,8 @@
 //! Tests of the limits on what one user can make an admin port hold.
 
-use dohle::rpc::admin::configs_client::ConfigsClient;
-use dohle::rpc::admin::records_client::RecordsClient;
-use dohle::rpc::admin::{
+use dohle::grpc::admin::configs_client::ConfigsClient;
+use dohle::grpc::admin::records_client::RecordsClient;
+use dohle::grpc::admin::{
     ConsumeRecordsRequest, DescribeConfigRequest, ProduceRecordsRequest, RecordHeader, TopicRecord,
 };
 use futures_util::future::join_all;

@@ -4,9 +4,9 @@
 use bytes::{Buf, BufMut, Bytes};
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{ProducerEpoch, ProducerId};
+use dohle::kafka_wire::header::ResponseHeader;
+use dohle::kafka_wire::{ApiKey, ErrorCode};
 use dohle::record::BatchBuilder;
-use dohle::wire::header::ResponseHeader;
-use dohle::wire::{ApiKey, ErrorCode};
 use serde_json::{Map, Value};
 
 use crate::wire_filler::schemas;

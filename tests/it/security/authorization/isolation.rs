@@ -13,9 +13,11 @@ use aws_lc_rs::pbkdf2;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, BufMut, Bytes};
-use dohle::rpc::admin::CreatedTopic;
-use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialUpsertion};
-use dohle::wire::{ApiKey, ErrorCode};
+use dohle::grpc::admin::CreatedTopic;
+use dohle::kafka_wire::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialUpsertion,
+};
+use dohle::kafka_wire::{ApiKey, ErrorCode};
 use futures_util::TryStreamExt;
 use prost::Message;
 use serde_json::{Value, json};
@@ -205,12 +207,12 @@ async fn call_admin_methods(address: &str, user: &str) -> Vec<(String, Response)
 
 /// Clears the fields of a group's or transaction's description that depend on the time, and the producer id.
 fn clear_counters(method: &str, reply: &mut Bytes) {
-    use dohle::rpc::admin::{GroupDetails, TransactionDetails, TransactionSummary};
+    use dohle::grpc::admin::{GroupDetails, TransactionDetails, TransactionSummary};
 
     let clear = |summary| TransactionSummary { producer_id: 0, duration_ms: None, ..summary };
     let encoded = match method {
         "Explain/Topic" | "Explain/Partition" | "Explain/Setting" => {
-            let mut explanation = dohle::rpc::admin::Explanation::decode(reply.clone()).unwrap();
+            let mut explanation = dohle::grpc::admin::Explanation::decode(reply.clone()).unwrap();
             let is_time = |word: &&str| word.starts_with("20") && word.contains('Z');
             for finding in &mut explanation.findings {
                 finding.timestamp_ms = None;
@@ -219,19 +221,19 @@ fn clear_counters(method: &str, reply: &mut Bytes) {
             explanation.encode_to_vec()
         }
         "Topics/Delete" => {
-            let deleted = dohle::rpc::admin::DeletedTopic::decode(reply.clone()).unwrap();
+            let deleted = dohle::grpc::admin::DeletedTopic::decode(reply.clone()).unwrap();
             let restorable_until_ms = deleted.restorable_until_ms.map(|_| 0);
-            dohle::rpc::admin::DeletedTopic { restorable_until_ms, ..deleted }.encode_to_vec()
+            dohle::grpc::admin::DeletedTopic { restorable_until_ms, ..deleted }.encode_to_vec()
         }
         "Metadata/Log" | "Metadata/Diff" => {
-            let mut log = dohle::rpc::admin::MetadataLogReply::decode(reply.clone()).unwrap();
+            let mut log = dohle::grpc::admin::MetadataLogReply::decode(reply.clone()).unwrap();
             log.range = log.range.map(|_| Default::default());
             log.entry.iter_mut().for_each(clear_log_entry);
             log.encode_to_vec()
         }
         "Metadata/At" => {
-            let state = dohle::rpc::admin::MetadataState::decode(reply.clone()).unwrap();
-            dohle::rpc::admin::MetadataState { range: None, index: 0, ..state }.encode_to_vec()
+            let state = dohle::grpc::admin::MetadataState::decode(reply.clone()).unwrap();
+            dohle::grpc::admin::MetadataState { range: None, index: 0, ..state }.encode_to_vec()
         }
         "Groups/Describe" => {
             let mut group = GroupDetails::decode(reply.clone()).unwrap();
@@ -252,13 +254,13 @@ fn clear_counters(method: &str, reply: &mut Bytes) {
 }
 
 /// Clears the times of a history entry, and its indexes, which `finalized_features_epoch` reveals as well.
-fn clear_log_entry(entry: &mut dohle::rpc::admin::MetadataLogEntry) {
+fn clear_log_entry(entry: &mut dohle::grpc::admin::MetadataLogEntry) {
     (entry.index, entry.last_index, entry.timestamp_ms) = (0, 0, 0);
     let time = regex::Regex::new("restorable until [0-9:TZ-]+").unwrap();
     entry.summary = time.replace_all(&entry.summary, "restorable").into_owned();
     for event in &mut entry.changes {
         (event.applied_index, event.timestamp_ms) = (0, 0);
-        if let Some(dohle::rpc::admin::event::Kind::TopicChanged(change)) = &mut event.kind {
+        if let Some(dohle::grpc::admin::event::Kind::TopicChanged(change)) = &mut event.kind {
             change.restorable_until_ms = change.restorable_until_ms.map(|_| 0);
         }
     }

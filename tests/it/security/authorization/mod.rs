@@ -15,10 +15,10 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use dohle::kafka_wire::messages::sasl_authenticate::SaslAuthenticateRequest;
+use dohle::kafka_wire::messages::sasl_handshake::SaslHandshakeRequest;
+use dohle::kafka_wire::{ApiKey, ErrorCode};
 use dohle::metadata::acls::{CLUSTER_NAME, Effect, Operation, PatternType, ResourceType};
-use dohle::wire::messages::sasl_authenticate::SaslAuthenticateRequest;
-use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
-use dohle::wire::{ApiKey, ErrorCode};
 use serde_json::{Map, Value, json};
 
 use self::codec::Codec;

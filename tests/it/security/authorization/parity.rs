@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dohle::wire::ApiKey;
+use dohle::kafka_wire::ApiKey;
 use serde_json::{Value, json};
 
 use super::{Case, NOBODY, OBSERVER, ROOT, Requests, Response, TENANT, TestNode, path};

@@ -19,15 +19,15 @@ use dohle::client::{
 };
 use dohle::config::internal_topics::SHARE_GROUP_STATE;
 use dohle::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget};
-use dohle::record::Batch;
-use dohle::wire::messages::alter_replica_log_dirs::{
+use dohle::kafka_wire::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use dohle::wire::messages::describe_share_group_offsets::{
+use dohle::kafka_wire::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::{ErrorCode, Text};
+use dohle::record::Batch;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use dohle::base::World;
 use dohle::client::{BrokerConnection, ClientError, ClientRuntime};
+use dohle::kafka_wire::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialUpsertion,
+};
+use dohle::kafka_wire::messages::create_acls::{AclCreation, CreateAclsRequest};
+use dohle::kafka_wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
+use dohle::kafka_wire::{ErrorCode, Request, Text};
 use dohle::metadata::acls::{Acl, CLUSTER_NAME, Effect, Operation, PatternType, ResourceType};
 use dohle::security::scram::{DEFAULT_ITERATIONS, salt_password};
-use dohle::wire::messages::alter_user_scram_credentials::{AlterUserScramCredentialsRequest, ScramCredentialUpsertion};
-use dohle::wire::messages::create_acls::{AclCreation, CreateAclsRequest};
-use dohle::wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
-use dohle::wire::{ErrorCode, Request, Text};
 use tokio::time::sleep;
 
 use super::credentials::{MECHANISM, admin_runtime, password};

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dohle::base::World;
+use dohle::grpc::admin::cluster_client::ClusterClient;
+use dohle::grpc::admin::{SecureRequest, SecurityStatus};
 use dohle::metadata::security::{ADMIN_USER, SecurityStage};
-use dohle::net::tls;
-use dohle::rpc::admin::cluster_client::ClusterClient;
-use dohle::rpc::admin::{SecureRequest, SecurityStatus};
+use dohle::tls;
 use tokio::time::{sleep, timeout};
 
 use super::credentials::{ADMIN_PASSWORD, trust, write_secret};

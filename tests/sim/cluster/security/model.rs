@@ -14,12 +14,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use dohle::base::ids::MetadataIndex;
+use dohle::grpc::controller::feed_frame::Frame;
 use dohle::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::security::ADMIN_USER;
 use dohle::metadata::{MetadataBatch, MetadataRecord, codec};
 use dohle::quorum::{Controller, SetOnce};
-use dohle::rpc::controller::feed_frame::Frame;
 use futures_util::StreamExt;
 use tokio::time::sleep;
 

@@ -10,17 +10,17 @@ use bytes::Bytes;
 use dohle::base::World;
 use dohle::base::ids::{Offset, PartitionIndex, Uuid};
 use dohle::client::{BrokerConnection, ClientError};
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use dohle::kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use dohle::kafka_wire::messages::sasl_authenticate::SaslAuthenticateRequest;
+use dohle::kafka_wire::messages::sasl_handshake::SaslHandshakeRequest;
+use dohle::kafka_wire::{ErrorCode, Request, Text};
 use dohle::metadata::acls::{Acl, CLUSTER_NAME, Effect, Operation, PatternType, ResourceType};
 use dohle::record::BatchBuilder;
 use dohle::security::scram::ScramClient;
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use dohle::wire::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use dohle::wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use dohle::wire::messages::sasl_authenticate::SaslAuthenticateRequest;
-use dohle::wire::messages::sasl_handshake::SaslHandshakeRequest;
-use dohle::wire::{ErrorCode, Request, Text};
 use tokio::time::{Instant, sleep};
 
 use super::administrator::create_acl_request;

@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 use dohle::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use dohle::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
+use dohle::kafka_wire::Text;
+use dohle::kafka_wire::internal_topics::transaction_state::TransactionRecord;
+use dohle::kafka_wire::internal_topics::transaction_state::transaction_log::TransactionLogValue;
 use dohle::metadata::Image;
 use dohle::partition::Partition;
 use dohle::record::{Batch, EndTxnMarker, TxnOutcome};
-use dohle::wire::Text;
-use dohle::wire::internal_topics::transaction_state::TransactionRecord;
-use dohle::wire::internal_topics::transaction_state::transaction_log::TransactionLogValue;
 
 use super::OUTPUT;
 use crate::cluster::monitor::host_of;

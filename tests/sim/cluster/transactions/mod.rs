@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use dohle::base::ids::PartitionIndex;
 use dohle::client::{ClientError, KafkaCluster as Client};
-use dohle::wire::Text;
+use dohle::kafka_wire::Text;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::{ClientError, Consumer, KafkaCluster as Client, TopicPartition};
-use dohle::wire::Text;
+use dohle::kafka_wire::Text;
 use tokio::time::{sleep, timeout};
 
 use super::TIMEOUTS_MS;

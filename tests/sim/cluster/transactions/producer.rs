@@ -13,17 +13,17 @@ use bytes::Bytes;
 use dohle::base::clock::WallClock;
 use dohle::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use dohle::client::{ClientError, KafkaCluster as Client, TopicPartition};
-use dohle::record::BatchBuilder;
-use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
-use dohle::wire::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
-use dohle::wire::messages::end_txn::EndTxnRequest;
-use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
-use dohle::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use dohle::wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use dohle::wire::messages::txn_offset_commit::{
+use dohle::kafka_wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use dohle::kafka_wire::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use dohle::kafka_wire::messages::end_txn::EndTxnRequest;
+use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use dohle::kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use dohle::kafka_wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use dohle::wire::{ErrorCode, Text};
+use dohle::kafka_wire::{ErrorCode, Text};
+use dohle::record::BatchBuilder;
 
 use super::requests::{RequestError, Requester, Target};
 use crate::cluster::TOPIC;
@@ -127,7 +127,7 @@ impl<'a> TxnProducer<'a> {
             require_stable: true,
             ..Default::default()
         };
-        let code = |response: &<OffsetFetchRequest as dohle::wire::Request>::Response| {
+        let code = |response: &<OffsetFetchRequest as dohle::kafka_wire::Request>::Response| {
             let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             first_error(partitions.map(|partition| partition.error_code).chain([response.error_code]))
         };
@@ -167,7 +167,7 @@ impl<'a> TxnProducer<'a> {
             ..Default::default()
         };
         let leader = Target::Leader(TopicPartition::new(&name, index));
-        let code = |response: &<ProduceRequest as dohle::wire::Request>::Response| {
+        let code = |response: &<ProduceRequest as dohle::kafka_wire::Request>::Response| {
             let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
             first_error(partitions.map(|partition| partition.error_code))
         };
@@ -185,7 +185,7 @@ impl<'a> TxnProducer<'a> {
             v3_and_below_topics: vec![topic],
             ..Default::default()
         };
-        let code = |response: &<AddPartitionsToTxnRequest as dohle::wire::Request>::Response| {
+        let code = |response: &<AddPartitionsToTxnRequest as dohle::kafka_wire::Request>::Response| {
             let partitions =
                 response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
             first_error(partitions.map(|partition| partition.partition_error_code))
@@ -235,7 +235,7 @@ impl<'a> TxnProducer<'a> {
             topics: vec![topic],
             ..Default::default()
         };
-        let code = |response: &<TxnOffsetCommitRequest as dohle::wire::Request>::Response| {
+        let code = |response: &<TxnOffsetCommitRequest as dohle::kafka_wire::Request>::Response| {
             let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             first_error(partitions.map(|partition| partition.error_code))
         };

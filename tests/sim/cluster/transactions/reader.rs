@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex, ProducerId, TopicId, Uuid};
 use dohle::client::{ClientError, KafkaCluster as Client, TopicPartition};
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
+use dohle::kafka_wire::{ErrorCode, Text};
 use dohle::record::{Batch, EndTxnMarker, Record, RecordError, TxnOutcome};
-use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
-use dohle::wire::{ErrorCode, Text};
 use tokio::time::sleep;
 
 use super::OUTPUT;

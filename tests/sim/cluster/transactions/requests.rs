@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dohle::base::ids::NodeId;
 use dohle::client::{BrokerConnection, ClientError, KafkaCluster as Client, TopicPartition};
-use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
-use dohle::wire::{ErrorCode, Request, Text};
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::{ErrorCode, Request, Text};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::members::check_code;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::{ClientError, KafkaCluster as Client};
-use dohle::wire::Text;
+use dohle::kafka_wire::Text;
 use tokio::time::sleep;
 
 use super::outcomes::{InputRange, STATE_PREFIX, TxnNumber, encode_value, result_partition, state_partition};

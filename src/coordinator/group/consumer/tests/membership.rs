@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::limits::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
-use crate::wire::messages::consumer_group_describe::Assignment;
+use crate::kafka_wire::messages::consumer_group_describe::Assignment;
 
 #[test]
 fn member_is_removed_when_its_session_expires() {

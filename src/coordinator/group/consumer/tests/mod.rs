@@ -19,13 +19,13 @@ use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::{ClientInfo, ConsumerSettings, Env, GroupSettings, MemberBudget, MigrationPolicy};
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
 use crate::coordinator::{AppendError, Reply};
-use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
-use crate::metadata::{Image, MetadataRecord};
-use crate::wire::internal_topics::consumer_offsets::OffsetsRecord;
-use crate::wire::messages::consumer_group_heartbeat::{
+use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
+use crate::kafka_wire::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use crate::wire::{ErrorCode, Text};
+use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
+use crate::metadata::{Image, MetadataRecord};
 
 /// One consumer group with its log, clock, metadata image and settings.
 pub(crate) struct World {

@@ -15,10 +15,10 @@ use crate::base::limits::{
     REQUEST_MEMORY_TIMEOUT, RESPONSE_ALLOWANCE_BYTES,
 };
 use crate::base::network::{ByteStream, DetachedStream};
+use crate::kafka_wire::messages::api_versions::ApiVersionsResponse;
+use crate::kafka_wire::{ApiKey, Frame, RequestHeader, Writer};
 use crate::server::kafka::transport::memory::MemoryBudget;
 use crate::server::kafka::transport::response_queue::ApiResponse;
-use crate::wire::messages::api_versions::ApiVersionsResponse;
-use crate::wire::{ApiKey, Frame, RequestHeader, Writer};
 
 const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 const CONFIG: ConnectionConfig = ConnectionConfig { max_request_bytes: 1 << 20, max_idle: None };

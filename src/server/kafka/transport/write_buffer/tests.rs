@@ -12,9 +12,9 @@ use super::*;
 use crate::base::disk::File;
 use crate::base::executor::{BoxFuture, Job, Worker};
 use crate::base::read_origin::FileOwner;
+use crate::kafka_wire::messages::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
+use crate::kafka_wire::{ApiKey, RequestHeader, Writer};
 use crate::server::kafka::transport::connection::tests::Pipe;
-use crate::wire::messages::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
-use crate::wire::{ApiKey, RequestHeader, Writer};
 
 /// A fake file with generated contents. It can simulate a page cache miss, or an unknown cache status.
 struct TestFile {

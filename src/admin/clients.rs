@@ -1,0 +1,85 @@
+//! The `Clients` service, which queries all brokers at once for their busiest clients and adds up their rates.
+//!
+//! Each broker measures for the requested time (`peer_services/client_traffic.rs`). From counters alone, a broker
+//! could not determine which clients are busy now, and would have to return all of them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tonic::{Request, Response, Status};
+
+use super::{AdminServices, AdminState};
+use crate::base::limits::{CLIENT_MEASUREMENT_TIME, LOG_STATS_TIMEOUT, MAX_REPORTED_CLIENTS};
+use crate::grpc::admin::clients_server::Clients;
+use crate::grpc::admin::{BusiestClients, ClientRates, MeasureClientsRequest};
+use crate::grpc::controller::MeasureTrafficRequest;
+use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
+use crate::metadata::nodes::Node;
+use crate::peer_transport::{Lane, Peer};
+use crate::server::http_auth::Caller;
+use crate::server::peer_services::client_traffic::keep_busiest;
+
+#[tonic::async_trait]
+impl Clients for AdminServices {
+    async fn measure(&self, request: Request<MeasureClientsRequest>) -> Result<Response<BusiestClients>, Status> {
+        let (caller, state, image) = (Caller::of(&request)?, self.state()?, self.image()?);
+        let MeasureClientsRequest { duration_ms, limit } = request.into_inner();
+        if !CLIENT_MEASUREMENT_TIME.contains(&Duration::from_millis(duration_ms.into())) {
+            let (min, max) = (CLIENT_MEASUREMENT_TIME.start(), CLIENT_MEASUREMENT_TIME.end());
+            return Err(Status::invalid_argument(format!("the duration must be from {min:?} to {max:?}")));
+        }
+        let _permit = state.client_measurements.try_acquire(&caller.principal)?;
+        let brokers: Vec<&Node> = image.nodes().iter().filter(|node| node.is_broker() && !node.is_fenced()).collect();
+        let replies = join_all(brokers.iter().map(|node| ask_broker(state, node, duration_ms))).await;
+        let missing = brokers.iter().zip(&replies).filter(|(_, reply)| reply.is_none());
+        let missing_brokers = missing.map(|(node, _)| node.id.0).collect();
+        let mut clients = add_up(replies.into_iter().flatten().flat_map(|reply| reply.clients));
+        keep_busiest(&mut clients, MAX_REPORTED_CLIENTS.min(limit as usize));
+        Ok(Response::new(BusiestClients { clients, missing_brokers }))
+    }
+}
+
+/// Returns the busiest clients of a broker, or `None` if it is dead or slow.
+async fn ask_broker(state: &AdminState, broker: &Node, duration_ms: u32) -> Option<BusiestClients> {
+    let request = MeasureTrafficRequest { cluster_id: state.services.cluster.encode(), duration_ms };
+    let measure = |channel| async move { ClientTrafficClient::new(channel).measure(request).await };
+    // The catch-up lane has a thread of its own on the broker, so the request delays neither Raft nor clients.
+    let peer = Peer::new(Arc::clone(&state.network), broker.registration.peer_address.as_str(), Lane::CatchUp);
+    peer.call(Duration::from_millis(duration_ms.into()) + LOG_STATS_TIMEOUT, measure).await.ok()
+}
+
+/// Combines the rates that different brokers report for the same client.
+fn add_up(reports: impl Iterator<Item = ClientRates>) -> Vec<ClientRates> {
+    let mut sums = BTreeMap::<_, ClientRates>::new();
+    for report in reports {
+        let key = (report.principal.clone(), report.client_id.clone(), report.address.clone());
+        let add = |sum: &mut ClientRates| {
+            sum.requests += report.requests;
+            sum.bytes_in += report.bytes_in;
+            sum.bytes_out += report.bytes_out;
+        };
+        sums.entry(key).and_modify(add).or_insert(report);
+    }
+    sums.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_of_several_brokers_is_ranked_by_its_total() {
+        let client = |id: &str, rate| ClientRates {
+            client_id: id.to_owned(),
+            requests: rate,
+            bytes_in: rate,
+            bytes_out: rate,
+            ..ClientRates::default()
+        };
+        let mut clients = add_up([client("b", 2.0), client("a", 3.0), client("c", 1.0), client("b", 2.0)].into_iter());
+        keep_busiest(&mut clients, 2);
+        assert_eq!(clients, [client("b", 4.0), client("a", 3.0)]);
+    }
+}

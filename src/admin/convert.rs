@@ -1,0 +1,389 @@
+//! Converts metadata images and quorum state into admin API messages.
+
+use std::fmt::Display;
+
+use super::election_wait;
+use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
+use crate::base::limits::MAX_VOTER_SILENCE;
+use crate::broker::OfflineReplica;
+use crate::config::listener::Protocol;
+use crate::controller::{awaited_brokers, supported_levels};
+use crate::grpc::admin as proto;
+use crate::grpc::controller::{MemberState, QuorumState};
+use crate::metadata::Image;
+use crate::metadata::acls::{Acl, Operation};
+use crate::metadata::configs::{ConfigScope, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, QUORUM_MEMBER};
+use crate::metadata::nodes::{BrokerEndpoint, Node, NodeState};
+use crate::metadata::partitions::Partition;
+use crate::metadata::record::{FeatureLevel, RecordOrigin};
+use crate::metadata::security::SecurityStage;
+use crate::metadata::topics::Topic;
+use crate::quorum::Member;
+use crate::server::http_auth::Caller;
+
+fn listener(image: &Image, endpoint: &BrokerEndpoint) -> proto::Listener {
+    let is_converted = endpoint.protocol == Protocol::Plaintext && image.security_stage() >= SecurityStage::Audit;
+    let protocol = if is_converted { Protocol::SaslSsl } else { endpoint.protocol };
+    let BrokerEndpoint { name, host, port, .. } = endpoint.clone();
+    proto::Listener { name, host, port: port.into(), security_protocol: protocol.name().to_owned() }
+}
+
+/// Removes everything from a node that Kafka's Metadata API does not tell every client.
+pub(super) fn public_node(node: proto::Node) -> proto::Node {
+    let proto::Node { node_id, state, is_broker, listeners, rack, .. } = node;
+    proto::Node { node_id, state, is_broker, listeners, rack, ..Default::default() }
+}
+
+pub(super) fn cluster(
+    image: &Image,
+    quorum: proto::QuorumStatus,
+    responder_id: Option<NodeId>,
+    offline: Vec<OfflineReplica>,
+) -> proto::ClusterStatus {
+    let cluster = image.cluster();
+    let active = cluster.controller.filter(|_| quorum.leader.is_some());
+    let active = active.map(|it| proto::Controller { node_id: it.node.0, epoch: it.epoch.0 });
+    let mut partitions = proto::PartitionCounts::default();
+    image.topics().iter().for_each(|topic| add_counts(image, topic, &mut partitions));
+    let mut nodes = nodes(image);
+    for node in nodes.iter_mut().filter(|node| quorum.unreachable.contains(&node.node_id)) {
+        node.set_state(proto::NodeState::Unreachable);
+    }
+    let awaiting = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.state.awaits_recovery).count();
+    proto::ClusterStatus {
+        partitions_awaiting_recovery: awaiting as u64,
+        awaited_brokers: awaited_brokers(image).filter(|_| awaiting > 0).map(|node| node.0).collect(),
+        cluster_id: cluster.id.unwrap_or_default().to_string(),
+        responder_id: responder_id.map(|node| node.0),
+        applied_index: image.applied().0,
+        feature_level: cluster.feature_level.0,
+        controller: active,
+        nodes,
+        topics: image.topics().count() as u64,
+        partitions: Some(partitions),
+        offline_replicas: offline.into_iter().map(offline_replica).collect(),
+        quorum: Some(quorum),
+        strays: strays(image),
+        security: None,
+        election_waits: election_waits(image),
+    }
+}
+
+/// The most partitions whose wait a status explains. `dohle explain cluster` groups all of them by their cause.
+const MAX_ELECTION_WAITS: usize = 3;
+
+/// Explains the first few partitions that have no leader.
+fn election_waits(image: &Image) -> Vec<String> {
+    let topics = image.topics().iter_by_name();
+    let partitions = topics.flat_map(|topic| topic.partitions().map(move |(index, it)| (topic, index, it)));
+    let leaderless = partitions.filter(|(_, _, partition)| partition.state.leader.is_none());
+    let describe = |located: election_wait::Located<'_>| {
+        let (topic, index, _) = located;
+        format!("{}-{index}: {}", topic.name, election_wait::explain(image, located).description)
+    };
+    leaderless.take(MAX_ELECTION_WAITS).map(describe).collect()
+}
+
+pub(super) fn strays(image: &Image) -> Vec<proto::StrayTopic> {
+    image.nodes().iter().flat_map(strays_on_node).collect()
+}
+
+fn strays_on_node(node: &Node) -> impl Iterator<Item = proto::StrayTopic> {
+    node.strays.iter().map(|(id, topic)| proto::StrayTopic {
+        topic_id: id.to_string(),
+        name: topic.name.clone(),
+        node_id: node.id.0,
+        partitions: topic.partitions.keys().map(|index| index.0).collect(),
+        bytes: topic.bytes,
+    })
+}
+
+pub(super) fn upgrade(image: &Image, quorum: &QuorumState) -> proto::UpgradeStatus {
+    let to_level =
+        |it: &MemberState| Some((NodeId(it.member.as_ref()?.node_id), it.max_feature_level.map(FeatureLevel)));
+    let controllers: Vec<_> = quorum.voters.iter().chain(&quorum.learners).filter_map(to_level).collect();
+    let nodes = supported_levels(image, &controllers).into_iter().map(|(node, level)| proto::NodeVersion {
+        node_id: node.0,
+        version: image.nodes().get(node).map(|node| node.registration.version.clone()),
+        max_feature_level: level.0,
+    });
+    proto::UpgradeStatus { feature_level: image.cluster().feature_level.0, nodes: nodes.collect() }
+}
+
+fn offline_replica(replica: OfflineReplica) -> proto::OfflineReplica {
+    let OfflineReplica { topic, index, reason, .. } = replica;
+    proto::OfflineReplica { topic: topic.to_string(), partition: index.0, reason: reason.to_string() }
+}
+
+pub(super) fn nodes(image: &Image) -> Vec<proto::Node> {
+    image.nodes().iter().map(|it| node(image, it)).collect()
+}
+
+pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
+    let registration = &node.registration;
+    let listeners = registration.listeners.iter();
+    let (mut replicas, mut leaders, mut impaired_replicas) = (0, 0, 0);
+    for (_, _, partition) in image.topics().hosted_by(node.id) {
+        replicas += 1;
+        leaders += u64::from(partition.state.leader == Some(node.id));
+        impaired_replicas += u64::from(partition.is_in(node.id, partition.state.impaired));
+    }
+    let deleted = image.restorable().iter().flat_map(|it| it.topic.partitions());
+    let is_sole = |partition: &Partition| {
+        let complete = partition.state.isr.with(partition.state.elr);
+        partition.members(complete).filter(|it| image.nodes().get(*it).is_some()).eq([node.id])
+    };
+    proto::Node {
+        sole_deleted_replicas: deleted.filter(|(_, partition)| is_sole(partition)).count() as u64,
+        node_id: node.id.0,
+        broker_epoch: node.epoch.0,
+        state: node_state(node.state).into(),
+        draining: node.draining,
+        is_controller: registration.roles.controller,
+        is_broker: registration.roles.broker,
+        listeners: listeners.map(|endpoint| listener(image, endpoint)).collect(),
+        peer_address: registration.peer_address.clone(),
+        admin_address: registration.admin_address.clone(),
+        rack: registration.rack.clone(),
+        version: registration.version.clone(),
+        replicas,
+        leaders,
+        impaired_replicas,
+        full_log_dirs: node.full_log_dirs.clone(),
+        disk_bytes: node.disk_bytes,
+        leader_throttled_rate: image.configs().throttle_rate(node.id, LEADER_THROTTLED_RATE),
+        follower_throttled_rate: image.configs().throttle_rate(node.id, FOLLOWER_THROTTLED_RATE),
+    }
+}
+
+/// Counts a removed node's partitions: in total, those that are offline, and those below the minimum ISR size.
+pub(super) fn removal_impact(image: &Image, id: NodeId) -> proto::RemovedNode {
+    let mut removed = proto::RemovedNode { node_id: id.0, ..Default::default() };
+    for (topic, _, partition) in image.topics().hosted_by(id) {
+        let min_insync_replicas = image.configs().min_insync_replicas(topic.id);
+        let count_if = |condition| u64::from(has_condition(partition, condition, min_insync_replicas));
+        removed.replicas += 1;
+        removed.under_min_isr += count_if(proto::Condition::UnderMinIsr);
+        removed.offline += count_if(proto::Condition::Offline);
+    }
+    removed
+}
+
+/// Predicts which new problems stopping a node would cause for partitions and the quorum.
+pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatus) -> proto::CanStopReply {
+    let is_voter = quorum.voters.iter().any(|voter| voter.node_id == id.0 && voter.problem.is_none());
+    let keeps_quorum =
+        quorum.leader.is_some() && !quorum.is_reconfiguring && (!is_voter || quorum.failure_tolerance > 0);
+    let failure_tolerance = quorum.failure_tolerance.saturating_sub(is_voter.into());
+    let mut impact = proto::CanStopReply { node_id: id.0, keeps_quorum, failure_tolerance, ..Default::default() };
+    for (topic, _, partition) in image.topics().hosted_by(id) {
+        let (state, own) = (&partition.state, partition.only(id));
+        let min_isr = partition.effective_min_isr(image.configs().min_insync_replicas(topic.id));
+        let falls_below = state.isr.len() >= min_isr && state.isr.without(own).len() < min_isr;
+        // An ELR member may have lost records since it left the ISR, so only the ISR is sure to have a successor.
+        let mut others = partition.members(state.isr.without(own).without(state.offline));
+        let goes_offline = state.leader == Some(id) && !others.any(|node| image.nodes().is_active(node));
+        impact.under_min_isr += u64::from(falls_below);
+        impact.offline += u64::from(goes_offline);
+    }
+    impact
+}
+
+pub(super) fn node_state(state: NodeState) -> proto::NodeState {
+    match state {
+        NodeState::Fenced => proto::NodeState::Fenced,
+        NodeState::Active => proto::NodeState::Active,
+        NodeState::ShuttingDown => proto::NodeState::ShuttingDown,
+    }
+}
+
+/// Converts the quorum state that the active controller reported.
+pub(super) fn quorum(image: &Image, state: &QuorumState) -> proto::QuorumStatus {
+    let applied = image.applied().0;
+    let mut voters: Vec<_> = state.voters.iter().map(|it| voter(image, it)).collect();
+    voters.sort_by(|one, other| (one.node_id, &one.directory_id).cmp(&(other.node_id, &other.directory_id)));
+    let available = voters.iter().filter(|voter| voter.problem.is_none()).count();
+    let majority = voters.len() / 2 + 1;
+    // After a voter's disk is replaced, its old identity remains a learner for a few seconds. Hide that learner,
+    // because the operator need not act on it.
+    let is_healthy_voter = |node_id| voters.iter().any(|voter| voter.node_id == node_id && voter.problem.is_none());
+    let learners = state.learners.iter().map(|it| learner(image, it));
+    let learners = learners.filter(|it| it.problem.is_none() || !is_healthy_voter(it.node_id)).collect();
+    proto::QuorumStatus {
+        leader: Some(state.leader),
+        term: state.term,
+        voters,
+        learners,
+        applied_index: applied,
+        failure_tolerance: if state.is_reconfiguring { 0 } else { available.saturating_sub(majority) as u32 },
+        is_reconfiguring: state.is_reconfiguring,
+        unreachable: Vec::new(),
+        election_micros: state.election_micros.clone(),
+    }
+}
+
+/// Builds the status of a quorum that has no leader. Lists the last known voters and the unreachable nodes.
+pub(super) fn leaderless_quorum(image: &Image, voters: Vec<Member>, mut unreachable: Vec<i32>) -> proto::QuorumStatus {
+    unreachable.sort_unstable();
+    let voter = |member: Member| proto::Voter {
+        node_id: member.node.0,
+        directory_id: member.directory.to_string(),
+        problem: unreachable.contains(&member.node.0).then(|| "the node is unreachable".to_owned()),
+        peer_address: member.address,
+    };
+    let voters = voters.into_iter().map(voter).collect();
+    proto::QuorumStatus { applied_index: image.applied().0, voters, unreachable, ..Default::default() }
+}
+
+fn voter(image: &Image, state: &MemberState) -> proto::Voter {
+    let member = state.member.clone().unwrap_or_default();
+    let directory = <[u8; 16]>::try_from(&member.directory_id[..]).map(Uuid).map(DirectoryId).unwrap_or_default();
+    let is_in_contact = state.last_contact_ms_ago.is_some_and(|ago| u128::from(ago) <= MAX_VOTER_SILENCE.as_millis());
+    proto::Voter {
+        node_id: member.node_id,
+        directory_id: directory.to_string(),
+        problem: voter_problem(image.nodes().get(NodeId(member.node_id)), directory, is_in_contact).map(str::to_owned),
+        peer_address: member.address,
+    }
+}
+
+fn learner(image: &Image, state: &MemberState) -> proto::Voter {
+    let mut learner = voter(image, state);
+    let node = learner.node_id;
+    if image.configs().value(&ConfigScope::Node(NodeId(node)), QUORUM_MEMBER) == Some("never") {
+        learner
+            .problem
+            .get_or_insert(format!("the node was removed as a voter; run `dohle quorum add {node}` to add it back"));
+    }
+    learner
+}
+
+/// Returns why a voter is not participating in the quorum, based on its node's registration, or `None` if healthy.
+fn voter_problem(node: Option<&Node>, directory: DirectoryId, is_in_contact: bool) -> Option<&'static str> {
+    let is_fenced = node.is_some_and(Node::is_fenced);
+    let has_other_disk = node.is_some_and(|node| !node.registration.directories.contains(&directory));
+    // Recent contact does not prove that the voter is healthy: its node may have just restarted with a new disk.
+    if is_in_contact && (is_fenced || !has_other_disk) {
+        None
+    } else if has_other_disk {
+        Some("the voter's disk was replaced; a node with the controller role will take over as voter")
+    } else if is_fenced {
+        Some("the node is down")
+    } else {
+        Some("the active controller has no contact with the node")
+    }
+}
+
+pub(super) fn summary(image: &Image, topic: &Topic) -> proto::TopicSummary {
+    let mut partitions = proto::PartitionCounts::default();
+    add_counts(image, topic, &mut partitions);
+    proto::TopicSummary {
+        name: topic.name.to_string(),
+        topic_id: topic.id.to_string(),
+        replication_factor: replication_factor(topic),
+        is_internal: image.is_internal_topic(&topic.name),
+        partitions: Some(partitions),
+    }
+}
+
+/// Returns the replication factor of the topic's first partition.
+pub(super) fn replication_factor(topic: &Topic) -> u32 {
+    topic.partition(PartitionIndex(0)).map_or(0, |partition| partition.replicas.len() as u32)
+}
+
+pub(super) fn topic(image: &Image, topic: &Topic) -> proto::Topic {
+    let partitions = topic.partitions().map(|(index, it)| partition(topic, index, it)).collect();
+    proto::Topic { partitions, ..topic_without_partitions(image, topic) }
+}
+
+pub(super) fn topic_without_partitions(image: &Image, topic: &Topic) -> proto::Topic {
+    let overrides = image.configs().entries(&ConfigScope::Topic(topic.id));
+    proto::Topic {
+        summary: Some(summary(image, topic)),
+        partitions: Vec::new(),
+        configs: overrides.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+    }
+}
+
+/// Returns the topic's partitions that match `condition`.
+pub(super) fn matching_partitions(image: &Image, topic: &Topic, condition: proto::Condition) -> Vec<proto::Partition> {
+    let min_insync_replicas = image.configs().min_insync_replicas(topic.id);
+    let all = topic.partitions();
+    all.filter(|(_, it)| has_condition(it, condition, min_insync_replicas))
+        .map(|(index, it)| partition(topic, index, it))
+        .collect()
+}
+
+fn partition(topic: &Topic, index: PartitionIndex, partition: &Partition) -> proto::Partition {
+    let state = &partition.state;
+    proto::Partition {
+        topic: topic.name.to_string(),
+        partition: index.0,
+        leader: state.leader.map(|leader| leader.0),
+        leader_epoch: state.leader_epoch.0,
+        partition_epoch: state.partition_epoch.0,
+        replicas: partition.replicas.iter().map(|node| node.0).collect(),
+        isr: partition.isr().map(|node| node.0).collect(),
+        elr: partition.elr().map(|node| node.0).collect(),
+        offline: partition.members(state.offline).map(|node| node.0).collect(),
+        impaired: partition.members(state.impaired).map(|node| node.0).collect(),
+        adding: partition.members(state.adding).map(|node| node.0).collect(),
+        removing: partition.members(state.removing).map(|node| node.0).collect(),
+    }
+}
+
+fn has_condition(partition: &Partition, condition: proto::Condition, min_insync_replicas: Option<usize>) -> bool {
+    let in_sync = partition.state.isr.len();
+    match condition {
+        proto::Condition::Any => true,
+        proto::Condition::UnderReplicated => partition.is_under_replicated(),
+        proto::Condition::UnderMinIsr => in_sync < partition.effective_min_isr(min_insync_replicas),
+        proto::Condition::Offline => partition.state.leader.is_none(),
+        proto::Condition::Reassigned => partition.is_reassigning(),
+    }
+}
+
+fn add_counts(image: &Image, topic: &Topic, counts: &mut proto::PartitionCounts) {
+    let min_insync_replicas = image.configs().min_insync_replicas(topic.id);
+    for (_, partition) in topic.partitions() {
+        let count_if = |condition| u64::from(has_condition(partition, condition, min_insync_replicas));
+        counts.total += 1;
+        counts.under_replicated += count_if(proto::Condition::UnderReplicated);
+        counts.under_min_isr += count_if(proto::Condition::UnderMinIsr);
+        counts.offline += count_if(proto::Condition::Offline);
+    }
+}
+
+/// Spells one of Kafka's names, such as `TRANSACTIONAL_ID`, as the admin API does: `transactional-id`.
+pub(super) fn spell(value: impl Display) -> String {
+    value.to_string().to_ascii_lowercase().replace('_', "-")
+}
+
+pub(super) fn acl(acl: &Acl) -> proto::Acl {
+    proto::Acl {
+        resource_type: spell(acl.resource_type),
+        pattern_type: spell(acl.pattern_type),
+        name: acl.name.to_string(),
+        principal: acl.principal.to_string(),
+        host: acl.host.to_string(),
+        operation: spell(acl.operation),
+        effect: spell(acl.effect),
+    }
+}
+
+impl From<&RecordOrigin> for proto::ChangeOrigin {
+    fn from(origin: &RecordOrigin) -> Self {
+        let RecordOrigin { principal, api, client_id, address, reason, detection_ms, election_ms, .. } = origin.clone();
+        Self { principal, api, client_id, address, reason, is_hidden: false, detection_ms, election_ms }
+    }
+}
+
+/// Returns what `caller` may know about an origin. Other senders and their reasons need `Describe` on the cluster.
+pub(super) fn visible_origin(origin: &RecordOrigin, caller: &Caller, current: &Image) -> proto::ChangeOrigin {
+    if origin.principal == caller.principal.as_str() || caller.may_on_cluster(current, Operation::Describe) {
+        return origin.into();
+    }
+    let RecordOrigin { principal, api, .. } = origin.clone();
+    let is_hidden = !matches!(principal.as_str(), "" | "broker" | "node");
+    proto::ChangeOrigin { api, is_hidden, ..Default::default() }
+}

@@ -1,0 +1,175 @@
+//! The `DeletedTopics` service, which lists, restores and purges deleted topics during their grace period.
+//!
+//! Commands name topics by id, so that a retry cannot affect a later topic with the same name.
+
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+use tracing::info;
+
+use super::AdminServices;
+use super::election_wait::{self, ElectionWait, Located, reported_state};
+use super::topics::origin;
+use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
+use crate::base::limits::RESTORE_STEP_TIMEOUT;
+use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
+use crate::grpc::admin as proto;
+use crate::grpc::admin::deleted_topics_server::DeletedTopics;
+use crate::metadata::Image;
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::metadata::deleted::RestorableTopic;
+use crate::metadata::partitions::Partition;
+use crate::metadata::topics::Topic;
+use crate::server::http_auth::Caller;
+
+#[tonic::async_trait]
+impl DeletedTopics for AdminServices {
+    async fn list(
+        &self,
+        request: Request<proto::ListDeletedTopicsRequest>,
+    ) -> Result<Response<proto::RestorableTopics>, Status> {
+        let (caller, image) = (Caller::of(&request)?, self.image()?);
+        let mut deleted = image.restorable().oldest_first();
+        deleted.retain(|it| caller.may(&image, Operation::Describe, ResourceType::Topic, &it.topic.name));
+        Ok(Response::new(proto::RestorableTopics { topics: deleted.into_iter().map(to_message).collect() }))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<proto::SelectDeletedTopics>,
+    ) -> Result<Response<proto::RestoredTopic>, Status> {
+        let found = self.select_deleted(&request, &[Operation::Create, Operation::Delete]).await?;
+        let deleted = found.last().ok_or_else(|| Status::internal("no deleted topic was selected"))?;
+        let (topic, name, validate_only) = (deleted.topic.id, &deleted.topic.name, request.get_ref().validate_only);
+        let origin = origin(&request, "DeletedTopics/Restore");
+        // The controller's message would name a colliding topic, which the caller may not be allowed to see.
+        let hide_name = |status: Status| match status.code() {
+            tonic::Code::AlreadyExists | tonic::Code::InvalidArgument => Status::already_exists(format!(
+                "the name {name} is in use by another topic, or collides with its name\nhint: delete that topic first, \
+                 then restore with --id {topic}"
+            )),
+            _ => status,
+        };
+        self.submit(&Command::RestoreTopic { topic, validate_only }, &origin).await.map_err(hide_name)?;
+        let waiting = if validate_only {
+            predict_waiting(&*self.image()?, deleted)
+        } else {
+            let principal = &origin.principal;
+            info!(event = "admin.topic_restored", topic = %name, topic_id = %topic, %principal, "restored a topic");
+            self.wait_for_leaders(deleted).await?
+        };
+        Ok(Response::new(proto::RestoredTopic { topic: Some(to_message(deleted)), waiting }))
+    }
+
+    async fn purge(
+        &self,
+        request: Request<proto::SelectDeletedTopics>,
+    ) -> Result<Response<proto::RestorableTopics>, Status> {
+        let found = self.select_deleted(&request, &[Operation::Delete]).await?;
+        let command = Command::PurgeTopics { topics: found.iter().map(|it| it.topic.id).collect() };
+        let origin = origin(&request, "DeletedTopics/Purge");
+        self.submit_or_validate(command, &origin, request.get_ref().validate_only).await?;
+        Ok(Response::new(proto::RestorableTopics { topics: found.iter().map(to_message).collect() }))
+    }
+}
+
+impl AdminServices {
+    /// Returns the deleted topics that match a request, oldest first. Fails if there are none, or unless the caller may
+    /// perform each of `operations` on the topic name or on the cluster.
+    async fn select_deleted(
+        &self,
+        request: &Request<proto::SelectDeletedTopics>,
+        operations: &[Operation],
+    ) -> Result<Vec<RestorableTopic>, Status> {
+        let (caller, image) = (Caller::of(request)?, self.image()?);
+        let proto::SelectDeletedTopics { name, topic_id, .. } = request.get_ref();
+        for operation in operations.iter().filter(|operation| !caller.may_on_cluster(&image, **operation)) {
+            caller.require(&image, *operation, ResourceType::Topic, name)?;
+        }
+        let id = topic_id.as_deref().map(str::parse::<TopicId>).transpose();
+        let id =
+            id.map_err(|_| Status::invalid_argument("invalid topic id\nhint: run `dohle topic list --deleted`"))?;
+        // Stale metadata could lack the newest deletion.
+        if !self.broker()?.sync_metadata().await {
+            return Err(Status::unavailable("this node cannot reach the active controller"));
+        }
+        let image = self.image()?;
+        let mut found = image.restorable().oldest_first();
+        found.retain(|it| *it.topic.name == **name && id.is_none_or(|id| id == it.topic.id));
+        if found.is_empty() {
+            let may_describe = caller.may(&image, Operation::Describe, ResourceType::Topic, name);
+            let problem = match image.topics().named(name).filter(|it| may_describe && id.is_none_or(|id| id == it.id))
+            {
+                Some(_) => format!("topic {name} exists and is not deleted"),
+                None => format!("no matching deleted topic {} is still kept", name.escape_debug()),
+            };
+            return Err(Status::not_found(format!("{problem}\nhint: run `dohle topic list --deleted`")));
+        }
+        Ok(found.into_iter().cloned().collect())
+    }
+
+    /// Waits briefly until all partitions of a restored topic have leaders. Returns those that still have none.
+    async fn wait_for_leaders(&self, deleted: &RestorableTopic) -> Result<Vec<proto::WaitingPartition>, Status> {
+        let (id, mut images) = (deleted.topic.id, self.broker()?.images());
+        let is_led = |image: &Image| {
+            image.topics().get(id).is_some_and(|topic| topic.partitions().all(|(_, it)| it.state.leader.is_some()))
+        };
+        drop(timeout(RESTORE_STEP_TIMEOUT, images.wait_for(|image| is_led(image))).await);
+        let image = self.image()?;
+        let Some(topic) = image.topics().get(id) else {
+            return Err(Status::unknown("the topic was restored, but this node does not list it"));
+        };
+        let leaderless = topic.partitions().filter(|(_, it)| it.state.leader.is_none());
+        let describe = |(index, partition)| {
+            let located = (topic, index, partition);
+            to_waiting(&image, located, election_wait::explain(&image, located))
+        };
+        Ok(leaderless.map(describe).collect())
+    }
+}
+
+/// Returns the partitions of a deleted topic that could not get a leader from the nodes that are active now.
+fn predict_waiting(image: &Image, deleted: &RestorableTopic) -> Vec<proto::WaitingPartition> {
+    let predict = |(index, partition): (PartitionIndex, &Partition)| {
+        let partition = Partition { state: restored(partition), ..partition.clone() };
+        let topic: &Topic = &deleted.topic;
+        let verdict = match evaluate_leaderless(image, topic.id, index, &partition) {
+            // No broker reports a log before the restore, so the prediction assumes that the logs are intact.
+            Verdict::Wait { reason: WaitReason::Reports, awaited: running } => {
+                let has_complete_log = !partition.state.awaits_recovery && !running.and(partition.state.elr).is_empty();
+                let absent = partition.all().without(running);
+                if has_complete_log || absent.is_empty() {
+                    return None;
+                }
+                Verdict::Wait { reason: WaitReason::AbsentReplicas, awaited: absent }
+            }
+            verdict => verdict,
+        };
+        let located = (topic, index, &partition);
+        Some(to_waiting(image, located, election_wait::explain_verdict(image, located, verdict)))
+    };
+    deleted.topic.partitions().filter_map(predict).collect()
+}
+
+fn to_waiting(image: &Image, located: Located<'_>, wait: ElectionWait) -> proto::WaitingPartition {
+    let (_, index, partition) = located;
+    let lacks_files = |node: &&NodeId| {
+        matches!(reported_state(image, located, **node), Some(LogState::Missing | LogState::Truncated))
+    };
+    proto::WaitingPartition {
+        partition: index.0,
+        awaited_nodes: wait.nodes.iter().filter(|node| !lacks_files(node)).map(|node| node.0).collect(),
+        nodes_without_files: partition.replicas.iter().filter(lacks_files).map(|node| node.0).collect(),
+        reason: wait.description,
+        hint: wait.remedy,
+    }
+}
+
+fn to_message(deleted: &RestorableTopic) -> proto::RestorableTopic {
+    proto::RestorableTopic {
+        name: deleted.topic.name.to_string(),
+        topic_id: deleted.topic.id.to_string(),
+        partitions: deleted.topic.partition_count() as u32,
+        deleted_ms: deleted.deletion.deleted_at.0,
+        restorable_until_ms: deleted.deletion.expires_at.0,
+    }
+}

@@ -1,0 +1,267 @@
+//! Explains the state of the cluster, a node, a topic, a partition or a setting.
+//!
+//! This file gathers the `Inputs`: the current image, the quorum's status, the leader's view of its followers, and the
+//! relevant changes in the metadata history. The sources are queried at the same time, each with a time limit. Pure
+//! functions in `resources.rs` and `partition.rs` then turn the inputs into findings.
+
+mod inputs;
+mod partition;
+mod resources;
+mod timeline;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::Status;
+
+use super::history::replay::{Reader, Segment, Step};
+use super::{AdminServices, convert};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::limits::{
+    EXPLAIN_HISTORY_TIMEOUT, EXPLAIN_RECENT_MS, EXPLAIN_SEARCH_DEADLINE, EXPLAIN_SEARCH_TIME, LOG_STATS_TIMEOUT,
+    MAX_EXPLAINED_CAUSES,
+};
+use crate::grpc::admin::{ChangeOrigin, Explanation, Finding};
+use crate::grpc::peer::leader_logs_client::LeaderLogsClient;
+use crate::grpc::peer::{FollowersReply, FollowersRequest};
+use crate::grpc::words;
+use crate::metadata::Image;
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::metadata::configs::ConfigScope;
+use crate::metadata::record::RecordOrigin;
+use crate::peer_transport::{Lane, Peer};
+use crate::server::http_auth::Caller;
+use inputs::{INFO, Inputs};
+use timeline::{Timeline, Watch};
+
+/// The resource to explain. The caller's permission for it has been checked.
+pub(super) enum Subject {
+    Cluster,
+    Node(NodeId),
+    Topic(String),
+    Partition(String, PartitionIndex),
+    Setting(ConfigScope, String),
+}
+
+impl Subject {
+    fn name(&self) -> String {
+        match self {
+            Self::Cluster => "cluster".to_owned(),
+            Self::Node(id) => format!("node {id}"),
+            Self::Topic(name) => format!("topic {name}"),
+            Self::Partition(name, index) => format!("partition {name}-{index}"),
+            Self::Setting(_, key) => format!("setting {key}"),
+        }
+    }
+
+    /// Lists the values whose history the explanation needs.
+    fn watches(&self, inputs: &Inputs) -> Vec<Watch> {
+        let (nodes, topics) = (inputs.image.nodes(), inputs.image.topics());
+        let down = nodes.iter().filter(|node| inputs.sees_cluster && !node.is_active()).take(MAX_EXPLAINED_CAUSES);
+        let down = down.map(|node| Watch::NodeState(node.id));
+        let draining = nodes.iter().filter(|node| node.draining).map(|node| Watch::Draining(node.id));
+        match self {
+            Self::Cluster => down.chain(draining.take(MAX_EXPLAINED_CAUSES)).chain([Watch::Controller]).collect(),
+            Self::Node(id) if nodes.last_registration(*id).is_none() => Vec::new(),
+            Self::Node(id) => {
+                let own = draining.filter(|watch| *watch == Watch::Draining(*id));
+                own.chain([Watch::NodeState(*id), Watch::Registration(*id)]).collect()
+            }
+            Self::Topic(name) => {
+                let settings =
+                    topics.named(name).filter(|_| inputs.sees_settings).map(|it| Watch::TopicSettings(it.id));
+                down.chain(settings).chain([Watch::Topic(name.clone())]).collect()
+            }
+            Self::Partition(name, index) => {
+                let found = topics.named(name).and_then(|topic| Some((topic.id, topic.partition(*index)?)));
+                let Some((id, partition)) = found else { return Vec::new() };
+                let missing = partition.members(partition.all().without(partition.state.isr));
+                missing.map(|node| Watch::OutOfSync(id, *index, node)).chain([Watch::Leader(id, *index)]).collect()
+            }
+            Self::Setting(scope, key) => vec![Watch::Setting(scope.clone(), key.clone())],
+        }
+    }
+
+    fn explain(&self, inputs: &Inputs) -> Result<Vec<Finding>, Status> {
+        let limit = inputs.timeline.limit.as_ref();
+        let mut findings = match self {
+            Self::Cluster => resources::explain_cluster(inputs),
+            Self::Node(id) => resources::explain_node(inputs, *id),
+            Self::Topic(name) => resources::explain_topic(inputs, name),
+            Self::Partition(name, index) => {
+                let found = inputs.image.topics().named(name).and_then(|it| Some((it, *index, it.partition(*index)?)));
+                found.map(|located| partition::explain(inputs, located)).unwrap_or_default()
+            }
+            Self::Setting(scope, key) => {
+                return Ok(vec![resources::explain_setting(inputs, &Watch::Setting(scope.clone(), key.clone()))]);
+            }
+        };
+        if findings.is_empty() && !matches!(self, Self::Cluster) {
+            let history = limit.filter(|_| matches!(self, Self::Topic(_)));
+            let history = history.map(|limit| format!("; no deletion was found, but {limit}")).unwrap_or_default();
+            let hint = match self {
+                Self::Partition(name, _) => format!("\nhint: run `dohle topic describe {name}`"),
+                _ => String::new(),
+            };
+            return Err(Status::not_found(format!("{} does not exist{history}{hint}", inputs.subject.escape_debug())));
+        }
+        findings.splice(0..0, resources::explain_lost_quorum(inputs));
+        let note = limit.map(|limit| format!("Some times and causes are unknown, because {limit}."));
+        findings.extend(note.map(|sentence| inputs.finding(INFO, "history_incomplete", sentence)));
+        Ok(findings)
+    }
+}
+
+impl AdminServices {
+    pub(super) async fn diagnose(&self, caller: Caller, subject: Subject) -> Result<Explanation, Status> {
+        let (state, image) = (self.state()?, self.image()?);
+        let permit = state.explanations.try_acquire(&caller.principal)?;
+        let may_read = |name: &str| caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, name);
+        let mut inputs = Inputs {
+            now: state.clock.now(),
+            subject: subject.name(),
+            sees_cluster: caller.may_on_cluster(&image, Operation::Describe),
+            sees_settings: matches!(&subject, Subject::Topic(name) if may_read(name)),
+            image: Arc::clone(&image),
+            ..Inputs::default()
+        };
+        let search = Search { watches: subject.watches(&inputs), image: Arc::clone(&image), caller: caller.clone() };
+        let (timeline, quorum, followers) = futures_util::future::join3(
+            Box::pin(self.search_history(search, inputs.now)),
+            Box::pin(self.quorum_status()),
+            Box::pin(self.ask_leader(&caller, &image, &subject)),
+        )
+        .await;
+        (inputs.timeline, inputs.quorum, inputs.followers) = (timeline, quorum?, followers);
+        // Visiting every partition of a large cluster must not delay Raft, which shares this thread.
+        let explain = move || {
+            let _permit = permit; // A cancelled request counts until the worker has finished it.
+            subject.explain(&inputs)
+        };
+        let findings = state.worker.call(explain).await?;
+        Ok(Explanation { findings })
+    }
+
+    async fn ask_leader(&self, caller: &Caller, image: &Image, subject: &Subject) -> Option<FollowersReply> {
+        let Subject::Partition(name, index) = subject else { return None };
+        let (state, topic) = (self.state().ok()?, image.topics().named(name)?);
+        let leader = image.nodes().get(topic.partition(*index)?.state.leader?)?;
+        let (cluster_id, topic_id) = (state.services.cluster.id.0.0.to_vec().into(), topic.id.0.0.to_vec().into());
+        let request = FollowersRequest { cluster_id, topic_id, partition: index.0 };
+        let (network, address) = (Arc::clone(&state.network), leader.registration.peer_address.clone());
+        let ask = move || async move {
+            let call = |channel| async move { LeaderLogsClient::new(channel).followers(request).await };
+            let peer = Peer::new(network, address, Lane::CatchUp);
+            Ok(peer.call(LOG_STATS_TIMEOUT, call).await.ok())
+        };
+        timeout(EXPLAIN_SEARCH_TIME, self.run_relayed(&caller.principal, ask)).await.ok()?.ok()?
+    }
+
+    async fn search_history(&self, search: Search, now: WallMillis) -> Timeline {
+        if search.watches.is_empty() {
+            return Timeline::default();
+        }
+        let (principal, latest) = (search.caller.principal.clone(), Instant::now() + EXPLAIN_SEARCH_DEADLINE);
+        let sees_cluster = search.caller.may_on_cluster(&search.image, Operation::Describe);
+        let query = move |reader: Reader| async move {
+            // The search time starts here, because frozen controllers delay the choice of a reader.
+            Ok(search.run(reader, now, latest.min(Instant::now() + EXPLAIN_SEARCH_TIME)).await)
+        };
+        let result = match self.history() {
+            Ok(history) => timeout(EXPLAIN_HISTORY_TIMEOUT, history.run(&principal, query)).await,
+            Err(status) => Ok(Err(status)),
+        };
+        let limit = match result {
+            Ok(Ok(timeline)) => return timeline,
+            Ok(Err(status)) if sees_cluster => {
+                format!("the metadata history is unavailable ({})", status.message().lines().next().unwrap_or_default())
+            }
+            Ok(Err(_)) => "the metadata history is unavailable".to_owned(),
+            Err(_) => "no controller sent the metadata history in time".to_owned(),
+        };
+        Timeline { limit: Some(limit), ..Timeline::default() }
+    }
+}
+
+/// A backward search of the metadata history for the changes that led to `image`.
+struct Search {
+    watches: Vec<Watch>,
+    image: Arc<Image>,
+    caller: Caller,
+}
+
+impl Search {
+    async fn run(&self, reader: Reader, now: WallMillis, deadline: Instant) -> Timeline {
+        let mut segments = reader.segments().to_vec();
+        segments.retain(|segment| segment.index <= self.image.applied());
+        let mut timeline = Timeline::default();
+        let mut limit = "the metadata history is newer than this node's metadata".to_owned();
+        let has_all =
+            |it: &Timeline| self.watches.iter().all(|watch| !watch.needs_event() || it.events.contains_key(watch));
+        let mut newer: Option<&Segment> = None;
+        for segment in segments.iter().rev() {
+            // A partly replayed segment is discarded, because its unread part may have later changes.
+            let Ok(Ok(Some((found, last)))) = timeout_at(deadline, self.replay(&reader, segment, deadline)).await
+            else {
+                let limit = Some("the search of the metadata history failed or ran out of time".to_owned());
+                return Timeline { limit, ..timeline };
+            };
+            if let Some(newer) = newer.replace(segment).filter(|newer| !newer.follows(last.applied())) {
+                limit = format!("the metadata history has a gap before {}", newer.start.to_rfc3339());
+                break;
+            }
+            if timeline.horizon.is_none() {
+                let outdated = self.watches.iter().filter(|watch| watch.differs([&*last, &*self.image]));
+                timeline.outdated = outdated.cloned().collect();
+            }
+            timeline.extend_back(found, segment.start);
+            let edge = if segment.is_gap { "has a gap before" } else { "starts at" };
+            limit = format!("the metadata history {edge} {}", segment.start.to_rfc3339());
+            let needs_more = self.watches.iter().any(Watch::is_list) && now.0 - segment.start.0 < EXPLAIN_RECENT_MS;
+            if segment.is_gap || has_all(&timeline) && !needs_more {
+                break;
+            }
+        }
+        if !timeline.outdated.is_empty() {
+            limit = "the metadata history lacks the latest changes".to_owned();
+        }
+        timeline.limit = (!has_all(&timeline)).then_some(limit);
+        timeline
+    }
+
+    /// Returns what the caller may know about an origin. The cluster's own origins need `Describe` on the cluster.
+    fn visible_origin(&self, origin: &RecordOrigin) -> ChangeOrigin {
+        let mut visible = convert::visible_origin(origin, &self.caller, &self.image);
+        if !self.caller.may_on_cluster(&self.image, Operation::Describe) && words::origin(&visible).is_none() {
+            visible = ChangeOrigin::default();
+        }
+        visible
+    }
+
+    /// Returns a segment's changes and its last image, or `None` if the deadline passes first.
+    async fn replay(
+        &self,
+        reader: &Reader,
+        segment: &Segment,
+        deadline: Instant,
+    ) -> Result<Option<(Timeline, Arc<Image>)>, Status> {
+        let (mut replay, mut found) = (reader.replay_segment(segment), Timeline::default());
+        let mut last = None;
+        while let Some(step) = replay.next().await? {
+            match step {
+                _ if Instant::now() >= deadline => return Ok(None),
+                Step::Snapshot { image, .. } => last = Some(image),
+                Step::Change(change) if change.index > self.image.applied() => break,
+                Step::Change(change) => {
+                    found.record(&self.watches, &change, || self.visible_origin(&change.origin));
+                    last = Some(change.after);
+                }
+            }
+        }
+        Ok(last.map(|last| (found, last)))
+    }
+}

@@ -1,0 +1,105 @@
+//! Describes a broker's log directories and moves replicas between them, with Kafka requests that are relayed as the
+//! caller.
+
+use std::path::Path;
+
+use tonic::Status;
+use tracing::info;
+
+use super::session::{RelaySession, log_outcome};
+use crate::base::ids::NodeId;
+use crate::base::limits::RELAY_RETRY_TIMEOUT;
+use crate::client::{BrokerConnection, ClientError};
+use crate::grpc::admin::{DescribeNodeRequest, Disk, DiskReplica, MoveReplicaRequest, NodeDisks, ReplicaMove};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
+use crate::kafka_wire::messages::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
+
+pub(super) async fn describe(session: RelaySession, request: DescribeNodeRequest) -> Result<NodeDisks, Status> {
+    let disks = fetch_disks(&connect(&session, request.node_id).await?).await?;
+    Ok(NodeDisks { node_id: request.node_id, disks })
+}
+
+pub(super) async fn move_replica(session: RelaySession, request: MoveReplicaRequest) -> Result<ReplicaMove, Status> {
+    let connection = connect(&session, request.node_id).await?;
+    let planned = plan(&fetch_disks(&connection).await?, &request)?;
+    if request.validate_only {
+        return Ok(planned);
+    }
+    let (name, partitions) = (request.topic.as_str().into(), vec![request.partition]);
+    let topics = vec![AlterReplicaLogDirTopic { name, partitions, ..Default::default() }];
+    let dirs = vec![AlterReplicaLogDir { path: planned.to.as_str().into(), topics, ..Default::default() }];
+    let alter = AlterReplicaLogDirsRequest { dirs, ..Default::default() };
+    session.begin_change("the move may or may not have started".to_owned());
+    let log = |outcome| {
+        info!(event = "admin.replica_move_requested", node = request.node_id, topic = request.topic,
+            partition = request.partition, to = planned.to, outcome, principal = %session.caller.principal,
+            address = %session.caller.address, "requested that a replica move to another log directory");
+    };
+    let response = log_outcome(connection.call(&alter, RELAY_RETRY_TIMEOUT), log).await?;
+    session.end_change();
+    match response.results.iter().flat_map(|topic| &topic.partitions).next().map(|it| it.error_code) {
+        Some(ErrorCode::None) => Ok(planned),
+        Some(ErrorCode::KafkaStorageError) => Err(Status::failed_precondition(format!(
+            "{} has too little free space, or a disk has failed\nhint: run `dohle node disks {}`",
+            planned.to, request.node_id
+        ))),
+        Some(code) => Err(Status::failed_precondition(format!("the broker rejected the move: {}", code.message()))),
+        None => Err(ClientError::NoResponse.into()),
+    }
+}
+
+/// Checks that the broker has the replica and the target directory, and returns the move.
+fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Status> {
+    let MoveReplicaRequest { node_id, topic, partition, to, .. } = request;
+    let hint = format!("hint: run `dohle node disks {node_id} --replicas`");
+    let missing = |what: String| Status::not_found(format!("node {node_id} has no usable {what}\n{hint}"));
+    let target = disks.iter().find(|disk| Path::new(&disk.path) == Path::new(to) && !disk.is_failed);
+    let target = target.ok_or_else(|| missing(format!("log directory {}", to.escape_debug())))?;
+    let is_requested = |it: &&DiskReplica| (&it.topic, it.partition, it.is_incoming) == (topic, *partition, false);
+    let source = disks.iter().find_map(|disk| Some((disk, disk.replicas.iter().find(is_requested)?)));
+    let (source, replica) = source.ok_or_else(|| missing(format!("replica {}-{partition}", topic.escape_debug())))?;
+    if source.path != target.path && target.free_bytes < replica.size_bytes {
+        let (size, free) = (replica.size_bytes, target.free_bytes);
+        return Err(Status::failed_precondition(format!(
+            "the replica has {size} bytes, but {to} has only {free} free"
+        )));
+    }
+    Ok(ReplicaMove { from: source.path.clone(), to: target.path.clone(), size_bytes: replica.size_bytes })
+}
+
+async fn connect(session: &RelaySession, node_id: i32) -> Result<BrokerConnection, Status> {
+    let hint = "hint: run `dohle node list`";
+    let broker = session.image.nodes().get(NodeId(node_id)).filter(|node| node.is_broker());
+    if broker.ok_or_else(|| Status::not_found(format!("there is no broker {node_id}\n{hint}")))?.is_fenced() {
+        return Err(Status::unavailable(format!("broker {node_id} is not running\n{hint}")));
+    }
+    session.cluster.refresh(&[]).await?;
+    Ok(session.cluster.dial(NodeId(node_id)).await?)
+}
+
+async fn fetch_disks(connection: &BrokerConnection) -> Result<Vec<Disk>, ClientError> {
+    let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
+    Ok(connection.call(&request, RELAY_RETRY_TIMEOUT).await?.results.into_iter().map(to_disk).collect())
+}
+
+fn to_disk(dir: DescribeLogDirsResult) -> Disk {
+    let bytes = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
+    let replicas = dir.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|it| DiskReplica {
+            topic: topic.name.to_string(),
+            partition: it.partition_index,
+            size_bytes: bytes(it.partition_size),
+            is_incoming: it.is_future_key,
+        })
+    });
+    Disk {
+        path: dir.log_dir.to_string(),
+        is_failed: dir.error_code.is_error(),
+        total_bytes: bytes(dir.total_bytes),
+        free_bytes: bytes(dir.usable_bytes),
+        replicas: replicas.collect(),
+    }
+}

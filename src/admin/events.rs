@@ -1,0 +1,28 @@
+//! The `Events` service, which streams single changes.
+
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use tonic::{Request, Response, Status};
+
+use super::AdminServices;
+use crate::base::limits::DEFAULT_EVENTS_AGE_MS;
+use crate::grpc::ResponseStream;
+use crate::grpc::admin::events_server::Events;
+use crate::grpc::admin::{Event, MetadataLogRequest, WatchRequest};
+use crate::server::http_auth::Caller;
+
+#[tonic::async_trait]
+impl Events for AdminServices {
+    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<ResponseStream<Event>>, Status> {
+        let (caller, follow) = (Caller::of(&request)?, request.get_ref().follow);
+        let since_ms = Some(self.state()?.clock.now().0 - DEFAULT_EVENTS_AGE_MS);
+        let request = MetadataLogRequest { since_ms, follow, only_new: follow, expand: true, ..Default::default() };
+        let replies = self.list_history(caller, request).await?;
+        let events = replies.map_ok(|reply| stream::iter(reply.entry.unwrap_or_default().changes).map(Ok::<_, Status>));
+        let mut sequence = 0;
+        let number = move |event: Event| {
+            sequence += 1;
+            Event { sequence, ..event }
+        };
+        Ok(Response::new(events.try_flatten().map_ok(number).boxed()))
+    }
+}

@@ -1,0 +1,243 @@
+//! The `Explain` service, which reports why a resource is in its current state.
+//!
+//! The node that receives a request checks the caller's permission, and then asks the group's coordinator through the
+//! `Diagnostics` service of its peer port. The coordinator converts its deadlines to durations, so the answer does not
+//! depend on the clock of any other machine.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tonic::{Code, Request, Response, Status};
+
+use super::diagnosis::Subject;
+use super::topics::find_topic;
+use super::{AdminServices, AdminState};
+use crate::base::clock::WallMillis;
+use crate::base::executor::LocalFuture;
+use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::limits::{MAX_KAFKA_STRING_BYTES, PEER_REQUEST_TIMEOUT};
+use crate::base::time::Millis;
+use crate::broker::{CONSUMER_OFFSETS, GroupReport};
+use crate::coordinator::group::{AwaitedAction, Cause, GroupEvent, MemberLabel, MemberStatus};
+use crate::coordinator::partition_for;
+use crate::grpc::admin::explain_server::Explain;
+use crate::grpc::admin::{self as proto, ExplainGroupRequest, GroupExplanation};
+use crate::grpc::controller::DiagnoseGroupRequest;
+use crate::grpc::controller::diagnostics_client::DiagnosticsClient;
+use crate::grpc::controller::diagnostics_server::Diagnostics;
+use crate::kafka_wire::Text;
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::metadata::configs::ConfigScope;
+use crate::peer_transport::{Lane, Peer, PeerError};
+use crate::server::http_auth::Caller;
+
+#[tonic::async_trait]
+impl Explain for AdminServices {
+    async fn cluster(
+        &self,
+        request: Request<proto::ExplainClusterRequest>,
+    ) -> Result<Response<proto::Explanation>, Status> {
+        self.diagnose(Caller::of(&request)?, Subject::Cluster).await.map(Response::new)
+    }
+
+    async fn node(&self, request: Request<proto::ExplainNodeRequest>) -> Result<Response<proto::Explanation>, Status> {
+        let (caller, id) = (Caller::of(&request)?, NodeId(request.into_inner().node_id));
+        self.diagnose(caller, Subject::Node(id)).await.map(Response::new)
+    }
+
+    async fn topic(
+        &self,
+        request: Request<proto::ExplainTopicRequest>,
+    ) -> Result<Response<proto::Explanation>, Status> {
+        let (caller, name) = (Caller::of(&request)?, request.into_inner().name);
+        caller.require(&*self.image()?, Operation::Describe, ResourceType::Topic, &name)?;
+        crate::metadata::topics::check_name(&name).map_err(Status::invalid_argument)?;
+        self.diagnose(caller, Subject::Topic(name)).await.map(Response::new)
+    }
+
+    async fn partition(
+        &self,
+        request: Request<proto::ExplainPartitionRequest>,
+    ) -> Result<Response<proto::Explanation>, Status> {
+        let (caller, request) = (Caller::of(&request)?, request.into_inner());
+        find_topic(&*self.image()?, &caller, &request.topic)?;
+        self.diagnose(caller, Subject::Partition(request.topic, PartitionIndex(request.partition)))
+            .await
+            .map(Response::new)
+    }
+
+    async fn setting(
+        &self,
+        request: Request<proto::ExplainSettingRequest>,
+    ) -> Result<Response<proto::Explanation>, Status> {
+        let (caller, image, request) = (Caller::of(&request)?, self.image()?, request.into_inner());
+        let scope = if let Some(name) = &request.topic {
+            caller.require(&image, Operation::DescribeConfigs, ResourceType::Topic, name)?;
+            ConfigScope::Topic(find_topic(&image, &caller, name)?.id)
+        } else if let Some(name) = &request.group {
+            caller.require(&image, Operation::DescribeConfigs, ResourceType::Group, name)?;
+            ConfigScope::Group(name.as_str().into())
+        } else {
+            caller.require_on_cluster(&image, Operation::DescribeConfigs)?;
+            request.node_id.map_or(ConfigScope::Cluster, |id| ConfigScope::Node(NodeId(id)))
+        };
+        if image.configs().value(&scope, &request.key).is_none() {
+            return Err(Status::not_found("the key is not set at that level"));
+        }
+        self.diagnose(caller, Subject::Setting(scope, request.key)).await.map(Response::new)
+    }
+
+    async fn group(&self, request: Request<ExplainGroupRequest>) -> Result<Response<GroupExplanation>, Status> {
+        let (AdminState { services, network, .. }, image) = (self.state()?, self.image()?);
+        let (caller, group) = (Caller::of(&request)?, request.into_inner().group);
+        if group.len() > MAX_KAFKA_STRING_BYTES {
+            return Err(Status::invalid_argument(format!("a group id has at most {MAX_KAFKA_STRING_BYTES} bytes")));
+        }
+        caller.require(&image, Operation::Describe, ResourceType::Group, &group)?;
+        let _permit = self.state()?.explanations.try_acquire(&caller.principal)?;
+        let topic = image.topics().named(CONSUMER_OFFSETS.name).ok_or_else(|| group_not_found(&group))?;
+        let index = partition_for(&group, topic.partition_count());
+        let leader = topic.partition(index).and_then(|partition| image.nodes().get(partition.state.leader?));
+        let Some(coordinator) = leader else {
+            let name = CONSUMER_OFFSETS.name;
+            return Err(Status::unavailable(format!(
+                "the group has no coordinator, because {name}-{index} has no leader\nhint: run `dohle topic describe \
+                 {name}`"
+            )));
+        };
+        let sees_settings = caller.may(&image, Operation::DescribeConfigs, ResourceType::Group, &group);
+        let respond = |explanation| match sees_settings {
+            true => Response::new(explanation),
+            false => {
+                Response::new(GroupExplanation { dead_letter_topic: None, dead_letter_problem: None, ..explanation })
+            }
+        };
+        if coordinator.id == services.node {
+            return self.explain_local_group(group).await.map(respond);
+        }
+        let request = DiagnoseGroupRequest { cluster_id: services.cluster.encode(), group };
+        let (id, address) = (coordinator.id, coordinator.registration.peer_address.clone());
+        let network = Arc::clone(network);
+        // The handshake runs on the relay's thread, so that it cannot delay Raft.
+        let query = move || async move {
+            let call = |channel| async move { DiagnosticsClient::new(channel).diagnose_group(request).await };
+            let peer = Peer::new(network, address, Lane::Control);
+            peer.call(PEER_REQUEST_TIMEOUT, call).await.map_err(|error| coordinator_error(id, &error))
+        };
+        self.run_relayed(&caller.principal, query).await.map(respond)
+    }
+}
+
+#[tonic::async_trait]
+impl Diagnostics for AdminServices {
+    async fn diagnose_group(
+        &self,
+        request: Request<DiagnoseGroupRequest>,
+    ) -> Result<Response<GroupExplanation>, Status> {
+        let DiagnoseGroupRequest { cluster_id, group } = request.into_inner();
+        self.state()?.services.cluster.check_peer(&cluster_id).map_err(Status::failed_precondition)?;
+        self.explain_local_group(group).await.map(Response::new)
+    }
+}
+
+impl AdminServices {
+    /// Queries the local coordinator. This runs on a reactor, because waiting for its lock here would delay Raft.
+    async fn explain_local_group(&self, group: String) -> Result<GroupExplanation, Status> {
+        let services = &self.state()?.services;
+        let node = services.node;
+        let unavailable = |reason: &str| {
+            Status::unavailable(format!("node {node} cannot answer for the group: {reason}\nhint: try again shortly"))
+        };
+        let broker = services.broker.clone().ok_or_else(|| unavailable("it is not a broker"))?;
+        let dead_letters = broker.check_dead_letter_topic(&group);
+        let reactor = broker.reactor().ok_or_else(|| unavailable("its broker is not running"))?;
+        let (id, (sender, receiver)) = (Text::from(group.as_str()), oneshot::channel());
+        // The send fails only if the caller has disconnected.
+        let query =
+            move || -> LocalFuture { Box::pin(async move { drop(sender.send(broker.report_group(id).await)) }) };
+        reactor.run(Box::new(query)).await;
+        let report = receiver.await.map_err(|_| unavailable("its broker is not running"))?;
+        let report = report.map_err(|code| unavailable(code.message()))?.ok_or_else(|| group_not_found(&group))?;
+        let (dead_letter_topic, problem) = dead_letters.unzip();
+        let explanation = to_explanation(group, node, report);
+        Ok(GroupExplanation { dead_letter_topic, dead_letter_problem: problem.flatten(), ..explanation })
+    }
+}
+
+fn group_not_found(group: &str) -> Status {
+    Status::not_found(format!("group {} does not exist", group.escape_debug()))
+}
+
+fn coordinator_error(node: NodeId, error: &PeerError) -> Status {
+    match error {
+        PeerError::Rejected { status, .. } if matches!(status.code(), Code::NotFound | Code::Unavailable) => {
+            Status::new(status.code(), status.message())
+        }
+        _ => Status::unavailable(format!(
+            "failed to query the group's coordinator, node {node}: {error}\nhint: run `dohle node list`"
+        )),
+    }
+}
+
+fn to_explanation(group: String, coordinator: NodeId, report: GroupReport) -> GroupExplanation {
+    let GroupReport { now, diagnosis, is_committed, events } = report;
+    GroupExplanation {
+        group,
+        coordinator_id: coordinator.0,
+        protocol: diagnosis.protocol.to_owned(),
+        state: diagnosis.state.to_owned(),
+        generation: diagnosis.generation,
+        member_count: diagnosis.member_count as u32,
+        rebalancing_ms: diagnosis.rebalance.as_ref().map(|(started_at, _)| now.ms_since(*started_at)),
+        rebalance_cause: diagnosis.rebalance.as_ref().map(|(_, cause)| to_cause(cause)),
+        initial_delay_ends_in_ms: diagnosis.initial_delay_until.map(|at| at.ms_since(now)),
+        join_phase_ends_in_ms: diagnosis.join_deadline.map(|at| at.ms_since(now)),
+        awaited: diagnosis.awaited.iter().map(|member| to_status(member, now)).collect(),
+        awaited_count: diagnosis.awaited_count as u32,
+        longest_silent: diagnosis.longest_silent.as_ref().map(|member| to_status(member, now)),
+        is_committed,
+        events: events.iter().map(|(time, event)| to_event(*time, event)).collect(),
+        ..Default::default()
+    }
+}
+
+fn to_status(member: &MemberStatus, now: Millis) -> proto::ExplainedMemberStatus {
+    let (action, action_text) = member.action.map(AwaitedAction::code_and_text).unwrap_or_default();
+    proto::ExplainedMemberStatus {
+        member: Some(to_member(&member.label)),
+        action: action.to_owned(),
+        action_text: action_text.to_owned(),
+        silent_ms: member.last_heard.map(|at| now.ms_since(at)),
+        session_expires_in_ms: member.session_deadline.map(|at| at.ms_since(now)),
+        action_due_in_ms: member.action_deadline.map(|at| at.ms_since(now)),
+    }
+}
+
+fn to_event(time: WallMillis, event: &GroupEvent) -> proto::GroupEvent {
+    proto::GroupEvent {
+        timestamp_ms: time.0,
+        event: event.kind.code().to_owned(),
+        cause: Some(to_cause(&event.cause)),
+        generation: event.generation,
+        duration_ms: event.duration_ms,
+    }
+}
+
+fn to_cause(cause: &Cause) -> proto::GroupEventCause {
+    let (reason, reason_text) = cause.reason.code_and_text();
+    proto::GroupEventCause {
+        reason: reason.to_owned(),
+        reason_text: reason_text.to_owned(),
+        member: cause.member.as_ref().map(to_member),
+        client_reason: cause.client_reason.as_deref().map(str::to_owned),
+    }
+}
+
+fn to_member(label: &MemberLabel) -> proto::ExplainedMember {
+    proto::ExplainedMember {
+        member_id: label.id.to_string(),
+        instance_id: label.instance_id.as_deref().map(str::to_owned),
+        client_id: label.client_id.to_string(),
+        host: label.host.to_string(),
+    }
+}

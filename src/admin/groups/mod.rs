@@ -1,0 +1,108 @@
+//! The `Groups` service, which lists, describes, resets and deletes consumer groups.
+//!
+//! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`kafka.rs`).
+
+mod lag;
+mod lookup;
+mod reset;
+
+#[cfg(test)]
+mod tests;
+
+use futures_util::stream::{self, StreamExt};
+use tonic::{Request, Response, Status};
+use tracing::info;
+
+use super::AdminServices;
+use super::session::{RelaySession, check_name_count, list_changes, log_outcome};
+use crate::base::limits::RELAY_RETRY_TIMEOUT;
+use crate::client::{Coordinator, GroupView};
+use crate::grpc::ResponseStream;
+use crate::grpc::admin::groups_server::Groups;
+use crate::grpc::admin::{
+    DeleteGroupsRequest, DeletedGroup, DescribeGroupRequest, GroupDetails, GroupOffset, GroupReset, GroupSummary,
+    ListGroupsRequest, ResetGroupRequest,
+};
+use crate::metadata::acls::{Operation, ResourceType};
+use lookup::{ensure_inactive, require_group};
+
+#[tonic::async_trait]
+impl Groups for AdminServices {
+    async fn list(
+        &self,
+        request: Request<ListGroupsRequest>,
+    ) -> Result<Response<ResponseStream<GroupSummary>>, Status> {
+        let groups = self.run_session(request, lag::list).await?;
+        Ok(Response::new(stream::iter(groups).map(Ok).boxed()))
+    }
+
+    async fn describe(&self, request: Request<DescribeGroupRequest>) -> Result<Response<GroupDetails>, Status> {
+        self.run_session(request, lag::describe).await.map(Response::new)
+    }
+
+    async fn reset(&self, request: Request<ResetGroupRequest>) -> Result<Response<GroupReset>, Status> {
+        check_name_count(request.get_ref().topics.len(), "topics")?;
+        self.run_session(request, reset::run).await.map(Response::new)
+    }
+
+    async fn delete(
+        &self,
+        request: Request<DeleteGroupsRequest>,
+    ) -> Result<Response<ResponseStream<DeletedGroup>>, Status> {
+        check_name_count(request.get_ref().groups.len(), "groups")?;
+        let deleted = self.run_session(request, delete_groups).await?;
+        Ok(Response::new(stream::iter(deleted).map(Ok).boxed()))
+    }
+}
+
+/// Deletes the groups, after checking that all of them exist and have no members.
+async fn delete_groups(session: RelaySession, request: DeleteGroupsRequest) -> Result<Vec<DeletedGroup>, Status> {
+    let mut groups: Vec<GroupView> = Vec::new();
+    for id in &request.groups {
+        session.require(Operation::Delete, ResourceType::Group, id)?;
+        if groups.iter().all(|group| group.id != id.as_str()) {
+            let group = require_group(&session, id).await?;
+            ensure_inactive(&group)?;
+            groups.push(group);
+        }
+    }
+    let RelaySession { cluster, caller, .. } = &session;
+    for (position, group) in groups.iter().enumerate().filter(|_| !request.validate_only) {
+        let GroupView { id, committed, .. } = group;
+        session.begin_change(describe_progress(&groups[..position], id));
+        let log = |outcome| {
+            info!(
+                event = "admin.group_deleted",
+                group = %id.escape_debug(),
+                offsets = %list_changes(committed.iter().map(|(partition, offset)| format!("{partition}: {offset}"))),
+                outcome,
+                principal = %caller.principal,
+                address = %caller.address,
+                "deleted a consumer group"
+            );
+        };
+        let delete = async |coordinator: &Coordinator| coordinator.delete(id).await;
+        log_outcome(cluster.with_coordinator(id, RELAY_RETRY_TIMEOUT, delete), log).await?;
+    }
+    Ok(groups.iter().map(to_deleted_group).collect())
+}
+
+/// Describes the state of a request that has deleted the groups in `deleted`, and is deleting `current`.
+fn describe_progress(deleted: &[GroupView], current: &str) -> String {
+    // The names are shortened, because an error must fit in an HTTP header.
+    let name = |id: &str| id.escape_debug().take(50).collect::<String>();
+    let in_doubt = format!("group {} may or may not have been deleted", name(current));
+    match deleted {
+        [] => in_doubt,
+        _ => format!("{in_doubt}; these groups were deleted: {}", list_changes(deleted.iter().map(|it| name(&it.id)))),
+    }
+}
+
+fn to_deleted_group(group: &GroupView) -> DeletedGroup {
+    let offsets = group.committed.iter().map(|(partition, offset)| GroupOffset {
+        topic: partition.topic.to_string(),
+        partition: partition.index.0,
+        offset: offset.0,
+    });
+    DeletedGroup { group: group.id.to_string(), offsets: offsets.collect() }
+}

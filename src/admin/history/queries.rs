@@ -1,0 +1,177 @@
+//! The handlers of `Metadata/Log`, `Metadata/Diff` and `Metadata/At`. They run on a thread that is not Raft's.
+
+use std::sync::Arc;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::listing::Listing;
+use super::log::{LogQuery, range};
+use super::past::image_at;
+use super::replay::Reader;
+use super::view::View;
+use crate::admin::{AdminServices, convert};
+use crate::base::clock::WallMillis;
+use crate::base::limits::{MAX_FUTURE_QUERY_MS, MAX_STATE_ITEMS};
+use crate::grpc::admin::{
+    self as proto, MetadataAtRequest, MetadataDiffRequest, MetadataLogReply, MetadataLogRequest, MetadataState,
+};
+use crate::metadata::Image;
+use crate::metadata::acls::{Operation, ResourceType};
+use crate::server::http_auth::{Caller, has_loaded_metadata};
+
+type Replies<T> = BoxStream<'static, Result<T, Status>>;
+
+impl AdminServices {
+    /// Lists the history. A follower's first state is taken before this returns, so it misses no later change.
+    pub(in crate::admin) async fn list_history(
+        &self,
+        caller: Caller,
+        request: MetadataLogRequest,
+    ) -> Result<Replies<MetadataLogReply>, Status> {
+        if request.follow && (request.until_ms.is_some() || request.last_index.is_some()) {
+            return Err(Status::invalid_argument("a listing that follows new changes cannot have an end"));
+        }
+        if request.only_new && !request.follow {
+            return Err(Status::invalid_argument("a listing that skips the past must follow new changes"));
+        }
+        if request.since_ms.zip(request.until_ms).is_some_and(|(since, until)| since > until) {
+            return Err(Status::invalid_argument("the start is later than the end\nhint: swap --since and --until"));
+        }
+        let (state, base) = (self.state()?, self.image()?);
+        if !has_loaded_metadata(&base, state.services.broker.as_ref()) {
+            return Err(Status::unavailable(
+                "this node has not loaded the metadata yet\nhint: use another node with --admin",
+            ));
+        }
+        let view = self.view(caller, request.topic.clone())?;
+        let view = View { node: request.node_id, include_routine: request.include_routine, ..view };
+        let permit = state.listings.try_acquire(&view.caller.principal)?;
+        let (history, followers) = (self.history()?, state.followers.clone());
+        let committed = if request.only_new { None } else { history.commit_index().await };
+        let (sender, mut receiver) = mpsc::channel(2);
+        let (expand, merge_expansions) = (request.expand, request.merge_isr_expansions);
+        let listing = Listing { view, sender: sender.clone(), expand, merge_expansions, run: None };
+        let (clock, position) = (Arc::clone(&state.clock), base.applied());
+        let thread = if request.only_new { &state.live_thread } else { &state.listing_thread };
+        let task = move || async move {
+            let _permit = permit;
+            let is_redacted = false;
+            let query =
+                LogQuery { listing, request, history, followers, committed, clock, base, position, is_redacted };
+            let result = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                result = Box::pin(query.run()) => result,
+            };
+            if let Err(status) = result {
+                drop(sender.send(Err(status)).await); // the caller may have closed the stream
+            }
+        };
+        thread.spawn(task).await;
+        Ok(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
+    }
+
+    pub(in crate::admin) fn diff_history(
+        &self,
+        caller: Caller,
+        request: MetadataDiffRequest,
+    ) -> Result<Replies<MetadataLogReply>, Status> {
+        let (from, to) = (self.past_time(request.from_ms)?, self.past_time(request.to_ms)?);
+        if to.is_some_and(|to| from.is_none_or(|from| from > to)) {
+            return Err(Status::invalid_argument("the first time is later than the second\nhint: swap them"));
+        }
+        let (principal, now) = (caller.principal.clone(), self.state()?.clock.now());
+        let view = self.view(caller, request.topic)?;
+        let query = move |reader: Reader, sender| async move {
+            reader.wait_for_acls(&view.caller).await?;
+            let start = WallMillis(range(&reader).start_ms);
+            let from = from.map(|from| from.max(start));
+            let (old, new) = (image_at(&reader, from).await?, image_at(&reader, to).await?);
+            let mut listing = Listing { view, sender, expand: true, merge_expansions: false, run: None };
+            listing.send(MetadataLogReply { range: Some(range(&reader)), ..Default::default() }).await?;
+            listing.add_difference(&old, &new, to.unwrap_or(now).0, true).await
+        };
+        Ok(self.history()?.stream(&principal, query)?.map(|item| item.and_then(|reply| reply)).boxed())
+    }
+
+    pub(in crate::admin) fn past_state(
+        &self,
+        caller: Caller,
+        request: MetadataAtRequest,
+    ) -> Result<Replies<MetadataState>, Status> {
+        let (time, principal) = (self.past_time(request.timestamp_ms)?, caller.principal.clone());
+        let view = self.view(caller, request.topic)?;
+        let query = move |reader: Reader, sender: mpsc::Sender<MetadataState>| async move {
+            reader.wait_for_acls(&view.caller).await?;
+            let image = image_at(&reader, time).await?;
+            let first = MetadataState { range: Some(range(&reader)), ..cluster_state(&view, &image) };
+            let has_partitions = request.include_partitions && view.topic.is_none();
+            let partitions = has_partitions.then(|| partition_states(&view, &image)).into_iter().flatten();
+            for part in std::iter::once(first).chain(topic_states(&view, &image)).chain(partitions) {
+                sender.send(part).await.map_err(|_| Status::cancelled("the caller closed the stream"))?;
+            }
+            Ok::<(), Status>(())
+        };
+        self.history()?.stream(&principal, query)
+    }
+
+    fn view(&self, caller: Caller, topic: Option<String>) -> Result<View, Status> {
+        if let Some(name) = &topic {
+            caller.require(&*self.image()?, Operation::Describe, ResourceType::Topic, name)?;
+        }
+        Ok(View { caller, images: self.state()?.services.images.clone(), topic, node: None, include_routine: false })
+    }
+
+    fn past_time(&self, time_ms: Option<i64>) -> Result<Option<WallMillis>, Status> {
+        if time_ms > Some(self.state()?.clock.now().0 + MAX_FUTURE_QUERY_MS) {
+            return Err(Status::invalid_argument("the time is in the future\nhint: times are in UTC by default"));
+        }
+        Ok(time_ms.map(WallMillis))
+    }
+}
+
+fn cluster_state(view: &View, image: &Image) -> MetadataState {
+    let (index, nodes, cluster) = (image.applied().0, convert::nodes(image), image.cluster());
+    if !view.caller.may_on_cluster(&view.current(), Operation::Describe) {
+        let nodes = nodes.into_iter().filter(|node| node.is_broker && node.state() != proto::NodeState::Fenced);
+        return MetadataState { index, nodes: nodes.map(convert::public_node).collect(), ..Default::default() };
+    }
+    let controller = cluster.controller.map(|it| proto::Controller { node_id: it.node.0, epoch: it.epoch.0 });
+    let cluster_id = cluster.id.unwrap_or_default().to_string();
+    MetadataState { index, nodes, cluster_id, controller, ..Default::default() }
+}
+
+/// Returns the partitions of all visible topics. Each message has a bounded size, and is built when it is needed.
+fn partition_states<'a>(view: &'a View, image: &'a Image) -> impl Iterator<Item = MetadataState> + 'a {
+    let (topics, current) = (image.topics().iter_by_name(), view.current());
+    let visible =
+        topics.filter(move |it| view.caller.may(&current, Operation::Describe, ResourceType::Topic, &it.name));
+    let mut all = visible.flat_map(move |topic| convert::matching_partitions(image, topic, proto::Condition::Any));
+    std::iter::from_fn(move || {
+        let partitions: Vec<_> = all.by_ref().take(MAX_STATE_ITEMS).collect();
+        (!partitions.is_empty()).then(|| MetadataState { partitions, ..Default::default() })
+    })
+}
+
+/// Returns the requested topic, or else the summaries of all visible topics, split into messages of a bounded size.
+fn topic_states(view: &View, image: &Image) -> Vec<MetadataState> {
+    let current = view.current();
+    let may = |operation, name: &str| view.caller.may(&current, operation, ResourceType::Topic, name);
+    let Some(name) = &view.topic else {
+        let visible = image.topics().iter_by_name().filter(|topic| may(Operation::Describe, &topic.name));
+        let topics: Vec<_> = visible.map(|topic| convert::summary(image, topic)).collect();
+        let parts = topics.chunks(MAX_STATE_ITEMS);
+        return parts.map(|part| MetadataState { topics: part.to_vec(), ..Default::default() }).collect();
+    };
+    let Some(topic) = image.topics().named(name).filter(|_| may(Operation::Describe, name)) else { return Vec::new() };
+    let mut topic = convert::topic(image, topic);
+    if !may(Operation::DescribeConfigs, name) {
+        topic.configs.clear();
+    }
+    let partitions = std::mem::take(&mut topic.partitions);
+    let parts =
+        partitions.chunks(MAX_STATE_ITEMS).map(|it| proto::Topic { partitions: it.to_vec(), ..Default::default() });
+    std::iter::once(topic).chain(parts).map(|it| MetadataState { topic: Some(it), ..Default::default() }).collect()
+}

@@ -1,0 +1,116 @@
+//! Gives the admin services a Kafka client that acts as the caller of a request.
+//!
+//! The client reaches each broker through its peer port (`server/relay.rs`), so it also works on a node without a
+//! broker. The brokers' Kafka handlers enforce the caller's ACLs.
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::{Request, Status};
+
+use super::AdminServices;
+use crate::base::World;
+use crate::base::limits::{
+    MAX_RELAYED_OPERATIONS, MAX_RELAYED_REQUESTS, MAX_RELAYED_REQUESTS_PER_USER, RELAYED_OPERATION_TIMEOUT,
+};
+use crate::client::{ClientError, ClientRuntime, KafkaCluster};
+use crate::kafka_wire::ErrorCode;
+use crate::security::Principal;
+use crate::server::http_auth::{Caller, Limiter};
+use crate::server::lazy_reactor::LazyReactor;
+use crate::server::relay::RelayNetwork;
+
+const CLIENT_ID: &str = "dohle-admin";
+
+/// The thread that runs operations on the Kafka client, so that decoding large responses never delays Raft.
+pub(super) struct RelayState {
+    reactor: LazyReactor,
+    /// The operations that are running or waiting to run.
+    requests: Limiter,
+    running: Semaphore,
+}
+
+impl RelayState {
+    pub fn new(world: &World) -> Self {
+        Self {
+            reactor: LazyReactor::new(world, "admin-relay"),
+            requests: Limiter::new("requests to the brokers", MAX_RELAYED_REQUESTS, MAX_RELAYED_REQUESTS_PER_USER),
+            running: Semaphore::new(MAX_RELAYED_OPERATIONS),
+        }
+    }
+}
+
+impl AdminServices {
+    /// Returns a Kafka client whose requests are authorized as those of the request's caller. Its connections run on
+    /// the thread that first uses them.
+    pub(super) fn kafka<T>(&self, request: &Request<T>) -> Result<KafkaCluster, Status> {
+        let (caller, state, image) = (Caller::of(request)?, self.state()?, self.image()?);
+        let header = caller.relay_header(state.services.cluster);
+        let network = Arc::new(RelayNetwork { inner: Arc::clone(&state.network), header });
+        let mut brokers: Vec<_> = image.nodes().iter().filter(|node| node.is_broker()).collect();
+        // The client tries the brokers in this order.
+        brokers.sort_by_key(|node| (node.is_fenced(), node.id != state.services.node));
+        let bootstrap = brokers.iter().map(|node| node.registration.peer_address.clone()).collect();
+        Ok(KafkaCluster::new(ClientRuntime { network, ..(&state.world).into() }, bootstrap, CLIENT_ID))
+    }
+
+    /// Runs the future that `operation` returns on a thread of its own, with a time limit. The future need not be
+    /// `Send`, and is cancelled if the request is.
+    pub(super) async fn run_relayed<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
+        &self,
+        principal: &Principal,
+        operation: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<T, Status> {
+        let relay = &self.state()?.relay;
+        let _permit = relay.requests.try_acquire(principal)?;
+        let run = async {
+            let _slot = relay.running.acquire().await;
+            relay.reactor.call(operation).await
+        };
+        let timed_out = |_| Status::deadline_exceeded("timed out waiting for the brokers");
+        timeout(RELAYED_OPERATION_TIMEOUT, run).await.map_err(timed_out)?
+    }
+}
+
+impl From<ClientError> for Status {
+    fn from(error: ClientError) -> Self {
+        let hint = match error.code() {
+            Some(ErrorCode::NonEmptyGroup) => {
+                "\nhint: a group must have no members, and a share group must also have written its dead letters; \
+                 run `dohle explain group GROUP`"
+            }
+            _ => "",
+        };
+        Self::new(to_code(&error), format!("{error}{hint}"))
+    }
+}
+
+fn to_code(error: &ClientError) -> tonic::Code {
+    use tonic::Code;
+    match error {
+        ClientError::Rejected { code, .. } => match code {
+            ErrorCode::TopicAuthorizationFailed
+            | ErrorCode::GroupAuthorizationFailed
+            | ErrorCode::ClusterAuthorizationFailed
+            | ErrorCode::TransactionalIdAuthorizationFailed => Code::PermissionDenied,
+            ErrorCode::UnknownTopicOrPartition
+            | ErrorCode::UnknownTopicId
+            | ErrorCode::GroupIdNotFound
+            | ErrorCode::TransactionalIdNotFound => Code::NotFound,
+            ErrorCode::InvalidRequest
+            | ErrorCode::InvalidTopicException
+            | ErrorCode::InvalidGroupId
+            | ErrorCode::InvalidConfig
+            | ErrorCode::InvalidRecord
+            | ErrorCode::MessageTooLarge => Code::InvalidArgument,
+            code if code.is_retriable() => Code::Unavailable,
+            _ => Code::FailedPrecondition,
+        },
+        ClientError::Expired { last } => to_code(last),
+        ClientError::UnsupportedVersion { .. } => Code::FailedPrecondition,
+        ClientError::Encode(_) => Code::InvalidArgument,
+        ClientError::Record(..) => Code::DataLoss,
+        _ => Code::Unavailable,
+    }
+}

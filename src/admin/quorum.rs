@@ -1,0 +1,125 @@
+//! The `Quorum` and `Metadata` services, which report the quorum status, change the voters and stream backups.
+
+use bytes::Bytes;
+use futures_util::stream;
+use tonic::{Request, Response, Status};
+
+use super::AdminServices;
+use super::topics::origin;
+use crate::base::ids::NodeId;
+use crate::base::limits::RAFT_SNAPSHOT_CHUNK_BYTES;
+use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
+use crate::grpc::ResponseStream;
+use crate::grpc::admin::metadata_server::Metadata;
+use crate::grpc::admin::quorum_server::Quorum;
+use crate::grpc::admin::{
+    BackupChunk, BackupRequest, ChangeQuorumRequest, MetadataAtRequest, MetadataDiffRequest, MetadataLogReply,
+    MetadataLogRequest, MetadataState, QuorumStatus, QuorumStatusRequest,
+};
+use crate::metadata::Image;
+use crate::metadata::configs::QUORUM_MEMBER;
+use crate::quorum::{Backup, StoredMetadata};
+use crate::server::http_auth::{Caller, has_loaded_metadata};
+
+#[tonic::async_trait]
+impl Quorum for AdminServices {
+    async fn status(&self, _: Request<QuorumStatusRequest>) -> Result<Response<QuorumStatus>, Status> {
+        self.quorum_status().await.map(Response::new)
+    }
+
+    async fn change(&self, request: Request<ChangeQuorumRequest>) -> Result<Response<QuorumStatus>, Status> {
+        let origin = origin(&request, "Quorum/Change");
+        let change = request.into_inner();
+        validate_change(&change, &*self.image()?, &self.quorum_status().await?)?;
+        let set = |nodes: &[i32], vote: &str| -> Vec<_> { nodes.iter().map(|node| set_vote(*node, vote)).collect() };
+        let resources = [set(&change.add, "always"), set(&change.remove, "never")].concat();
+        let command = Command::AlterConfigs(AlterConfigs { resources, validate_only: false });
+        let reply = self.submit_or_validate(command, &origin, change.validate_only).await?;
+        let Reply::AlteredConfigs(altered) = reply else {
+            return Err(Status::internal("the controller sent an unexpected reply"));
+        };
+        for altered in altered {
+            altered.outcome.map_err(|rejection| Status::failed_precondition(rejection.message))?;
+        }
+        self.quorum_status().await.map(Response::new)
+    }
+}
+
+fn set_vote(node: i32, vote: &str) -> ConfigAlteration {
+    let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(vote.to_owned()))];
+    ConfigAlteration { target: ConfigTarget::Node(NodeId(node)), operations, replace_all: false }
+}
+
+/// Rejects a change to the voters that cannot succeed, such as adding a node without the controller role.
+fn validate_change(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumStatus) -> Result<(), Status> {
+    if let Some(node) = change.add.first().filter(|node| change.remove.contains(node)) {
+        return Err(Status::invalid_argument(format!("node {node} cannot replace itself")));
+    }
+    if quorum.leader.is_none() {
+        return Err(Status::unavailable("cannot change the quorum because no controller is active"));
+    }
+    for node in change.add.iter().filter(|node| !image.nodes().is_allocated_only(NodeId(**node))) {
+        let registered = image.nodes().get(NodeId(*node));
+        let registered = registered.ok_or_else(|| Status::not_found(format!("node {node} is not registered")))?;
+        if !registered.registration.roles.controller {
+            let message = format!("node {node} lacks the controller role; start it with --roles controller,broker");
+            return Err(Status::failed_precondition(message));
+        }
+    }
+    let is_voter = |node: &i32| quorum.voters.iter().any(|voter| voter.node_id == *node);
+    if let Some(node) = change.remove.iter().find(|node| !is_voter(node)) {
+        return Err(Status::failed_precondition(format!("node {node} is not a voter")));
+    }
+    if let Some(node) = change.add.iter().find(|node| is_voter(node)) {
+        return Err(Status::failed_precondition(format!("node {node} is already a voter")));
+    }
+    let remains = |node: &i32| !change.remove.contains(node);
+    let voters = quorum.voters.iter().map(|voter| (voter.node_id, voter.problem.is_none()));
+    let joining = change.add.iter().map(|node| (*node, true));
+    let after: Vec<(i32, bool)> = voters.chain(joining).filter(|(node, _)| remains(node)).collect();
+    let available = after.iter().filter(|(_, is_available)| *is_available).count();
+    if available <= after.len() / 2 {
+        let message = format!(
+            "the quorum would lose its majority: only {available} of the {} remaining voters would be available",
+            after.len()
+        );
+        return Err(Status::failed_precondition(message));
+    }
+    Ok(())
+}
+
+#[tonic::async_trait]
+impl Metadata for AdminServices {
+    async fn log(
+        &self,
+        request: Request<MetadataLogRequest>,
+    ) -> Result<Response<ResponseStream<MetadataLogReply>>, Status> {
+        self.list_history(Caller::of(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn diff(
+        &self,
+        request: Request<MetadataDiffRequest>,
+    ) -> Result<Response<ResponseStream<MetadataLogReply>>, Status> {
+        self.diff_history(Caller::of(&request)?, request.into_inner()).map(Response::new)
+    }
+
+    async fn at(&self, request: Request<MetadataAtRequest>) -> Result<Response<ResponseStream<MetadataState>>, Status> {
+        self.past_state(Caller::of(&request)?, request.into_inner()).map(Response::new)
+    }
+
+    async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<ResponseStream<BackupChunk>>, Status> {
+        let (state, image) = (self.state()?, self.image()?);
+        if !has_loaded_metadata(&image, state.services.broker.as_ref()) {
+            return Err(Status::unavailable("this node has not loaded the metadata yet"));
+        }
+        let as_of = Some(state.clock.now());
+        let metadata = StoredMetadata { image: Image::clone(&image), voters: state.services.voters(), as_of };
+        let mut file = Bytes::from(Backup { cluster: state.services.cluster, metadata }.encode());
+        let chunks = std::iter::from_fn(move || {
+            let data = file.split_to(file.len().min(RAFT_SNAPSHOT_CHUNK_BYTES));
+            (!data.is_empty()).then_some(Ok(BackupChunk { data }))
+        });
+        Ok(Response::new(Box::pin(stream::iter(chunks))))
+    }
+}

@@ -1,0 +1,102 @@
+//! Routes gRPC requests on the admin port to their services.
+
+use axum::Router;
+use axum::middleware::{from_fn_with_state, map_response};
+use axum::response::Response;
+use http::HeaderValue;
+use tonic::service::Routes;
+
+use super::{AdminServices, grpc_health, records};
+use crate::base::limits::{
+    MAX_ADMIN_LOOKUP_BYTES, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_SCHEMA_BYTES, MAX_RELAYED_REQUEST_BYTES,
+};
+use crate::grpc::{ADMIN_DESCRIPTORS, STALE_HEADER, admin as proto};
+use crate::telemetry::{Condition, Health};
+use proto::acls_server::AclsServer;
+use proto::clients_server::ClientsServer;
+use proto::cluster_server::ClusterServer;
+use proto::configs_server::ConfigsServer;
+use proto::deleted_topics_server::DeletedTopicsServer;
+use proto::events_server::EventsServer;
+use proto::explain_server::ExplainServer;
+use proto::groups_server::GroupsServer;
+use proto::logs_server::LogsServer;
+use proto::metadata_server::MetadataServer;
+use proto::nodes_server::NodesServer;
+use proto::partitions_server::PartitionsServer;
+use proto::quorum_server::QuorumServer;
+use proto::quotas_server::QuotasServer;
+use proto::records_server::RecordsServer;
+use proto::schemas_server::SchemasServer;
+use proto::strays_server::StraysServer;
+use proto::topics_server::TopicsServer;
+use proto::transactions_server::TransactionsServer;
+use proto::users_server::UsersServer;
+
+/// Returns the routes of the admin services, the gRPC health service and reflection.
+pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
+    let services = Routes::new(ClusterServer::new(admin.clone()))
+        .add_service(NodesServer::new(admin.clone()))
+        .add_service(QuorumServer::new(admin.clone()))
+        .add_service(TopicsServer::new(admin.clone()))
+        .add_service(PartitionsServer::new(admin.clone()))
+        .add_service(LogsServer::new(admin.clone()))
+        .add_service(ClientsServer::new(admin.clone()))
+        .add_service(ConfigsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(GroupsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(TransactionsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(RecordsServer::new(admin.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
+        .add_service(SchemasServer::new(admin.clone()).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
+        .add_service(StraysServer::new(admin.clone()))
+        .add_service(DeletedTopicsServer::new(admin.clone()))
+        .add_service(MetadataServer::new(admin.clone()))
+        .add_service(EventsServer::new(admin.clone()))
+        .add_service(ExplainServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(UsersServer::new(admin.clone()))
+        .add_service(AclsServer::new(admin.clone()))
+        .add_service(QuotasServer::new(admin.clone()))
+        .add_service(grpc_health::service(health.clone(), &SERVICES));
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(ADMIN_DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let message = "the built-in protobuf descriptors should be valid";
+    // Older tools support only the `v1alpha` reflection API.
+    let v1 = reflection().build_v1().expect(message).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
+    let v1alpha = reflection().build_v1alpha().expect(message).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
+    let services = services.add_service(v1).add_service(v1alpha);
+    let mark_stale = move |mut response: Response| {
+        if !health.is_met(Condition::QuorumLeader) {
+            response.headers_mut().insert(STALE_HEADER, HeaderValue::from_static("true"));
+        }
+        std::future::ready(response)
+    };
+    // Unknown paths get an HTTP 404, which gRPC clients also understand.
+    let router = services.into_axum_router().layer(from_fn_with_state(admin.clone(), records::offload_produce));
+    router.layer(map_response(mark_stale)).reset_fallback()
+}
+
+/// The services that a health check can name.
+const SERVICES: [&str; 20] = [
+    proto::cluster_server::SERVICE_NAME,
+    proto::nodes_server::SERVICE_NAME,
+    proto::quorum_server::SERVICE_NAME,
+    proto::topics_server::SERVICE_NAME,
+    proto::deleted_topics_server::SERVICE_NAME,
+    proto::partitions_server::SERVICE_NAME,
+    proto::logs_server::SERVICE_NAME,
+    proto::clients_server::SERVICE_NAME,
+    proto::configs_server::SERVICE_NAME,
+    proto::groups_server::SERVICE_NAME,
+    proto::transactions_server::SERVICE_NAME,
+    proto::records_server::SERVICE_NAME,
+    proto::schemas_server::SERVICE_NAME,
+    proto::strays_server::SERVICE_NAME,
+    proto::metadata_server::SERVICE_NAME,
+    proto::events_server::SERVICE_NAME,
+    proto::explain_server::SERVICE_NAME,
+    proto::users_server::SERVICE_NAME,
+    proto::acls_server::SERVICE_NAME,
+    proto::quotas_server::SERVICE_NAME,
+];

@@ -1,0 +1,117 @@
+//! Filters the records of a `Records/Consume` call by a substring, and counts what it has scanned.
+
+use memchr::memmem::Finder;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::base::limits::{MAX_SEARCH_BYTES, MAX_SEARCH_TEXT_BYTES, MAX_SEARCH_TIME};
+use crate::client::ConsumedRecord;
+use crate::grpc::admin::{ConsumeRecordsRequest, RecordSearch, SearchProgress};
+use crate::record::Record;
+
+/// One search in progress.
+pub(super) struct Search {
+    finder: Finder<'static>,
+    in_keys: bool,
+    in_values: bool,
+    in_headers: bool,
+    remaining_matches: u64,
+    /// The limits on bytes and time. A search that follows has neither.
+    max_bytes: Option<u64>,
+    pub deadline: Option<Instant>,
+    pub progress: SearchProgress,
+}
+
+impl Search {
+    /// Validates the request's search. Returns `None` if it has none.
+    pub fn from_request(request: &ConsumeRecordsRequest) -> Result<Option<Self>, Status> {
+        let Some(RecordSearch { text, in_keys, in_values, in_headers }) = request.search.clone() else {
+            return Ok(None);
+        };
+        if !request.group.is_empty() {
+            return Err(Status::invalid_argument("a member of a group cannot search, because it would skip records"));
+        }
+        if !(1..=MAX_SEARCH_TEXT_BYTES).contains(&text.len()) {
+            return Err(Status::invalid_argument(format!("the search text needs 1 to {MAX_SEARCH_TEXT_BYTES} bytes")));
+        }
+        let in_all = !(in_keys || in_values || in_headers);
+        Ok(Some(Self {
+            finder: Finder::new(&text[..]).into_owned(),
+            in_keys: in_keys || in_all,
+            in_values: in_values || in_all,
+            in_headers: in_headers || in_all,
+            remaining_matches: request.max_records.unwrap_or(u64::MAX),
+            max_bytes: (!request.follow).then_some(MAX_SEARCH_BYTES),
+            deadline: (!request.follow).then(|| Instant::now() + MAX_SEARCH_TIME),
+            progress: SearchProgress::default(),
+        }))
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.remaining_matches == 0 || self.progress.is_limit_reached
+    }
+
+    /// Scans records until the search is finished, and returns those that match.
+    pub fn filter(&mut self, records: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
+        let mut matches = Vec::new();
+        for consumed in records {
+            self.progress.is_limit_reached = self.max_bytes.is_some_and(|max| self.progress.scanned_bytes >= max);
+            if self.progress.is_limit_reached {
+                break;
+            }
+            if self.scan(&consumed.record) {
+                matches.push(consumed);
+                self.remaining_matches -= 1;
+                if self.remaining_matches == 0 {
+                    break;
+                }
+            }
+        }
+        matches
+    }
+
+    /// Counts a record, and returns whether it matches.
+    fn scan(&mut self, record: &Record) -> bool {
+        self.progress.scanned_records += 1;
+        let mut is_match = false;
+        let mut scan_field = |is_searched: bool, field: Option<&[u8]>| {
+            let field = field.unwrap_or_default();
+            self.progress.scanned_bytes += field.len() as u64;
+            is_match = is_match || (is_searched && self.finder.find(field).is_some());
+        };
+        scan_field(self.in_keys, record.key.as_deref());
+        scan_field(self.in_values, record.value.as_deref());
+        for header in record.headers.clone() {
+            scan_field(self.in_headers, Some(&header.key[..]));
+            scan_field(self.in_headers, header.value.as_deref());
+        }
+        is_match
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::ids::{ProducerEpoch, ProducerId};
+    use crate::record::BatchBuilder;
+
+    fn record() -> ConsumedRecord {
+        let builder = BatchBuilder::transactional(ProducerId(1), ProducerEpoch(0), 0);
+        let batch = builder.record(WallMillis(0), None, None, &[]).build();
+        let record = batch.decode_records(1024).unwrap().next().unwrap().unwrap();
+        ConsumedRecord { record: Record { value: Some("paid".into()), ..record }, has_append_time: false }
+    }
+
+    #[test]
+    fn only_a_search_that_does_not_follow_has_limits() {
+        for (follow, expected_matches) in [(false, 2), (true, 3)] {
+            let search = Some(RecordSearch { text: "ai".into(), ..Default::default() });
+            let request = ConsumeRecordsRequest { search, follow, ..Default::default() };
+            let mut search = Search::from_request(&request).unwrap().unwrap();
+            search.progress.scanned_bytes = MAX_SEARCH_BYTES - 5;
+            assert_eq!(search.filter(vec![record(), record(), record()]).len(), expected_matches);
+            assert_eq!([search.progress.is_limit_reached, search.deadline.is_some()], [!follow; 2]);
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! The `Transactions` service, which lists, describes and aborts transactions.
+//!
+//! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`kafka.rs`).
+
+use futures_util::stream::{self, StreamExt};
+use jiff::Timestamp;
+use tonic::{Request, Response, Status};
+use tracing::info;
+
+use super::AdminServices;
+use super::session::{RelaySession, log_outcome, not_found};
+use crate::base::clock::WallMillis;
+use crate::base::ids::ProducerId;
+use crate::base::limits::RELAY_RETRY_TIMEOUT;
+use crate::broker::TRANSACTION_STATE;
+use crate::client::{ClientError, Coordinator, TopicPartition, TransactionView, TxnStartOffsets};
+use crate::grpc::ResponseStream;
+use crate::grpc::admin::transactions_server::Transactions;
+use crate::grpc::admin::{
+    AbortTransactionRequest, DescribeTransactionRequest, ListTransactionsRequest, TransactionDetails,
+    TransactionPartition, TransactionSummary, UnknownTransaction,
+};
+use crate::kafka_wire::Text;
+use crate::kafka_wire::messages::describe_producers::ProducerState;
+use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+
+#[tonic::async_trait]
+impl Transactions for AdminServices {
+    async fn list(
+        &self,
+        request: Request<ListTransactionsRequest>,
+    ) -> Result<Response<ResponseStream<TransactionSummary>>, Status> {
+        let transactions = self.run_session(request, list).await?;
+        Ok(Response::new(stream::iter(transactions).map(Ok).boxed()))
+    }
+
+    async fn describe(
+        &self,
+        request: Request<DescribeTransactionRequest>,
+    ) -> Result<Response<TransactionDetails>, Status> {
+        self.run_session(request, describe).await.map(Response::new)
+    }
+
+    async fn abort(&self, request: Request<AbortTransactionRequest>) -> Result<Response<TransactionSummary>, Status> {
+        self.run_session(request, abort).await.map(Response::new)
+    }
+}
+
+async fn list(session: RelaySession, _: ListTransactionsRequest) -> Result<Vec<TransactionSummary>, Status> {
+    let mut all = session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, Coordinator::transactions).await?;
+    all.sort_by(|a, b| a.id.cmp(&b.id));
+    let now = session.now();
+    Ok(all.iter().map(|transaction| to_summary(transaction, now)).collect())
+}
+
+async fn describe(session: RelaySession, request: DescribeTransactionRequest) -> Result<TransactionDetails, Status> {
+    let mut transaction = require_transaction(&session, Operation::Describe, &request.transactional_id).await?;
+    transaction.coordinator = session.listener_address(&transaction.coordinator);
+    let open = session.cluster.txn_start_offsets(transaction.producer, &transaction.partitions).await?;
+    Ok(to_details(&transaction, &open, session.now()))
+}
+
+async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Result<TransactionSummary, Status> {
+    if let Some(unknown) = &request.unknown {
+        if !request.transactional_id.is_empty() {
+            return Err(Status::invalid_argument("give either a transactional id or a producer id, but not both"));
+        }
+        return Box::pin(abort_unknown(&session, unknown, request.validate_only)).await;
+    }
+    let before = require_transaction(&session, Operation::Write, &request.transactional_id).await?;
+    if !request.validate_only {
+        let fence = async |coordinator: &Coordinator| coordinator.fence(&before.id).await;
+        session.begin_change("the transaction may or may not have been aborted".to_owned());
+        let log = |outcome| {
+            info!(
+                event = "admin.transaction_aborted",
+                transactional_id = %before.id.escape_debug(),
+                state = %before.state,
+                producer_id = before.producer.0,
+                partitions = before.partitions.len(),
+                outcome,
+                principal = %session.caller.principal,
+                address = %session.caller.address,
+                "fenced a producer, which aborts its open transaction"
+            );
+        };
+        log_outcome(session.cluster.with_txn_coordinator(&before.id, RELAY_RETRY_TIMEOUT, fence), log).await?;
+    }
+    Ok(to_summary(&before, session.now()))
+}
+
+/// Aborts a producer's hanging transactions in all partitions of one topic.
+async fn abort_unknown(
+    session: &RelaySession,
+    UnknownTransaction { producer_id, topic }: &UnknownTransaction,
+    validate_only: bool,
+) -> Result<TransactionSummary, Status> {
+    session.require(Operation::Alter, ResourceType::Cluster, CLUSTER_NAME)?;
+    session.require(Operation::Read, ResourceType::Topic, topic)?;
+    let producer = ProducerId(*producer_id);
+    let found = session.image.topics().named(topic).ok_or_else(|| not_found("topic", topic, &[]))?;
+
+    let name = Text::from(topic.as_str());
+    let partitions: Vec<_> = found.partitions().map(|(index, _)| TopicPartition::new(&name, index)).collect();
+    let mut open = Vec::new();
+    for (partition, start) in session.cluster.txn_start_offsets(producer, &partitions).await? {
+        if start?.is_some() {
+            open.extend(session.cluster.open_transaction(producer, &partition).await?.map(|state| (partition, state)));
+        }
+    }
+    if open.is_empty() {
+        return Err(Status::not_found(format!("producer {producer} has no open transaction in topic {topic}")));
+    }
+
+    let hanging = abort_each(session, open, true).await?;
+    if hanging.is_empty() {
+        return Err(Status::failed_precondition(format!(
+            "the transaction of producer {producer} does not hang, so its coordinator decides the outcome\n\
+             hint: find its transactional id with `dohle transaction list`, and abort that"
+        )));
+    }
+    let mut partitions = hanging.len();
+    if !validate_only {
+        session.begin_change("the transaction may have been aborted in some partitions".to_owned());
+        let log = move |outcome| {
+            info!(
+                event = "admin.unknown_transaction_aborted",
+                producer_id,
+                topic,
+                partitions,
+                outcome,
+                principal = %session.caller.principal,
+                address = %session.caller.address,
+                "aborted a hanging transaction whose outcome was unknown"
+            );
+        };
+        partitions = log_outcome(abort_each(session, hanging, false), log).await?.len();
+    }
+    let (state, partitions) = ("Unknown".to_owned(), partitions as u32);
+    Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
+}
+
+/// Aborts those of the open transactions that hang, and returns them. Each leader makes that check itself, because only
+/// it can do so atomically with the marker.
+async fn abort_each(
+    session: &RelaySession,
+    open: Vec<(TopicPartition, ProducerState)>,
+    validate_only: bool,
+) -> Result<Vec<(TopicPartition, ProducerState)>, ClientError> {
+    let mut hanging = Vec::new();
+    for (partition, state) in open {
+        if session.cluster.abort_if_hanging(&partition, &state, validate_only).await? {
+            hanging.push((partition, state));
+        }
+    }
+    Ok(hanging)
+}
+
+/// Describes a transactional id on which the caller may perform `operation`.
+async fn require_transaction(
+    session: &RelaySession,
+    operation: Operation,
+    id: &str,
+) -> Result<TransactionView, Status> {
+    session.require(operation, ResourceType::TransactionalId, id)?;
+    let (cluster, id) = (&session.cluster, Text::from(id));
+    let describe = async |coordinator: &Coordinator| coordinator.describe_transactions(vec![id.clone()]).await;
+    if session.has_topic(TRANSACTION_STATE.name)
+        && let Some(transaction) = cluster.with_txn_coordinator(&id, RELAY_RETRY_TIMEOUT, describe).await?.pop()
+    {
+        return Ok(transaction);
+    }
+    let known_ids = cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, Coordinator::transactional_ids).await?;
+    Err(not_found("transactional id", &id, &known_ids))
+}
+
+fn to_summary(transaction: &TransactionView, now: WallMillis) -> TransactionSummary {
+    TransactionSummary {
+        transactional_id: transaction.id.to_string(),
+        state: transaction.state.to_string(),
+        producer_id: transaction.producer.0,
+        producer_epoch: transaction.epoch.into(),
+        duration_ms: open_duration_ms(transaction, now),
+        partitions: transaction.partitions.len() as u32,
+    }
+}
+
+fn open_duration_ms(transaction: &TransactionView, now: WallMillis) -> Option<i64> {
+    let is_open = matches!(transaction.state.as_str(), "Ongoing" | "PrepareCommit" | "PrepareAbort");
+    transaction.started.filter(|_| is_open).map(|started| now.0.saturating_sub(started).max(0))
+}
+
+fn to_details(transaction: &TransactionView, open: &TxnStartOffsets, now: WallMillis) -> TransactionDetails {
+    let partition = |key| {
+        let result = open.get(key).cloned().unwrap_or(Err(ClientError::NoResponse));
+        TransactionPartition {
+            topic: key.topic.to_string(),
+            partition: key.index.0,
+            start_offset: result.as_ref().ok().and_then(|from| from.map(|offset| offset.0)),
+            problem: result.err().map(|error| error.to_string()),
+        }
+    };
+    let topic_partitions: Vec<TransactionPartition> = transaction.partitions.iter().map(partition).collect();
+    let started = transaction.started.and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    TransactionDetails {
+        summary: Some(to_summary(transaction, now)),
+        start_time: started.map(|time| format!("{time:.3}")),
+        timeout_ms: transaction.timeout_ms,
+        coordinator: transaction.coordinator.clone(),
+        waiting_for: describe_wait(transaction, &topic_partitions, now),
+        topic_partitions,
+    }
+}
+
+fn describe_wait(transaction: &TransactionView, partitions: &[TransactionPartition], now: WallMillis) -> String {
+    let left_ms = i64::from(transaction.timeout_ms) - open_duration_ms(transaction, now).unwrap_or(0);
+    match transaction.state.as_str() {
+        "Ongoing" => format!("the producer to commit or abort (times out in {}s)", left_ms.max(0) / 1_000),
+        "PrepareCommit" | "PrepareAbort" => {
+            let open = partitions.iter().filter(|p| p.start_offset.is_some() || p.problem.is_some());
+            let open: Vec<_> = open.map(|p| format!("{}-{}", p.topic, p.partition)).collect();
+            format!("partition leaders to write transaction markers: {}", open.join(", "))
+        }
+        _ => "nothing".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::base::ids::{Offset, PartitionIndex};
+
+    const NOW: WallMillis = WallMillis(100_000);
+
+    fn payments(state: &'static str) -> TransactionView {
+        let partition = |index| TopicPartition::new(&Text::from_static("orders"), PartitionIndex(index));
+        TransactionView {
+            id: "payments-1".into(),
+            state: Text::from_static(state),
+            producer: ProducerId(4000),
+            epoch: 3,
+            timeout_ms: 60_000,
+            started: Some(88_000),
+            partitions: vec![partition(0), partition(1)],
+            coordinator: "node-2:9092".into(),
+        }
+    }
+
+    #[test]
+    fn only_an_open_transaction_has_a_duration() {
+        let durations = ["Ongoing", "CompleteCommit"].map(|state| to_summary(&payments(state), NOW).duration_ms);
+        assert_eq!(durations, [Some(12_000), None]);
+    }
+
+    #[test]
+    fn hanging_transaction_shows_the_blocking_partitions() {
+        let transaction = payments("PrepareCommit");
+        let no_leader = ClientError::NoLeader("orders-1".to_owned());
+        let partitions = transaction.partitions.iter().cloned();
+        let open: TxnStartOffsets = BTreeMap::from_iter(partitions.zip([Ok(None), Err(no_leader)]));
+        let details = to_details(&transaction, &open, NOW);
+        assert_eq!(details.waiting_for, "partition leaders to write transaction markers: orders-1");
+        assert_eq!(details.start_time.as_deref(), Some("1970-01-01T00:01:28.000Z"));
+        assert_eq!(details.topic_partitions[1].problem.as_deref(), Some("the leader of orders-1 is not known"));
+    }
+
+    #[test]
+    fn open_transaction_shows_its_start_offsets() {
+        let transaction = payments("Ongoing");
+        let open: TxnStartOffsets =
+            transaction.partitions.iter().cloned().map(|key| (key, Ok(Some(Offset(7))))).collect();
+        let details = to_details(&transaction, &open, NOW);
+        assert_eq!(details.waiting_for, "the producer to commit or abort (times out in 48s)");
+        assert_eq!(details.topic_partitions.iter().map(|p| p.start_offset).collect::<Vec<_>>(), [Some(7), Some(7)]);
+    }
+}

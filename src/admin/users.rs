@@ -1,0 +1,94 @@
+//! The `Users` service, which manages the SCRAM credentials of users.
+//!
+//! The caller derives the credentials, so a node never sees the password and spends no time on key stretching.
+
+use tonic::{Request, Response, Status};
+
+use super::AdminServices;
+use super::topics::{check_outcomes, origin};
+use crate::controller::{AlterUsers, Command, UserAlteration};
+use crate::grpc::ResponseStream;
+use crate::grpc::admin::users_server::Users;
+use crate::grpc::admin::{ChangedUser, DeleteUserRequest, ListUsersRequest, ScramKeys, User, UserCredentials};
+use crate::metadata::Image;
+use crate::metadata::record::RecordOrigin;
+use crate::metadata::users::{ScramCredential, ScramMechanism};
+use crate::server::http_auth::Caller;
+
+#[tonic::async_trait]
+impl Users for AdminServices {
+    async fn list(&self, _: Request<ListUsersRequest>) -> Result<Response<ResponseStream<User>>, Status> {
+        let select = |image: &Image| Vec::from_iter(image.users().names().map(|name| describe(image, name)));
+        let users = self.read_on_worker(&self.image()?, select).await?;
+        self.stream_from_worker(users.into_iter()).map(Response::new)
+    }
+
+    async fn create(&self, request: Request<UserCredentials>) -> Result<Response<ChangedUser>, Status> {
+        let name = &request.get_ref().name;
+        self.authorize_user_change(&request, name)?;
+        if self.image()?.users().contains(name) {
+            let hint = "change the password with `dohle user set-password`";
+            return Err(Status::already_exists(format!("user {} already exists\nhint: {hint}", name.escape_debug())));
+        }
+        let origin = origin(&request, "Users/Create");
+        self.store_credentials(request.into_inner(), &origin).await.map(Response::new)
+    }
+
+    async fn set_password(&self, request: Request<UserCredentials>) -> Result<Response<ChangedUser>, Status> {
+        self.authorize_user_change(&request, &request.get_ref().name)?;
+        find_user(&*self.image()?, &request.get_ref().name)?;
+        let origin = origin(&request, "Users/SetPassword");
+        self.store_credentials(request.into_inner(), &origin).await.map(Response::new)
+    }
+
+    async fn delete(&self, request: Request<DeleteUserRequest>) -> Result<Response<User>, Status> {
+        let (image, name) = (self.image()?, &request.get_ref().name);
+        self.authorize_user_change(&request, name)?;
+        let user = find_user(&image, name)?;
+        let credentials = image.users().credentials(name).map(|(mechanism, _)| (mechanism, None)).collect();
+        let command =
+            Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: name.clone(), credentials }] });
+        let (origin, validate_only) = (origin(&request, "Users/Delete"), request.get_ref().validate_only);
+        check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
+        Ok(Response::new(user))
+    }
+}
+
+impl AdminServices {
+    fn authorize_user_change<T>(&self, request: &Request<T>, user: &str) -> Result<(), Status> {
+        let Caller { principal, is_local_operator, .. } = Caller::of(request)?;
+        if is_local_operator || self.security()?.may_alter_user(&principal, user) {
+            return Ok(());
+        }
+        let hint = "run the command on the node's machine, or as a user that `super.users` lists";
+        Err(Status::permission_denied(format!("only a super user may change a super user\nhint: {hint}")))
+    }
+
+    async fn store_credentials(&self, user: UserCredentials, origin: &RecordOrigin) -> Result<ChangedUser, Status> {
+        // With only one mechanism replaced, the old password would remain valid for the other.
+        let UserCredentials { name, sha256: Some(sha256), sha512: Some(sha512), validate_only } = user else {
+            return Err(Status::invalid_argument("both `sha256` and `sha512` are required"));
+        };
+        let credentials = [(ScramMechanism::Sha256, sha256), (ScramMechanism::Sha512, sha512)];
+        let credentials = credentials.map(|(mechanism, keys)| (mechanism, Some(to_credential(keys)))).into();
+        let command =
+            Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: name.clone(), credentials }] });
+        check_outcomes(self.submit_or_validate(command, origin, validate_only).await?)?;
+        let secret = self.security()?.cluster_secret();
+        Ok(ChangedUser { name, ca_certificate: secret.map(|secret| secret.ca_pem()) })
+    }
+}
+
+fn to_credential(ScramKeys { salt, iterations, stored_key, server_key }: ScramKeys) -> ScramCredential {
+    ScramCredential { salt: salt.into(), iterations, stored_key: stored_key.into(), server_key: server_key.into() }
+}
+
+fn find_user(image: &Image, name: &str) -> Result<User, Status> {
+    let not_found = || Status::not_found(format!("user {} does not exist", name.escape_debug()));
+    image.users().contains(name).then(|| describe(image, name)).ok_or_else(not_found)
+}
+
+fn describe(image: &Image, name: &str) -> User {
+    let mechanisms = image.users().credentials(name).map(|(mechanism, _)| mechanism.to_string()).collect();
+    User { name: name.to_owned(), mechanisms }
+}

@@ -1,0 +1,96 @@
+//! Selects the node that a command uses when `--admin` lists several.
+//!
+//! The nodes are probed in order with `/readyz`, and the first ready node is used. The selection is complete before the
+//! command sends its first request, and is never revised. A change is therefore sent at most once, even if the node
+//! fails before it responds.
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::timeout;
+
+use super::health::get_readiness;
+use super::target::{AdminAddress, AdminClient, invalid_address, strip_scheme};
+use crate::base::World;
+use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_FAILOVER_DELAY};
+use crate::cli_core::console::Exit;
+use crate::cli_core::error::CliError;
+
+impl AdminClient {
+    /// Connects to the first ready node in `target`. If none is ready, as after a loss of quorum, connects to the node
+    /// with the fewest unmet readiness conditions.
+    pub(super) async fn connect(target: AdminAddress, world: &World) -> Result<Self, CliError> {
+        if !target.address.contains(',') {
+            return Self::connect_to_node(target, world).await;
+        }
+        let mut addresses = parse_list(&target.address)?.into_iter();
+        let (mut probes, mut unready, mut failures) = (FuturesUnordered::new(), Vec::new(), Vec::new());
+        loop {
+            probes.extend(addresses.next().map(|address| Box::pin(probe(target.for_node(address), world))));
+            match timeout(ADMIN_FAILOVER_DELAY, probes.next()).await {
+                Ok(Some(Ok((admin, 0)))) => return Ok(admin),
+                Ok(Some(Ok(node))) => unready.push(node),
+                Ok(Some(Err(error))) if error.exit == Exit::Usage => return Err(error),
+                Ok(Some(Err(error))) => failures.push(error.message),
+                Ok(None) => break,
+                Err(_) => {} // the node may only be slow, so its probe continues alongside the next one
+            }
+        }
+        let best = unready.into_iter().min_by_key(|(_, unmet_conditions)| *unmet_conditions);
+        best.map(|(admin, _)| admin).ok_or_else(|| all_failed(&failures))
+    }
+}
+
+impl AdminAddress {
+    /// Returns the first listed address, for a command whose meaning depends on the node that it reaches.
+    pub(super) fn first(&self) -> Self {
+        self.for_node(self.address.split(',').next().unwrap_or_default().trim())
+    }
+
+    fn for_node(&self, address: &str) -> Self {
+        let mut node = self.clone();
+        node.address = address.to_owned();
+        node
+    }
+}
+
+/// Splits a list of addresses. All are validated, so that a mistake is reported before a failover depends on it.
+fn parse_list(list: &str) -> Result<Vec<&str>, CliError> {
+    let parse = |text| {
+        let address = strip_scheme(text)?;
+        match address.rsplit_once(':') {
+            Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(address),
+            _ => Err(invalid_address(text)),
+        }
+    };
+    list.split(',').map(str::trim).map(parse).collect()
+}
+
+/// Connects to one node, and returns the connection with the number of the node's unmet readiness conditions.
+async fn probe(node: AdminAddress, world: &World) -> Result<(AdminClient, usize), CliError> {
+    let message = format!("no response from {} within {}s", node.address, ADMIN_CONNECT_TIMEOUT.as_secs());
+    let admin = AdminClient::connect_to_node(node, world).await?;
+    // The kernel accepts connections for a frozen process, so only a response shows that the node is running.
+    let readiness = timeout(ADMIN_CONNECT_TIMEOUT, admin.call(get_readiness(&admin))).await;
+    let readiness = readiness.map_err(|_| CliError { exit: Exit::CannotConnect, message })??;
+    Ok((admin, readiness.missing.len()))
+}
+
+fn all_failed(failures: &[String]) -> CliError {
+    let reasons: Vec<&str> = failures.iter().filter_map(|message| message.lines().next()).collect();
+    let hint = failures.iter().find_map(|message| Some(message.split_once("\nhint: ")?.1));
+    let hint = hint.unwrap_or("check that the nodes are running, or set other addresses with --admin or DOHLE_ADMIN");
+    let message = format!("cannot use any of the listed nodes:\n  {}\nhint: {hint}", reasons.join("\n  "));
+    CliError { exit: Exit::CannotConnect, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_listed_address_must_have_a_host_and_a_port() {
+        assert_eq!(parse_list("a:1, http://b:2/,[::1]:3"), Ok(vec!["a:1", "b:2", "[::1]:3"]));
+        for (list, invalid) in [("a:1,b", "b"), ("a:1,", ""), ("a:1,:2", ":2"), ("a:1,b:65536", "b:65536")] {
+            assert_eq!(parse_list(list), Err(invalid_address(invalid)));
+        }
+    }
+}

@@ -1,0 +1,433 @@
+//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use tokio::time::sleep;
+
+use super::disks::{self, DisksArgs, MoveReplicaArgs};
+use super::dry_run::DryRun;
+use super::rebalance::{MoveLimit, Progress, reassign, validate_emptying};
+use super::target::AdminClient;
+use super::{quorum, render};
+use crate::cli_core::console::{Console, Exit, Output, TextTable};
+use crate::cli_core::error::CliError;
+use crate::grpc::admin::nodes_client::NodesClient;
+use crate::grpc::admin::{
+    CanStopReply, CanStopRequest, ChangeQuorumRequest, ClusterStatusRequest, DescribeNodeRequest, DrainNodeRequest,
+    ListNodesRequest, Node, NodeState, RemoveNodeRequest, RemovedNode,
+};
+use crate::grpc::words;
+
+#[derive(Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List nodes with their state, roles, addresses and replica counts
+    #[command(
+        visible_alias = "ls",
+        after_help = "States:
+  active         The node is serving requests
+  fenced         The node is unresponsive or not ready yet
+  shutting_down  The node is performing a controlled shutdown
+
+Flags shown after the state:
+  draining       The node gets no new replicas, and leads only partitions that no other node can lead
+  full           A log directory is out of space, so the node leads only partitions that no other node can lead
+
+Examples:
+  dohle node list
+  dohle node list -o json | jq '.[] | select(.state == \"fenced\")'"
+    )]
+    List,
+    /// Show a broker's log directories, with their free space and replicas
+    #[command(after_help = "Examples:
+  dohle node disks 3
+  dohle node disks 3 --replicas")]
+    Disks(DisksArgs),
+    /// Move a replica to another log directory of the same broker
+    #[command(after_help = "\
+The partition stays available. Ctrl-C stops the command but not the move. To cancel a move, name the directory that
+the replica is in. A restart of the broker also cancels it.
+
+Examples:
+  dohle node move-replica 3 orders 0 --to /disk2/dohle")]
+    MoveReplica(MoveReplicaArgs),
+    /// Check whether a node can be stopped safely; exit with status 5 if it cannot
+    #[command(after_help = "\
+Use this in scripts, Kubernetes hooks and systemd units. If the check fails, wait and try again.
+
+Examples:
+  dohle node can-stop 3 && systemctl stop dohle")]
+    CanStop {
+        /// Id of the node to check
+        node: i32,
+    },
+    /// Move all leaders and replicas off a node
+    #[command(after_help = "\
+Moves leadership first, then replicas in batches. Partitions stay available. It is safe to press Ctrl-C and rerun.
+The node gets no new replicas, even after a restart, until you run `dohle node undrain`.
+
+Examples:
+  dohle node drain 3
+  dohle node drain 3 --leaders-only  # Prepare for a restart or an upgrade")]
+    Drain(DrainArgs),
+    /// Allow a drained node to take leaders and replicas again; run `dohle rebalance apply` to move some back
+    Undrain {
+        /// Id of the drained node
+        node: i32,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
+    /// Drain a node, remove it from the quorum, wait for it to stop, and unregister it
+    #[command(after_help = "\
+If the node is already down, its replicas are rebuilt from the other brokers. If it is a voter, another node with
+the controller role replaces it.
+
+Examples:
+  dohle node decommission 4")]
+    Decommission {
+        /// Id of the node to decommission
+        node: i32,
+        #[command(flatten)]
+        pace: MoveLimit,
+        #[command(flatten)]
+        dry_run: DryRun,
+        /// Skip the confirmation prompt
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Unregister a node that is permanently down
+    #[command(after_help = "\
+The node's replicas stay assigned to its id. If it has any, the command reports the impact and exits with status 5
+unless you pass --yes. A new node started with the same --node-id takes over the replicas, even with an empty disk.
+
+Examples:
+  dohle node remove 3
+  dohle node remove 3 --yes  # Remove the node even if it still has replicas")]
+    Remove(RemoveArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct RemoveArgs {
+    /// Id of the node to remove
+    #[arg(value_name = "NODE")]
+    node: i32,
+    /// Run the checks and show what would happen, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Skip the confirmation prompt, and remove the node even if replicas are still assigned to it
+    #[arg(short, long)]
+    yes: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct DrainArgs {
+    /// Id of the node to drain
+    node: i32,
+    /// Move leadership only, and leave the replicas in place
+    #[arg(long)]
+    leaders_only: bool,
+    #[command(flatten)]
+    pace: MoveLimit,
+    #[command(flatten)]
+    dry_run: DryRun,
+}
+
+/// The interval between checks of whether a node has stopped.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(
+    command: NodeCommand,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    match command {
+        NodeCommand::CanStop { node: node_id } => {
+            let request = CanStopRequest { node_id };
+            let impact = admin.call(NodesClient::new(admin.channel()).can_stop(request)).await?;
+            match unsafe_reason(&impact) {
+                None => Ok(render(&impact, output, format_can_stop)),
+                Some(reason) => Err(CliError {
+                    exit: Exit::Unsafe,
+                    message: format!(
+                        "node {node_id} cannot be stopped safely: {reason}\nhint: run `dohle explain cluster` to see \
+                         which nodes and replicas are unavailable"
+                    ),
+                }),
+            }
+        }
+        NodeCommand::Drain(DrainArgs { node: node_id, leaders_only, pace, dry_run }) => {
+            if dry_run.is_set() {
+                let (node, text) = preview_drain(admin, node_id, leaders_only).await?;
+                return Ok(render(&node, output, |_| text));
+            }
+            let mut drained = drain(admin, node_id, true, false).await?;
+            if !leaders_only {
+                drained = move_replicas(admin, node_id, pace, &mut Progress::new(console, output)).await?;
+            }
+            Ok(render(&drained, output, format_drained))
+        }
+        NodeCommand::Undrain { node: node_id, dry_run } => {
+            let undrained = drain(admin, node_id, false, dry_run.is_set()).await?;
+            let state = if dry_run.is_set() { "would no longer be" } else { "is no longer" };
+            Ok(render(&undrained, output, |_| format!("node {node_id} {state} draining\n")))
+        }
+        NodeCommand::Decommission { node: node_id, pace, dry_run, yes } => {
+            ensure_other_node(admin, node_id).await?;
+            ensure_no_sole_deleted(&describe(admin, node_id).await?)?;
+            if dry_run.is_set() {
+                return preview_decommission(admin, node_id, output).await;
+            }
+            console.confirm(&format!("Move all replicas off node {node_id} and remove it from the cluster?"), yes)?;
+            let mut progress = Progress::new(console, output);
+            evacuate(admin, node_id, pace, &mut progress).await?;
+            let removed = unregister(admin, node_id, &mut progress).await?;
+            Ok(render(&removed, output, format_removed))
+        }
+        NodeCommand::List => {
+            let reply = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?;
+            Ok(render(&reply.nodes, output, |nodes| format_nodes(nodes)))
+        }
+        NodeCommand::Disks(args) => disks::describe(args, admin, output).await,
+        NodeCommand::MoveReplica(args) => disks::move_replica(args, admin, output, console).await,
+        NodeCommand::Remove(args) => remove(args, admin, output, console).await,
+    }
+}
+
+async fn remove(
+    RemoveArgs { node: node_id, dry_run, yes }: RemoveArgs,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    let mut client = NodesClient::new(admin.channel());
+    if dry_run || !yes {
+        let impact = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: true })).await?;
+        if dry_run {
+            return Ok(render(&impact, output, |impact| format_removal("would remove", impact)));
+        }
+        ensure_no_replicas(&impact)?;
+        ensure_no_sole_deleted(&describe(admin, node_id).await?)?;
+    }
+    console.confirm(&format!("Remove node {node_id} from the cluster?"), yes)?;
+    let removed = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
+    Ok(render(&removed, output, format_removed))
+}
+
+/// Validates draining a node, and returns the unchanged node with a description. The node must support dry runs.
+async fn preview_drain(admin: &AdminClient, node_id: i32, leaders_only: bool) -> Result<(Node, String), CliError> {
+    let node = drain(admin, node_id, true, true).await?;
+    let mut text = format!("would drain node {node_id}, which leads {} partition(s)\n", node.leaders);
+    if !leaders_only {
+        let stuck = node.replicas.saturating_sub(validate_emptying(admin, node_id).await?);
+        if stuck > 0 {
+            let message = format!(
+                "{stuck} replica(s) would remain on node {node_id}: every eligible broker already has a replica of \
+                 those partitions\nhint: add a broker or lower the replication factor of those topics"
+            );
+            return Err(CliError { exit: Exit::Unsafe, message });
+        }
+        text += &format!("would move {} replica(s) to other brokers\n", node.replicas);
+    }
+    Ok((node, text))
+}
+
+/// Validates the steps of decommissioning a node, and describes them. The node must support dry runs.
+async fn preview_decommission(admin: &AdminClient, node_id: i32, output: Output) -> Result<String, CliError> {
+    let ((node, mut text), mut progress) = (preview_drain(admin, node_id, false).await?, Progress::default());
+    let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), &mut progress).await?;
+    if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
+        let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id], validate_only: true };
+        quorum::change_voters(admin, &request, &mut progress).await?;
+        text += &format!("would remove node {node_id} from the voters\n");
+    }
+    Ok(render(&node, output, |_| format!("{text}would remove node {node_id} once it has stopped\n")))
+}
+
+fn format_can_stop(impact: &CanStopReply) -> String {
+    let CanStopReply { node_id, failure_tolerance, .. } = impact;
+    format!("node {node_id} can be stopped safely; the quorum would tolerate {failure_tolerance} more failure(s)\n")
+}
+
+/// Prepares a node to stop permanently: moves its leaders and replicas away and removes it from the quorum.
+pub(super) async fn evacuate(
+    admin: &AdminClient,
+    node_id: i32,
+    limit: MoveLimit,
+    progress: &mut Progress<'_>,
+) -> Result<(), CliError> {
+    drain(admin, node_id, true, false).await?;
+    ensure_no_sole_deleted(&move_replicas(admin, node_id, limit, progress).await?)?;
+    remove_voter(admin, node_id, progress).await
+}
+
+/// Waits for a drained node to stop, then unregisters it.
+pub(super) async fn unregister(
+    admin: &AdminClient,
+    node_id: i32,
+    progress: &mut Progress<'_>,
+) -> Result<RemovedNode, CliError> {
+    wait_until_stopped(admin, node_id, progress).await?;
+    let request = RemoveNodeRequest { node_id, validate_only: false };
+    admin.call(NodesClient::new(admin.channel()).remove(request)).await
+}
+
+pub(super) async fn drain(
+    admin: &AdminClient,
+    node_id: i32,
+    draining: bool,
+    validate_only: bool,
+) -> Result<Node, CliError> {
+    admin.call(NodesClient::new(admin.channel()).drain(DrainNodeRequest { node_id, draining, validate_only })).await
+}
+
+async fn describe(admin: &AdminClient, node_id: i32) -> Result<Node, CliError> {
+    admin.call(NodesClient::new(admin.channel()).describe(DescribeNodeRequest { node_id })).await
+}
+
+/// Moves all replicas off a node. Fails if any replica has no other broker to move to.
+async fn move_replicas(
+    admin: &AdminClient,
+    node_id: i32,
+    limit: MoveLimit,
+    progress: &mut Progress<'_>,
+) -> Result<Node, CliError> {
+    reassign(admin, &[node_id], Vec::new(), limit, progress).await?;
+    let node = describe(admin, node_id).await?;
+    if node.replicas == 0 {
+        return Ok(node);
+    }
+    let message = format!(
+        "failed to move {} replica(s) off node {node_id}: every eligible broker already has a replica of those \
+         partitions\nhint: add a broker or lower the replication factor of those topics\nhint: until you run `dohle \
+         node undrain {node_id}`, the node leads only partitions that no other node can lead",
+        node.replicas
+    );
+    Err(CliError { exit: Exit::Unsafe, message })
+}
+
+/// Fails if `admin` is connected to the node being decommissioned, because that node stops during the command.
+async fn ensure_other_node(admin: &AdminClient, node_id: i32) -> Result<(), CliError> {
+    let status = admin.call(admin.cluster_client().status(ClusterStatusRequest {})).await?;
+    if status.responder_id != Some(node_id) {
+        return Ok(());
+    }
+    let message = format!(
+        "cannot decommission node {node_id} through its own admin port, because the node must stop first\nhint: use \
+         --admin to connect to another node"
+    );
+    Err(CliError { exit: Exit::Unsafe, message })
+}
+
+/// Removes the node from the quorum if it is a voter. A non-voting controller, if there is one, takes its place.
+async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
+    let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;
+    if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
+        let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id], validate_only: false };
+        let updated = quorum::change_voters(admin, &request, progress).await?;
+        if updated.voters.len() < quorum.voters.len() {
+            let (count, tolerance) = (updated.voters.len(), quorum::format_tolerance(&updated));
+            progress
+                .report(&format!("no replacement voter joined; {count} voters remain, failure tolerance: {tolerance}"));
+        }
+    }
+    Ok(())
+}
+
+async fn wait_until_stopped(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
+    while describe(admin, node_id).await?.state() != NodeState::Fenced {
+        progress.report(&format!("node {node_id} is empty; stop it now to finish decommissioning"));
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns the reason why stopping the node is unsafe, or `None` if it is safe.
+fn unsafe_reason(impact: &CanStopReply) -> Option<String> {
+    let CanStopReply { under_min_isr, offline, keeps_quorum, .. } = impact;
+    if !keeps_quorum {
+        return Some("the remaining controllers would not form a majority".to_owned());
+    }
+    (*under_min_isr > 0 || *offline > 0).then(|| {
+        format!("{under_min_isr} partition(s) would fall below min.insync.replicas and {offline} would have no leader")
+    })
+}
+
+fn format_drained(node: &Node) -> String {
+    let Node { node_id, replicas, leaders, .. } = node;
+    format!("drained node {node_id}: it leads {leaders} partition(s) and holds {replicas} replica(s)\n")
+}
+
+/// Fails if a deleted topic could no longer be restored without the node. Replicas of deleted topics are not moved.
+fn ensure_no_sole_deleted(&Node { node_id, sole_deleted_replicas: count, .. }: &Node) -> Result<(), CliError> {
+    if count == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "node {node_id} has the only complete copy of {count} partition(s) of deleted topics\nhint: restore or purge \
+         those topics, or wait until they expire; see `dohle topic list --deleted`"
+    );
+    Err(CliError { exit: Exit::Unsafe, message })
+}
+
+/// Fails if the node to be removed still has replicas assigned to it.
+fn ensure_no_replicas(node: &RemovedNode) -> Result<(), CliError> {
+    let Some(impact) = removal_impact(node) else { return Ok(()) };
+    let id = node.node_id;
+    let message = format!(
+        "node {id} still has replicas; removing it leaves {impact}\nhint: start a replacement with --node-id {id} (an \
+         empty disk is fine), or add --yes to remove the node anyway"
+    );
+    Err(CliError { exit: Exit::Unsafe, message })
+}
+
+pub(super) fn format_removed(node: &RemovedNode) -> String {
+    format_removal("removed", node)
+}
+
+fn format_removal(verb: &str, node: &RemovedNode) -> String {
+    let suffix = removal_impact(node).map(|impact| format!(", leaving {impact}")).unwrap_or_default();
+    format!("{verb} node {}{suffix}\n", node.node_id)
+}
+
+/// Describes how removing the node affects its partitions. Returns `None` if the node has no replicas.
+fn removal_impact(node: &RemovedNode) -> Option<String> {
+    let RemovedNode { replicas, under_min_isr, offline, .. } = node;
+    (*replicas > 0).then(|| {
+        format!(
+            "{replicas} partition(s) under-replicated ({under_min_isr} below min.insync.replicas, {offline} without a \
+             leader)"
+        )
+    })
+}
+
+pub(super) fn format_nodes(nodes: &[Node]) -> String {
+    let mut table = TextTable::new(["NODE", "STATE", "ROLES", "KAFKA", "PEER", "ADMIN", "RACK", "REPLICAS", "LEADERS"]);
+    for node in nodes {
+        let listeners = node.listeners.iter().map(|l| format!("{}:{}", l.host, l.port));
+        table.push([
+            node.node_id.to_string(),
+            state(node),
+            roles(node),
+            listeners.collect::<Vec<_>>().join(","),
+            node.peer_address.clone(),
+            node.admin_address.clone(),
+            node.rack.clone().unwrap_or_default(),
+            node.replicas.to_string(),
+            node.leaders.to_string(),
+        ]);
+    }
+    table.render()
+}
+
+fn state(node: &Node) -> String {
+    let draining = if node.draining { ",draining" } else { "" };
+    let full = if node.full_log_dirs.is_empty() { "" } else { ",full" };
+    words::node_state(node.state) + draining + full
+}
+
+fn roles(node: &Node) -> String {
+    let roles = [("controller", node.is_controller), ("broker", node.is_broker)];
+    let roles: Vec<&str> = roles.into_iter().filter(|(_, has_role)| *has_role).map(|(role, _)| role).collect();
+    roles.join(",")
+}

@@ -1,0 +1,117 @@
+//! `dohle quota set|unset|list`.
+
+use std::collections::BTreeMap;
+use std::slice;
+
+use clap::{ArgGroup, Args, Subcommand};
+
+use super::dry_run::DryRun;
+use super::listing::print_stream;
+use super::target::AdminClient;
+use super::{configs, render, users};
+use crate::cli_core::arguments::parse_key_value;
+use crate::cli_core::console::{Console, Output, TextTable, printable};
+use crate::cli_core::error::CliError;
+use crate::grpc::admin::quotas_client::QuotasClient;
+use crate::grpc::admin::{AlterQuotaRequest, ListQuotasRequest, Quota, QuotaEntity};
+
+#[derive(Subcommand)]
+pub(crate) enum QuotaCommand {
+    /// Limit what a user or client id may use on each broker
+    #[command(after_help = "\
+The quotas are producer_byte_rate, consumer_byte_rate, request_percentage and controller_mutation_rate.
+
+Examples:
+  dohle quota set --user alice producer_byte_rate=1048576 consumer_byte_rate=2097152
+  dohle quota set --default-user request_percentage=50  # Limit each user who has no quota of their own")]
+    Set {
+        #[command(flatten)]
+        entity: EntityArgs,
+        /// Quotas to set
+        #[arg(required = true, value_name = "QUOTA=LIMIT", value_parser = parse_limit)]
+        limits: Vec<(String, f64)>,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
+    /// Remove quotas
+    #[command(after_help = "Examples:\n  dohle quota unset --user alice producer_byte_rate")]
+    Unset {
+        #[command(flatten)]
+        entity: EntityArgs,
+        /// Quotas to remove
+        #[arg(required = true, value_name = "QUOTA")]
+        quotas: Vec<String>,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
+    /// List all quotas
+    #[command(after_help = "Examples:\n  dohle quota list")]
+    List,
+}
+
+/// The clients that a quota applies to.
+#[derive(Args)]
+#[command(group = ArgGroup::new("entity").required(true).multiple(true))]
+pub(crate) struct EntityArgs {
+    /// Select a user
+    #[arg(long, group = "entity", value_name = "NAME", value_parser = users::parse_user_name)]
+    user: Option<String>,
+    /// Select each user who has no quota of their own
+    #[arg(long, group = "entity", conflicts_with = "user")]
+    default_user: bool,
+    /// Select a client id
+    #[arg(long, group = "entity", value_name = "ID")]
+    client_id: Option<String>,
+    /// Select each client id that has no quota of its own
+    #[arg(long, group = "entity", conflicts_with = "client_id")]
+    default_client_id: bool,
+}
+
+fn parse_limit(text: &str) -> Result<(String, f64), String> {
+    let (key, value) = parse_key_value(text)?;
+    Ok((key, value.parse().map_err(|_| format!("{value:?} is not a number"))?))
+}
+
+pub(super) async fn run(
+    command: QuotaCommand,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    let mut client = QuotasClient::new(admin.channel());
+    let (entity, set, unset, dry_run) = match command {
+        QuotaCommand::List => {
+            print_stream(client.list(ListQuotasRequest {}), format_quotas, admin, output, console).await?;
+            return Ok(String::new());
+        }
+        QuotaCommand::Set { entity, limits, dry_run } => (entity, configs::to_unique_map(limits)?, Vec::new(), dry_run),
+        QuotaCommand::Unset { entity, quotas, dry_run } => (entity, BTreeMap::new(), quotas, dry_run),
+    };
+    let EntityArgs { user, default_user: is_default_user, client_id, default_client_id: is_default_client_id } = entity;
+    let entity = Some(QuotaEntity { user, is_default_user, client_id, is_default_client_id });
+    let validate_only = dry_run.is_set();
+    let quota = admin.call(client.alter(AlterQuotaRequest { entity, set, unset, validate_only })).await?;
+    let table = format_quotas(slice::from_ref(&quota)).render();
+    Ok(render(&quota, output, |quota| match (quota.limits.is_empty(), validate_only) {
+        (true, false) => "these clients have no quota of their own now\n".to_owned(),
+        (true, true) => "these clients would have no quota of their own\n".to_owned(),
+        (false, false) => table,
+        (false, true) => format!("these clients would have these quotas:\n{table}"),
+    }))
+}
+
+fn format_quotas(quotas: &[Quota]) -> TextTable {
+    let cell = |name: &Option<String>, is_default| match name {
+        None if is_default => "<default>".to_owned(),
+        _ => printable(name.as_deref().unwrap_or_default()),
+    };
+    let mut table = TextTable::new(["USER", "CLIENT-ID", "QUOTA", "LIMIT"]);
+    for Quota { entity, limits } in quotas {
+        let QuotaEntity { user, is_default_user, client_id, is_default_client_id } = entity.clone().unwrap_or_default();
+        let (user, client_id) = (cell(&user, is_default_user), cell(&client_id, is_default_client_id));
+        for (key, limit) in limits {
+            table.push([user.clone(), client_id.clone(), key.clone(), limit.to_string()]);
+        }
+    }
+    table
+}

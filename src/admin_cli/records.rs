@@ -1,0 +1,431 @@
+//! `dohle topic produce|consume`.
+
+use std::io::{self, Write};
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand, ValueEnum};
+use prost::Message;
+use tokio::time::Instant;
+
+use super::login::AdminChannel;
+use super::record_encoder::RecordEncoder;
+use super::record_format::{Field, format_json, format_text, parse_json};
+use super::schemas::parse_selector;
+use super::target::AdminClient;
+use super::to_json;
+use super::usage::Sample;
+use crate::base::World;
+use crate::base::limits::{
+    ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
+    MAX_READER_BATCH_BYTES,
+};
+use crate::cli_core::arguments::parse_key_value;
+use crate::cli_core::calendar::{parse_duration, parse_time};
+use crate::cli_core::console::{Console, Exit, Output, printable};
+use crate::cli_core::error::CliError;
+use crate::grpc::admin::consume_records_request::Start;
+use crate::grpc::admin::records_client::RecordsClient;
+use crate::grpc::admin::{
+    CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, DescribeSchemaRequest, LogStats,
+    ProduceRecordsRequest, RecordHeader, RecordSearch, TopicRecord,
+};
+use crate::host;
+
+/// The size of the records in one Produce call. The remainder is for the topic's name and the framing of each record.
+const MAX_CALL_BYTES: usize = MAX_ADMIN_PRODUCE_BYTES - 64 * 1024;
+
+#[derive(Subcommand)]
+pub(crate) enum RecordsCommand {
+    /// Write each line of standard input to a topic as a record
+    Produce(Box<ProduceArgs>),
+    /// Print the records of a topic
+    Consume(ConsumeArgs),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Input {
+    Text,
+    Json,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+Keys select partitions as they do in Java's producer. With `-o json`, the command prints the partition and offset of
+each record. A field in a JSON input line takes precedence over --key and --partition.
+
+Examples:
+  echo hello | dohle topic produce orders
+  echo 'alice:paid' | dohle topic produce orders --key-separator : --header source=shop
+  echo '{\"key\": \"alice\"}' | dohle topic produce orders --input json         # Write a tombstone
+  echo '{\"id\": 7}' | dohle topic produce orders --value-schema orders-value  # Encode JSON with a registered schema
+  dohle topic consume orders -o json | dohle topic produce copy --input json  # Copy a topic")]
+pub(crate) struct ProduceArgs {
+    /// Name of the topic
+    topic: String,
+    /// Key of every record
+    #[arg(short, long)]
+    key: Option<String>,
+    /// Split each line into a key and a value at the first occurrence of this text
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["key", "input"])]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    key_separator: Option<String>,
+    /// Add a header to every record (repeatable)
+    #[arg(short = 'H', long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    header: Vec<(String, String)>,
+    /// Write to this partition [default: chosen from the key]
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
+    partition: Option<i32>,
+    /// Format of the input; `json` is the format of `dohle topic consume -o json`
+    #[arg(short, long, value_enum, default_value_t = Input::Text)]
+    input: Input,
+    /// Encode each key, which must be JSON, with this registered schema
+    #[arg(long, value_name = "SUBJECT[:VERSION]|ID", value_parser = parse_selector)]
+    key_schema: Option<DescribeSchemaRequest>,
+    /// Protobuf message of the keys [default: the schema's first]
+    #[arg(long, value_name = "NAME", requires = "key_schema")]
+    key_message: Option<String>,
+    /// Encode each value, which must be JSON, with this registered schema
+    #[arg(long, value_name = "SUBJECT[:VERSION]|ID", value_parser = parse_selector)]
+    value_schema: Option<DescribeSchemaRequest>,
+    /// Protobuf message of the values [default: the schema's first]
+    #[arg(long, value_name = "NAME", requires = "value_schema")]
+    value_message: Option<String>,
+    /// Check the input and choose the partitions, but write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+The command starts at the oldest record and stops at the current end of each partition. With --group, it starts at the
+group's committed offsets where they exist, and commits the records that it has written to standard output. A pipe
+accepts more records than its reader may use, so with --group or --share-group, use --limit instead of `| head`.
+
+With --share-group, the group decides where to start. A new share group starts at the end of each partition, unless you
+have set its share.auto.offset.reset. Use `dohle group reset` to move a group that has already started.
+
+A key or value that starts with the id of a schema in the built-in registry is printed as JSON. `-o json` prints its
+exact bytes too, and --search looks only at those.
+
+Examples:
+  dohle topic consume orders
+  dohle topic consume orders --since 10m -n 1           # Print one record from ten minutes ago
+  dohle topic consume orders --offset end --follow      # Print new records until Ctrl-C
+  dohle topic consume orders -p 3 --offset -5 -o json   # Print the last five records of partition 3
+  dohle topic consume orders --search alice             # Print the records that contain a text
+  dohle topic consume orders --print timestamp,key,value
+  dohle topic consume orders --group billing
+  dohle topic consume jobs --share-group workers --follow")]
+pub(crate) struct ConsumeArgs {
+    /// Name of the topic
+    topic: String,
+    /// Read only these partitions
+    #[arg(short, long, value_name = "N,…", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
+    partition: Vec<i32>,
+    /// Start each partition at `start`, `end`, offset N, or -N for N offsets before the end [default: start]
+    #[arg(long, allow_negative_numbers = true, value_parser = parse_offset)]
+    offset: Option<Start>,
+    /// Start a duration ago, such as 10m, or at a UTC time, such as 2024-03-01T12:30:00
+    #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = parse_since)]
+    since: Option<Since>,
+    /// Join this consumer group, and commit the printed records
+    #[arg(short, long, conflicts_with = "partition", value_parser = NonEmptyStringValueParser::new())]
+    group: Option<String>,
+    /// Join this share group, and accept the printed records; a new group starts at its share.auto.offset.reset
+    #[arg(long, value_name = "GROUP", value_parser = NonEmptyStringValueParser::new(),
+        conflicts_with_all = ["partition", "offset", "since", "group", "search", "read_committed"])]
+    share_group: Option<String>,
+    /// Print only the records whose key, value or headers contain this text (case-sensitive)
+    #[arg(long, value_name = "TEXT", conflicts_with = "group", value_parser = NonEmptyStringValueParser::new())]
+    search: Option<String>,
+    /// Keep running and print new records as they arrive
+    #[arg(short, long)]
+    follow: bool,
+    /// Stop after this many records
+    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Skip the records of aborted transactions, and do not read past an open transaction
+    #[arg(long)]
+    read_committed: bool,
+    /// Print the bytes of keys and values even if they start with a schema id
+    #[arg(long)]
+    raw: bool,
+    /// Fields to print, separated by tabs; `-o json` prints all fields
+    #[arg(long, value_name = "FIELD,…", value_enum, value_delimiter = ',', default_value = "value")]
+    print: Vec<Field>,
+}
+
+#[derive(Clone, Copy)]
+enum Since {
+    MillisAgo(i64),
+    Timestamp(i64),
+}
+
+fn parse_since(text: &str) -> Result<Since, String> {
+    let since = parse_duration(text).map(Since::MillisAgo).or_else(|_| parse_time(text).map(Since::Timestamp));
+    since.map_err(|_| "expected a duration such as 10m, or a timestamp such as 2024-03-01T12:30:00".to_owned())
+}
+
+fn parse_offset(text: &str) -> Result<Start, String> {
+    match (text, text.parse::<i64>()) {
+        ("start", _) => Ok(Start::Offset(0)),
+        ("end", _) => Ok(Start::BeforeEnd(0)),
+        (_, Ok(offset)) if text.starts_with('-') => Ok(Start::BeforeEnd(offset.unsigned_abs())),
+        (_, Ok(offset)) => Ok(Start::Offset(offset)),
+        (_, Err(_)) => Err("expected start, end, an offset, or a negative number".to_owned()),
+    }
+}
+
+pub(super) async fn run(
+    command: RecordsCommand,
+    admin: &AdminClient,
+    world: &World,
+    output: Output,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    match command {
+        RecordsCommand::Produce(args) => produce(&args, admin, output, console).await,
+        RecordsCommand::Consume(args) => consume(args, admin, world, output, console).await,
+    }
+}
+
+fn new_client(admin: &AdminClient) -> RecordsClient<AdminChannel> {
+    RecordsClient::new(admin.channel()).max_decoding_message_size(2 * MAX_READER_BATCH_BYTES)
+}
+
+fn io_failure(action: &str, error: &io::Error) -> CliError {
+    CliError { exit: Exit::Failed, message: format!("failed to {action}: {error}") }
+}
+
+async fn produce(
+    args: &ProduceArgs,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    let mut upload = Upload { args, admin, output, records: Vec::new(), bytes: 0, sent: 0 };
+    upload.send(console).await?; // reports a missing topic or permission before the user types anything
+    let encoders = [
+        RecordEncoder::load(args.key_schema.as_ref(), args.key_message.clone(), admin).await?,
+        RecordEncoder::load(args.value_schema.as_ref(), args.value_message.clone(), admin).await?,
+    ];
+    if host::is_interactive() {
+        console.eprintln("type one record per line, and end with Ctrl-D");
+    }
+    let read_failure = |error| io_failure("read standard input", &error);
+    let mut input = host::stdin_line_batches(MAX_ADMIN_PRODUCE_RECORDS).map_err(read_failure)?;
+    while let Some(lines) = input.recv().await {
+        for line in lines.map_err(read_failure)? {
+            let record = args.parse_line(line.into(), &encoders);
+            if !record.as_ref().is_ok_and(|record| upload.bytes + call_bytes(record) <= MAX_CALL_BYTES) {
+                upload.send(console).await?;
+            }
+            let record = record.map_err(|problem| {
+                let hint = match upload.sent {
+                    0 => "no record was written; correct the input and try again",
+                    _ => "the lines before it were accepted; correct the input and continue from this line",
+                };
+                CliError { exit: Exit::Usage, message: format!("line {}: {problem}\nhint: {hint}", upload.sent + 1) }
+            })?;
+            upload.bytes += call_bytes(&record);
+            upload.records.push(record);
+        }
+        upload.send(console).await?;
+    }
+    if output == Output::Table {
+        let verb = if args.dry_run { "would write" } else { "wrote" };
+        let noun = if upload.sent == 1 { "record" } else { "records" };
+        console.print(&format!("{verb} {} {noun} to {}\n", upload.sent, args.topic));
+    }
+    Ok(())
+}
+
+/// Returns how much of a call a record uses. Headers count extra, so that a call also respects the limit on headers.
+fn call_bytes(record: &TopicRecord) -> usize {
+    record.encoded_len() + record.headers.len() * (MAX_ADMIN_PRODUCE_BYTES / MAX_ADMIN_PRODUCE_HEADERS)
+}
+
+impl ProduceArgs {
+    fn parse_line(&self, line: Bytes, [keys, values]: &[Option<RecordEncoder>; 2]) -> Result<TopicRecord, String> {
+        let mut record = match (self.input, &self.key_separator) {
+            (Input::Json, _) => parse_json(&line)?,
+            (Input::Text, None) => TopicRecord { value: Some(line), ..Default::default() },
+            (Input::Text, Some(separator)) => {
+                let at = line.windows(separator.len()).position(|window| window == separator.as_bytes());
+                let at = at.ok_or_else(|| format!("the key separator {separator:?} is missing"))?;
+                let (key, value) = (line.slice(..at), line.slice(at + separator.len()..));
+                TopicRecord { key: Some(key), value: Some(value), ..Default::default() }
+            }
+        };
+        record.key = record.key.or_else(|| self.key.clone().map(Bytes::from));
+        keys.iter().try_for_each(|encoder| encoder.encode("key", &mut record.key))?;
+        values.iter().try_for_each(|encoder| encoder.encode("value", &mut record.value))?;
+        record.partition = record.partition.or(self.partition);
+        let headers = self.header.iter().cloned().map(|(key, value)| RecordHeader { key, value: Some(value.into()) });
+        record.headers.extend(headers);
+        match call_bytes(&record) {
+            size if size > MAX_CALL_BYTES => Err(format!("the record has {size} bytes; the limit is {MAX_CALL_BYTES}")),
+            _ => Ok(record),
+        }
+    }
+}
+
+/// The progress of `dohle topic produce`.
+struct Upload<'a> {
+    args: &'a ProduceArgs,
+    admin: &'a AdminClient,
+    output: Output,
+    /// The records for the next call, and their size.
+    records: Vec<TopicRecord>,
+    bytes: usize,
+    sent: usize,
+}
+
+impl Upload<'_> {
+    /// Sends the collected records in one call. Fails if any of them was not acknowledged.
+    async fn send(&mut self, console: &mut Console) -> Result<(), CliError> {
+        let (topic, records) = (self.args.topic.clone(), std::mem::take(&mut self.records));
+        let request = ProduceRecordsRequest { topic, records, validate_only: self.args.dry_run };
+        let results = self.admin.call(new_client(self.admin).produce(request)).await?.records;
+        if self.output == Output::Json {
+            console.print(&results.iter().map(|it| to_json(it, serde_json::to_string) + "\n").collect::<String>());
+        }
+        let mut failures = (self.sent + 1..).zip(&results).filter_map(|(line, it)| Some((line, it.error.as_ref()?)));
+        (self.sent, self.bytes) = (self.sent + results.len(), 0);
+        let Some((line, error)) = failures.next() else { return Ok(()) };
+        let (sent, failed) = (self.sent, failures.count() + 1);
+        let hint = format!("{failed} of the first {sent} lines failed; `-o json` shows the result of each line");
+        Err(CliError { exit: Exit::Failed, message: format!("line {line}: {error}\nhint: {hint}") })
+    }
+}
+
+async fn consume(
+    args: ConsumeArgs,
+    admin: &AdminClient,
+    world: &World,
+    output: Output,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    if let Some(note) = check_offset(&args, admin).await {
+        console.eprintln(&note);
+    }
+    let since = args.since.map(|since| match since {
+        Since::MillisAgo(ms) => Start::TimestampMs(world.clock.now().0.saturating_sub(ms)),
+        Since::Timestamp(time) => Start::TimestampMs(time),
+    });
+    let (is_share_group, group) = (args.share_group.is_some(), args.share_group.or(args.group));
+    let request = ConsumeRecordsRequest {
+        topic: args.topic,
+        partitions: args.partition,
+        group: group.clone().unwrap_or_default(),
+        is_share_group,
+        follow: args.follow,
+        max_records: args.limit,
+        read_committed: args.read_committed,
+        start: since.or(args.offset),
+        search: args.search.clone().map(|text| RecordSearch { text: text.into(), ..Default::default() }),
+        decode: !args.raw,
+    };
+    let (mut client, escapes) = (new_client(admin), host::is_interactive());
+    let mut chunks = admin.call(client.consume(request)).await?;
+    // With a group, a signal must not end the process between printing and committing.
+    let mut stop = pin!(host::wait_for_stop_signal());
+    let (mut longest_pause, mut needs_hint) = (Duration::ZERO, is_share_group && !args.follow);
+    loop {
+        let chunk = tokio::select! {
+            biased;
+            _ = &mut stop, if group.is_some() => None,
+            chunk = chunks.message() => chunk.map_err(|it| explain_pause(admin.status_error(&it), longest_pause))?,
+        };
+        let Some(chunk) = chunk else { break };
+        needs_hint = false;
+        note_search_limit(&chunk, console);
+        let text = format_records(&chunk.records, output, &args.print, escapes);
+        let started_at = Instant::now();
+        match console.out.write_all(&text).and_then(|()| console.out.flush()) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()), // `head` has read enough
+            result => result.map_err(|error| io_failure("write standard output", &error))?,
+        }
+        longest_pause = longest_pause.max(started_at.elapsed());
+        let Some(group) = group.as_ref().filter(|_| !chunk.commit_token.is_empty()) else { continue };
+        let request = CommitRecordsRequest { commit_token: chunk.commit_token, validate_only: false };
+        if !admin.call(client.commit(request)).await.map_err(|it| explain_pause(it, longest_pause))?.is_committed {
+            let (group, cause) = (printable(group), if is_share_group { "lost its locks" } else { "rebalanced" });
+            console.eprintln(&format!("warning: group {group} has {cause}, and may receive some records again"));
+        }
+    }
+    if needs_hint {
+        console
+            .eprintln("note: no records are available; a new share group starts at the end, see `dohle group reset`");
+    }
+    Ok(())
+}
+
+fn format_records(records: &[TopicRecord], output: Output, fields: &[Field], escapes: bool) -> Vec<u8> {
+    let mut text = Vec::new();
+    for record in records {
+        text.extend(match output {
+            Output::Json => format_json(record).into_bytes(),
+            Output::Table => format_text(record, fields, escapes),
+        });
+        text.push(b'\n');
+    }
+    text
+}
+
+/// Prints a note if a search has reached its limit.
+fn note_search_limit(chunk: &ConsumedRecords, console: &mut Console) {
+    if let Some(progress) = chunk.progress.filter(|progress| progress.is_limit_reached) {
+        console.eprintln(&format!(
+            "note: the search reached its limit of size or time after {} records; narrow it with --since, --offset or \
+             --partition",
+            progress.scanned_records
+        ));
+    }
+}
+
+/// Returns a note if `--offset` is beyond the end of a selected partition.
+async fn check_offset(args: &ConsumeArgs, admin: &AdminClient) -> Option<String> {
+    let Some(Start::Offset(offset @ 1..)) = args.offset else { return None };
+    let logs = Sample::take_topic(admin, &args.topic).await?.logs;
+    let selected = logs.iter().filter(|log| args.partition.is_empty() || args.partition.contains(&log.partition));
+    let mut too_short = selected.filter(|log| log.end_offset < offset);
+    let LogStats { partition, start_offset, end_offset, .. } = too_short.next()?;
+    let others = match too_short.count() {
+        0 => String::new(),
+        count => format!(", and of {count} other partition(s)"),
+    };
+    let (topic, range) = (&args.topic, format!("valid range {start_offset} to {end_offset}"));
+    Some(format!("note: offset {offset} is beyond the end of {topic}-{partition} ({range}){others}"))
+}
+
+/// Explains an error that follows a long pause of the output, as in a pager. The node's timer may start a little before
+/// the command's.
+fn explain_pause(error: CliError, pause: Duration) -> CliError {
+    if pause < ADMIN_STALL_TIMEOUT.mul_f32(0.9) {
+        return error;
+    }
+    let (pause, limit) = (pause.as_secs(), ADMIN_STALL_TIMEOUT.as_secs());
+    let cause = error.message.lines().next().unwrap_or_default();
+    let message = format!(
+        "the output was not read for {pause}s, and a node ends a reader after {limit}s ({cause})\nhint: redirect the \
+         output to a file, or select fewer records with --limit"
+    );
+    CliError { exit: Exit::Failed, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_after_a_long_pause_names_the_pause() {
+        let error = || CliError { exit: Exit::CannotConnect, message: "reset\nhint: check the port".to_owned() };
+        assert_eq!(explain_pause(error(), Duration::from_secs(60)).message, error().message);
+        let message = explain_pause(error(), Duration::from_secs(400)).message;
+        assert!(message.starts_with("the output was not read for 400s") && !message.contains("port"), "{message}");
+    }
+}

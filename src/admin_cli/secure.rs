@@ -1,0 +1,253 @@
+//! `dohle cluster secure`, which locks a running cluster.
+//!
+//! The server decides whether a step is safe, so this command only repeats its request until the cluster has reached
+//! the stage. It keeps no state, and can be interrupted and run again at any time.
+
+use std::time::Duration;
+
+use clap::Args;
+use tokio::time::{Instant, sleep};
+
+use super::dry_run::DryRun;
+use super::target::{AdminClient, Target};
+use super::{acls, join_ids, render};
+use crate::base::World;
+use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
+use crate::cli_core::error::CliError;
+use crate::grpc::admin::acls_client::AclsClient;
+use crate::grpc::admin::users_client::UsersClient;
+use crate::grpc::admin::{
+    AwaitedNode, DescribeSecurityRequest, ListAclsRequest, ListUsersRequest, SecureRequest, SecurityStatus,
+    SecuritySummary,
+};
+use crate::host;
+use crate::metadata::security::{ADMIN_USER, SecurityStage};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a request may be rejected in a row. A request fails if the admin port locks while it is on its way.
+const MAX_REJECTIONS: usize = 5;
+
+#[derive(Args)]
+pub(crate) struct SecureArgs {
+    /// Show each node's progress and the remaining plaintext clients, without changing anything
+    #[arg(long, conflicts_with_all = ["require_tls", "enforce_acls", "force", "dry_run"])]
+    status: bool,
+    /// Disconnect plaintext clients; this cannot be undone
+    #[arg(long)]
+    require_tls: bool,
+    /// Reject the requests that no ACL allows; this cannot be undone
+    #[arg(long)]
+    enforce_acls: bool,
+    /// Continue even if clients would be cut off
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    dry_run: DryRun,
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    yes: bool,
+    /// Maximum time to wait for the nodes, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    timeout: u64,
+}
+
+impl SecureArgs {
+    fn goal(&self) -> SecurityStage {
+        match self {
+            Self { enforce_acls: true, .. } => SecurityStage::Locked,
+            Self { require_tls: true, .. } => SecurityStage::ClientTlsRequired,
+            _ => SecurityStage::Audit,
+        }
+    }
+}
+
+pub(super) async fn run(
+    args: &SecureArgs,
+    target: &Target,
+    world: &World,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    if args.dry_run.is_set() {
+        return preview(args, target, world).await.map(|text| console.print(&text));
+    }
+    if args.require_tls || args.enforce_acls {
+        let clients = if args.enforce_acls { "without TLS or without a matching ACL" } else { "without TLS" };
+        console.confirm(&format!("Reject clients {clients} from now on? This cannot be undone."), args.yes)?;
+    } else if !args.status {
+        console.confirm("Lock the peer and admin ports? This cannot be undone.", args.yes)?;
+    }
+    let status = if args.status {
+        let admin = connect(target, world).await?;
+        admin.call(admin.cluster_client().describe_security(DescribeSecurityRequest {})).await?
+    } else {
+        advance(args, target, world, console).await?
+    };
+    // Only `--force` can pass through the `audit` stage without stopping there.
+    if args.force || (!args.status && status.stage == SecurityStage::Audit.name()) {
+        warn_about_existing_access(&connect(target, world).await?, console).await?;
+    }
+    console.print(&render(&status, target.output, format_status));
+    Ok(())
+}
+
+/// Connects without failover, because the node that receives the first request may create the cluster secret.
+async fn connect(target: &Target, world: &World) -> Result<AdminClient, CliError> {
+    AdminClient::connect(target.address(host::environment()).first(), world).await
+}
+
+/// Validates the next step, and describes what the command would do. Later steps depend on the effects of that one.
+async fn preview(args: &SecureArgs, target: &Target, world: &World) -> Result<String, CliError> {
+    let (admin, goal) = (connect(target, world).await?, args.goal());
+    let validate_only = args.dry_run.is_set();
+    let request = SecureRequest { stage: goal.name().to_owned(), force: args.force, validate_only };
+    let status = admin.call(admin.cluster_client().secure(request)).await?;
+    Ok(render(&status, target.output, |SecurityStatus { stage, nodes, waiting_for, .. }| {
+        if SecurityStage::from_name(stage) >= Some(goal) {
+            return format!("the cluster is already at stage {stage}\n");
+        }
+        let is_new = nodes.iter().all(|node| node.secret_fingerprint.is_none());
+        let secret = if is_new { "would create a cluster secret on this node, which every node needs\n" } else { "" };
+        let awaited = waiting_for.iter().filter(|node| !is_new || node.hint.is_some());
+        let awaited: String = awaited.map(|node| format!("{}\n", format_awaited(node))).collect();
+        format!("{secret}would advance the cluster from stage {stage} to stage {}\n{awaited}", goal.name())
+    }))
+}
+
+/// Repeats the request until every node has confirmed the stage that `args` selects.
+async fn advance(
+    args: &SecureArgs,
+    target: &Target,
+    world: &World,
+    console: &mut Console,
+) -> Result<SecurityStatus, CliError> {
+    let goal = args.goal();
+    let (start, mut rejections, mut reported) = (Instant::now(), 0, Vec::<String>::new());
+    loop {
+        // Each attempt connects again, because the admin port starts to require credentials at the `audit` stage.
+        let attempt = async {
+            let admin = connect(target, world).await?;
+            let request = SecureRequest { stage: goal.name().to_owned(), force: args.force, validate_only: false };
+            admin.call(admin.cluster_client().secure(request)).await
+        };
+        let obstacle = match attempt.await {
+            Ok(status) => {
+                rejections = 0;
+                report_progress(&status, &mut reported, target.output, console);
+                if status.waiting_for.is_empty() && SecurityStage::from_name(&status.stage) >= Some(goal) {
+                    return Ok(status);
+                }
+                timeout_error(&status)
+            }
+            Err(error) => {
+                rejections += usize::from(error.exit != Exit::CannotConnect);
+                if reported.is_empty() || error.exit == Exit::Unsafe {
+                    return Err(error);
+                }
+                if rejections > MAX_REJECTIONS {
+                    let message = format!("{}\nhint: then run this command again to continue", error.message);
+                    return Err(CliError { message, ..error });
+                }
+                error
+            }
+        };
+        if start.elapsed() >= Duration::from_secs(args.timeout) {
+            return Err(obstacle);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints the stage and each problem that needs the operator, unless it is in `reported` already.
+fn report_progress(status: &SecurityStatus, reported: &mut Vec<String>, output: Output, console: &mut Console) {
+    let problems = status.waiting_for.iter().filter(|node| node.hint.is_some()).map(format_awaited);
+    for line in [format!("stage: {}", status.stage)].into_iter().chain(problems) {
+        if !reported.contains(&line) {
+            if output == Output::Table {
+                console.eprintln(&line);
+            }
+            reported.push(line);
+        }
+    }
+}
+
+fn format_awaited(AwaitedNode { node_id, reason, hint }: &AwaitedNode) -> String {
+    let hint = hint.as_ref().map(|hint| format!("\nhint: {hint}")).unwrap_or_default();
+    format!("waiting for node {node_id}: {reason}{hint}")
+}
+
+fn timeout_error(status: &SecurityStatus) -> CliError {
+    let nodes: String = status.waiting_for.iter().map(|node| format!("\n{}", format_awaited(node))).collect();
+    let message = format!("timed out at stage {}{nodes}\nhint: run this command again to continue", status.stage);
+    CliError { exit: Exit::Failed, message }
+}
+
+/// Lists the users and ACLs. From the `audit` stage on only administrators can add any, so the lists are complete.
+async fn warn_about_existing_access(admin: &AdminClient, console: &mut Console) -> Result<(), CliError> {
+    const WARNING: &str = "warning: anyone could create users and ACLs while the cluster was open; check these";
+    let users = admin.call_stream(UsersClient::new(admin.channel()).list(ListUsersRequest {})).await?;
+    let users: Vec<_> = users.iter().filter(|user| user.name != ADMIN_USER).map(|user| printable(&user.name)).collect();
+    if !users.is_empty() {
+        console.eprintln(&format!("\n{WARNING} users:\n{}\n", users.join("\n")));
+    }
+    let acls = admin.call_stream(AclsClient::new(admin.channel()).list(ListAclsRequest { principal: None })).await?;
+    if !acls.is_empty() {
+        console.eprintln(&format!("\n{WARNING} ACLs:\n{}", acls::format_acls(&acls)));
+    }
+    Ok(())
+}
+
+fn format_status(status: &SecurityStatus) -> String {
+    let mut nodes = TextTable::new(["NODE", "STAGE", "SECRET", "PLAINTEXT-CLIENTS", "MISSING-ACLS"]);
+    let mut clients = TextTable::new(["PLAINTEXT-CLIENT", "HOST", "NODE"]);
+    for node in &status.nodes {
+        let (id, secret) = (node.node_id.to_string(), node.secret_fingerprint.clone().unwrap_or_default());
+        let [plaintext, missing] = [node.plaintext_clients.len(), node.missing_acls.len()].map(|it| it.to_string());
+        nodes.push([id.clone(), node.stage.clone(), secret, plaintext, missing]);
+        for client in &node.plaintext_clients {
+            clients.push([printable(&client.client_id), client.host.clone(), id.clone()]);
+        }
+    }
+    let mut sections = vec![nodes.render()];
+    if status.nodes.iter().any(|node| !node.plaintext_clients.is_empty()) {
+        sections.push(clients.render());
+    }
+    let awaited: String = status.waiting_for.iter().map(|node| format!("{}\n", format_awaited(node))).collect();
+    sections.push(format!("{awaited}{}\n", next_step(status)));
+    sections.join("\n")
+}
+
+fn next_step(status: &SecurityStatus) -> &'static str {
+    match SecurityStage::from_name(&status.stage) {
+        _ if status.is_locked => "the cluster is locked",
+        Some(SecurityStage::Locked) => "not every node has confirmed the last stage, so some may still be open",
+        Some(SecurityStage::ClientTlsRequired) => {
+            "clients must log in, but ACLs are not enforced yet. Next:
+  1. Review and run the commands that `dohle acl missing` prints.
+  2. Run `dohle cluster secure --enforce-acls`."
+        }
+        Some(SecurityStage::Audit) => {
+            "clients can now log in with SASL_SSL, but plaintext clients still have access. Next:
+  1. Create a user for each client: `dohle user create NAME --client-properties FILE`.
+  2. Restart each client with its file. `dohle cluster secure --status` lists the remaining ones.
+  3. Run `dohle cluster secure --require-tls`."
+        }
+        _ => "the cluster is not locked\nhint: run `dohle cluster secure`",
+    }
+}
+
+/// Formats the security line of `dohle cluster status`.
+pub(super) fn format_summary(summary: &SecuritySummary) -> String {
+    let SecuritySummary { stage, is_locked, unconfirmed, has_authorizer } = summary;
+    let is_open = stage == SecurityStage::Open.name();
+    if *is_locked {
+        "locked".to_owned()
+    } else if is_open && *has_authorizer {
+        "as configured, with ACLs".to_owned()
+    } else if is_open {
+        "open".to_owned()
+    } else if unconfirmed.is_empty() {
+        format!("converting, at stage {stage} (run `dohle cluster secure --status`)")
+    } else {
+        format!("unconfirmed by nodes {} (run `dohle cluster secure --status`)", join_ids(unconfirmed))
+    }
+}

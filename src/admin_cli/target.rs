@@ -1,0 +1,304 @@
+//! Helpers shared by all admin commands: connecting to the admin port, mapping errors to messages and
+//! exit codes, and formatting output as text or JSON.
+
+use std::error::Error;
+use std::future::Future;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use clap::Args;
+use prost::Message;
+use serde::Serialize;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+
+use super::login::{AdminChannel, Login, log_in};
+use crate::base::World;
+use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_REQUEST_TIMEOUT, MAX_CLIENT_RESPONSE_BYTES};
+use crate::cli_core::console::{Console, Exit, Output};
+use crate::cli_core::credentials::CredentialArgs;
+use crate::cli_core::error::CliError;
+use crate::config::NodeConfig;
+use crate::config::listener::Address;
+use crate::grpc::admin::cluster_client::ClusterClient;
+use crate::grpc::{STALE_HEADER, Streaming};
+
+const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";
+const DEFAULT_ADDRESS: &str = "localhost:9094";
+
+#[derive(Args, Clone, PartialEq, Eq, Debug)]
+pub(super) struct Target {
+    /// Admin address of any node, or a comma-separated list of addresses to try in order [env: DOHLE_ADMIN] [default:
+    /// DOHLE_ADMIN_LISTEN if set, otherwise localhost:9094]
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    admin: Option<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+    /// Output format
+    #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
+    pub(super) output: Output,
+}
+
+/// The address of an admin port, or a comma-separated list of them, with the credentials from the command line.
+#[derive(Clone)]
+pub(super) struct AdminAddress {
+    pub(super) address: String,
+    credentials: CredentialArgs,
+}
+
+impl From<String> for AdminAddress {
+    fn from(address: String) -> Self {
+        Self { address, credentials: CredentialArgs::default() }
+    }
+}
+
+impl Target {
+    pub(super) fn address(&self, env: impl Iterator<Item = (String, String)>) -> AdminAddress {
+        let env: Vec<_> = env.collect();
+        let address = self.explicit_address(env.iter().cloned()).unwrap_or_else(|| local_address(env));
+        AdminAddress { address, credentials: self.credentials.clone() }
+    }
+
+    /// Returns the address from `--admin`, or else from `DOHLE_ADMIN`. An empty variable counts as unset.
+    pub(super) fn explicit_address(&self, env: impl Iterator<Item = (String, String)>) -> Option<String> {
+        let mut env = env.filter(|(name, value)| name == ADMIN_ENV_VAR && !value.is_empty());
+        self.admin.clone().or_else(|| env.next().map(|(_, value)| value))
+    }
+}
+
+/// Returns the admin address that a local node would use if started with the environment variables in `env`.
+fn local_address(env: Vec<(String, String)>) -> String {
+    let (NodeConfig { admin_listen, .. }, _) = NodeConfig::load(None, env, &[]);
+    match admin_listen {
+        Address { port: 0, .. } => DEFAULT_ADDRESS.to_owned(),
+        Address { port, .. } if admin_listen.is_wildcard() => format!("localhost:{port}"),
+        address => address.to_string(),
+    }
+}
+
+/// A connection to one node's admin port.
+pub(super) struct AdminClient {
+    address: String,
+    login: Login,
+    /// Whether the node marked its last response as possibly stale, which happens when the quorum is unreachable.
+    is_stale: AtomicBool,
+}
+
+impl AdminClient {
+    /// Connects to a single address. Commands call [`Self::connect`], which also accepts a list.
+    pub(super) async fn connect_to_node(target: AdminAddress, world: &World) -> Result<Self, CliError> {
+        let AdminAddress { address, credentials } = target;
+        let address = strip_scheme(&address)?.to_owned();
+        let explicit = credentials.explicit(world).map_err(|message| CliError { exit: Exit::Usage, message })?;
+        let requires_tls = explicit.as_ref().is_some_and(|it| it.security.tls().is_some());
+        let result = timeout(ADMIN_CONNECT_TIMEOUT, Box::pin(log_in(world, &address, explicit))).await;
+        let result = result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
+        let login = result.map_err(|error| connect_error(&address, &error))?;
+        let admin = Self { address, login, is_stale: AtomicBool::new(false) };
+        if requires_tls {
+            admin.reject_downgrade()?;
+        }
+        Ok(admin)
+    }
+
+    /// Fails if the connection fell back to plaintext after a TLS handshake failed, which an attacker could provoke.
+    pub(super) fn reject_downgrade(&self) -> Result<(), CliError> {
+        let message = format!("cannot verify the identity of {}{}", self.address, self.login.advice);
+        if self.login.is_downgraded { Err(CliError { exit: Exit::CannotConnect, message }) } else { Ok(()) }
+    }
+
+    /// Returns the connection from which gRPC service clients are built.
+    pub(super) fn channel(&self) -> AdminChannel {
+        self.login.channel.clone()
+    }
+
+    /// Returns a client that accepts large responses, because the cluster status lists each offline or stray replica.
+    pub(super) fn cluster_client(&self) -> ClusterClient<AdminChannel> {
+        ClusterClient::new(self.channel()).max_decoding_message_size(MAX_CLIENT_RESPONSE_BYTES)
+    }
+
+    /// Awaits a gRPC call with a timeout, and records whether the response was marked as stale.
+    pub(super) async fn call<T>(
+        &self,
+        request: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, CliError> {
+        match timeout(ADMIN_REQUEST_TIMEOUT, request).await {
+            Ok(Ok(response)) => {
+                self.is_stale.store(response.metadata().contains_key(STALE_HEADER), Ordering::Relaxed);
+                Ok(response.into_inner())
+            }
+            Ok(Err(status)) => Err(self.status_error(&status)),
+            Err(_) => Err(self.timeout_error()),
+        }
+    }
+
+    /// Prints a warning if the node has marked its last response as stale.
+    pub(super) fn warn_if_stale(&self, console: &mut Console) {
+        if self.is_stale.load(Ordering::Relaxed) {
+            let address = &self.address;
+            console.eprintln(&format!("warning: this data may be stale, because {address} cannot reach the quorum"));
+        }
+    }
+
+    /// Awaits a streaming gRPC call and collects all of its messages.
+    pub(super) async fn call_stream<T: Message + Default>(
+        &self,
+        request: impl Future<Output = Result<Response<Streaming<T>>, Status>>,
+    ) -> Result<Vec<T>, CliError> {
+        let mut stream = self.call(request).await?;
+        let mut messages = Vec::new();
+        while let Some(message) = self.next_message(&mut stream).await? {
+            messages.push(message);
+        }
+        Ok(messages)
+    }
+
+    /// Awaits the next message of a stream with a timeout. Returns `None` if the stream has ended without an error.
+    pub(super) async fn next_message<T: Message + Default>(
+        &self,
+        stream: &mut Streaming<T>,
+    ) -> Result<Option<T>, CliError> {
+        let next = timeout(ADMIN_REQUEST_TIMEOUT, stream.message()).await;
+        next.map_err(|_| self.timeout_error())?.map_err(|status| self.status_error(&status))
+    }
+
+    fn timeout_error(&self) -> CliError {
+        let address = &self.address;
+        let message =
+            format!("timed out after {}s waiting for a response from {address}", ADMIN_REQUEST_TIMEOUT.as_secs());
+        CliError { exit: Exit::CannotConnect, message }
+    }
+
+    /// Converts a gRPC error status to a `CliError`, keeping the node's message if there is one.
+    pub(super) fn status_error(&self, status: &Status) -> CliError {
+        let address = &self.address;
+        // A gRPC status that wraps another error comes from the transport, not from the node.
+        if let Some(cause) = status.source() {
+            let cause = root_cause(cause);
+            let hint = format!("check that this is an admin port, or change it with --admin or {ADMIN_ENV_VAR}");
+            let message = format!("no response from {address}: {cause}\nhint: {hint}");
+            return CliError { exit: Exit::CannotConnect, message };
+        }
+        let exit = match status.code() {
+            Code::InvalidArgument => Exit::Usage,
+            Code::NotFound => Exit::NotFound,
+            Code::FailedPrecondition => Exit::Unsafe,
+            Code::Unavailable | Code::DeadlineExceeded => Exit::CannotConnect,
+            _ => Exit::Failed,
+        };
+        let message = match (status.code(), status.message()) {
+            // A node sends no message for an unknown method, and HTTP status 404 for an unknown service.
+            (Code::Unimplemented, detail) if detail.is_empty() || detail.ends_with("status code 404") => format!(
+                "{address} does not support this command\nhint: check that this is an admin port, or change it \
+                 with --admin"
+            ),
+            (code, "") => format!("{address} rejected the request: {code}"),
+            (Code::Unauthenticated, detail) => format!("cannot log in to {address}: {detail}{}", self.login.advice),
+            (Code::PermissionDenied, detail) if !detail.contains("\nhint: ") => format!(
+                "{detail}\nhint: ask an administrator to allow this with `dohle acl`, or pass other credentials with \
+                 --command-config FILE"
+            ),
+            (Code::Unavailable, detail) => format!("{address} is temporarily unavailable: {detail}"),
+            (_, detail) => detail.to_owned(),
+        };
+        CliError { exit, message }
+    }
+}
+
+/// Converts `http://HOST:PORT/`, as used by health probes and browsers, to `HOST:PORT`. Rejects other schemes.
+pub(super) fn strip_scheme(address: &str) -> Result<&str, CliError> {
+    match address.split_once("://") {
+        None => Ok(address),
+        Some(("http", rest)) => Ok(rest.trim_end_matches('/')),
+        Some(_) => Err(invalid_address(address)),
+    }
+}
+
+pub(super) fn invalid_address(text: &str) -> CliError {
+    let message = format!(
+        "invalid admin address {text:?}\nhint: set --admin or {ADMIN_ENV_VAR} to HOST:PORT, such as {DEFAULT_ADDRESS}"
+    );
+    CliError { exit: Exit::Usage, message }
+}
+
+fn connect_error(address: &str, error: &io::Error) -> CliError {
+    if error.kind() == io::ErrorKind::InvalidInput {
+        return invalid_address(address);
+    }
+    let hint = format!("check that the node is running, or set another address with --admin or {ADMIN_ENV_VAR}");
+    CliError { exit: Exit::CannotConnect, message: format!("cannot connect to {address}: {error}\nhint: {hint}") }
+}
+
+/// Returns the innermost cause of an error. The outer errors only say which library passed the error on.
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause
+}
+
+/// Formats `value` as JSON or as text, depending on `output`. `as_text` produces the text form.
+pub(super) fn render<T: Serialize>(value: &T, output: Output, as_text: impl FnOnce(&T) -> String) -> String {
+    match output {
+        Output::Table => as_text(value),
+        Output::Json => format!("{}\n", to_json(value, serde_json::to_string_pretty)),
+    }
+}
+
+pub(super) fn to_json<T: Serialize>(value: &T, serialize: impl FnOnce(&T) -> serde_json::Result<String>) -> String {
+    serialize(value).expect("output types have string keys, so JSON serialization cannot fail")
+}
+
+/// Formats node ids as a comma-separated list.
+pub(super) fn join_ids(nodes: &[i32]) -> String {
+    nodes.iter().map(i32::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Formats a node id, or returns "none" if there is no id.
+pub(super) fn id_or_none(node: Option<i32>) -> String {
+    node.map_or_else(|| "none".to_owned(), |node| node.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flag_overrides_environment_which_overrides_default() {
+        let target = |admin: Option<&str>| Target {
+            admin: admin.map(str::to_owned),
+            credentials: CredentialArgs::default(),
+            output: Output::Table,
+        };
+        let with =
+            |value: &str| vec![("HOME".to_owned(), "/".to_owned()), (ADMIN_ENV_VAR.to_owned(), value.to_owned())];
+        assert_eq!(target(Some("a:1")).address(with("b:2").into_iter()).address, "a:1");
+        assert_eq!(target(None).address(with("b:2").into_iter()).address, "b:2");
+        assert_eq!(target(None).address(with("").into_iter()).address, DEFAULT_ADDRESS);
+        assert_eq!(target(None).address(std::iter::empty()).address, DEFAULT_ADDRESS);
+        let node_env = [("DOHLE_ADMIN_LISTEN", ":9994"), ("KAFKA_LISTENERS", "PLAINTEXT://:9094")];
+        let node_env = node_env.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(target(None).address(node_env.clone().into_iter()).address, "localhost:9994");
+        assert_eq!(target(None).address(node_env.into_iter().skip(1)).address, "localhost:9095");
+    }
+
+    #[test]
+    fn accepts_an_http_url_as_the_address() {
+        assert_eq!(strip_scheme("localhost:9094"), Ok("localhost:9094"));
+        assert_eq!(strip_scheme("http://localhost:9094/"), Ok("localhost:9094"));
+        assert_eq!(strip_scheme("https://localhost:9094"), Err(invalid_address("https://localhost:9094")));
+    }
+
+    #[test]
+    fn distinguishes_connection_errors_from_invalid_addresses() {
+        let refused = connect_error("localhost:9094", &io::Error::from(io::ErrorKind::ConnectionRefused));
+        let expected = "cannot connect to localhost:9094: connection refused\nhint: check that the node is running, or \
+             set another address with --admin or DOHLE_ADMIN";
+        assert_eq!(refused, CliError { exit: Exit::CannotConnect, message: expected.to_owned() });
+        let invalid = connect_error("9094", &io::Error::from(io::ErrorKind::InvalidInput));
+        let expected =
+            "invalid admin address \"9094\"\nhint: set --admin or DOHLE_ADMIN to HOST:PORT, such as localhost:9094";
+        assert_eq!(invalid, CliError { exit: Exit::Usage, message: expected.to_owned() });
+    }
+}

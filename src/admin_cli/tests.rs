@@ -1,0 +1,348 @@
+//! Tests the argument parsing and output of the admin commands.
+
+use clap::Parser;
+
+use super::{AdminCommand, cluster, events, nodes, quorum, topic_views, topics};
+use crate::cli_core::console::Output;
+use crate::cli_core::console::tests::capture;
+use crate::grpc::admin as proto;
+use proto::event::Kind;
+
+#[derive(Parser)]
+#[command(name = "dohle")]
+struct Cli {
+    #[command(subcommand)]
+    command: AdminCommand,
+}
+
+/// Parses a command line into an admin command, or returns clap's error message.
+pub(super) fn parse(line: &str) -> Result<AdminCommand, String> {
+    let arguments = Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
+    Ok(arguments.command)
+}
+
+pub(super) fn parse_error(line: &str) -> String {
+    parse(line).err().unwrap_or_else(|| panic!("expected a parse error for: {line}"))
+}
+
+fn parse_create(line: &str) -> topics::CreateArgs {
+    match parse(line) {
+        Ok(AdminCommand::Topic(noun)) => match noun.command {
+            topics::TopicCommand::Create(args) => args,
+            _ => panic!("not a create command: {line}"),
+        },
+        Ok(_) => panic!("not a topic command: {line}"),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+fn node(number: i32) -> proto::Node {
+    proto::Node {
+        node_id: number,
+        broker_epoch: 10,
+        state: proto::NodeState::Active.into(),
+        is_controller: true,
+        is_broker: true,
+        listeners: vec![proto::Listener {
+            name: "PLAINTEXT".into(),
+            host: format!("node-{number}"),
+            port: 9092,
+            security_protocol: "PLAINTEXT".into(),
+        }],
+        peer_address: format!("node-{number}:9093"),
+        admin_address: format!("node-{number}:9094"),
+        replicas: 12,
+        leaders: 4,
+        ..Default::default()
+    }
+}
+
+fn orders() -> proto::Topic {
+    let partition = |partition, leader, isr: &[i32], elr: &[i32]| proto::Partition {
+        topic: "orders".into(),
+        partition,
+        leader,
+        leader_epoch: 5,
+        partition_epoch: 9,
+        replicas: vec![1, 2, 3],
+        isr: isr.into(),
+        elr: elr.into(),
+        offline: if partition == 0 { vec![] } else { vec![3] },
+        impaired: vec![],
+        adding: vec![],
+        removing: vec![],
+    };
+    proto::Topic {
+        summary: Some(proto::TopicSummary {
+            name: "orders".into(),
+            topic_id: "BwcHBwcHBwcHBwcHBwcHBw".into(),
+            replication_factor: 3,
+            is_internal: false,
+            partitions: Some(proto::PartitionCounts { total: 2, under_replicated: 1, under_min_isr: 1, offline: 1 }),
+        }),
+        partitions: vec![partition(0, Some(1), &[1, 2, 3], &[]), partition(1, None, &[], &[2])],
+        configs: [("retention.ms".to_owned(), "1000".to_owned())].into(),
+    }
+}
+
+#[test]
+fn help_includes_examples_and_shared_flags() {
+    for line in ["cluster status", "quorum status", "node list", "node remove", "topic create", "topic list"]
+        .into_iter()
+        .chain(["topic describe", "topic delete", "group list", "group describe", "group reset", "group delete"])
+        .chain(["events", "health", "quorum recover", "metadata backup", "metadata restore"])
+    {
+        let help = parse_error(&format!("dohle {line} --help"));
+        assert!(help.contains(&format!("dohle {line}")) && help.contains("Examples:"), "{help}");
+        assert!(help.contains("--admin <HOST:PORT>") && help.contains("--output <OUTPUT>"), "{help}");
+    }
+}
+
+#[test]
+fn shared_flags_work_before_and_after_the_subcommand() {
+    for line in ["dohle cluster --admin a:1 -o json status", "dohle cluster status --admin a:1 -o json"] {
+        let command = parse(line).expect("the command line should parse");
+        assert_eq!(command.target().address(std::iter::empty()).address, "a:1");
+        assert_eq!(command.target().output, Output::Json);
+    }
+}
+
+#[test]
+fn parses_topic_create_flags() {
+    let minimal = parse_create("dohle topic create orders");
+    assert_eq!((minimal.partitions, minimal.replication_factor, minimal.if_not_exists), (None, None, false));
+    let full = parse_create(
+        "dohle topic create orders --partitions 6 --replication-factor 3 --config retention.ms=1 --config a=b=c \
+         --if-not-exists",
+    );
+    let configs = [("retention.ms", "1"), ("a", "b=c")].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let expected = topics::CreateArgs {
+        topic: "orders".into(),
+        partitions: Some(6),
+        replication_factor: Some(3),
+        config: configs.into(),
+        if_not_exists: true,
+        dry_run: false,
+    };
+    assert_eq!(full, expected);
+}
+
+#[test]
+fn rejects_invalid_arguments_before_connecting() {
+    let no_value = parse_error("dohle topic create orders --config retention.ms");
+    assert!(no_value.contains("expected KEY=VALUE, such as retention.ms=86400000"), "{no_value}");
+    let zero_partitions = parse_error("dohle topic create orders --partitions 0");
+    assert!(zero_partitions.contains("0 is not in 1.."), "{zero_partitions}");
+    for line in [
+        "status --wait --timeout 18446744073709551615",
+        "top -n 0",
+        "topic create orders --partitions 10001",
+        "topic delete a/b",
+        "stray purge orders",
+        "transaction abort ",
+    ] {
+        let error = parse_error(&format!("dohle {line}"));
+        assert!(error.contains("invalid value") || error.contains("a value is required"), "{line}: {error}");
+    }
+    let no_topic = parse_error("dohle topic describe");
+    assert!(no_topic.contains("<TOPIC>"), "{no_topic}");
+}
+
+#[test]
+fn formats_cluster_status() {
+    let mut second = node(2);
+    second.state = proto::NodeState::Fenced.into();
+    second.draining = true;
+    second.full_log_dirs = vec!["/data".into()];
+    second.rack = Some("cellar".into());
+    second.is_controller = false;
+    let offline = proto::OfflineReplica { topic: "orders".into(), partition: 4, reason: "corrupt log".into() };
+    let voters = vec![proto::Voter { node_id: 3, problem: Some("unreachable".into()), ..Default::default() }];
+    let status = proto::ClusterStatus {
+        cluster_id: "TWtVM09FVkJOVGN3TlRKRQ".into(),
+        strays: Vec::new(),
+        partitions_awaiting_recovery: 0,
+        awaited_brokers: Vec::new(),
+        election_waits: Vec::new(),
+        security: Some(proto::SecuritySummary { stage: "locked".into(), unconfirmed: vec![2], ..Default::default() }),
+        responder_id: Some(1),
+        applied_index: 1234,
+        feature_level: 1,
+        controller: Some(proto::Controller { node_id: 1, epoch: 42 }),
+        nodes: vec![node(1), second],
+        topics: 3,
+        partitions: Some(proto::PartitionCounts { total: 12, under_replicated: 4, under_min_isr: 1, offline: 0 }),
+        offline_replicas: vec![offline],
+        quorum: Some(proto::QuorumStatus { leader: Some(1), voters, ..Default::default() }),
+    };
+    let expected = "\
+cluster id           TWtVM09FVkJOVGN3TlRKRQ
+controller           1 (epoch 42)
+  failure tolerance  none (one more controller failure would lose the quorum)
+  unavailable voter  node 3: unreachable
+metadata             applied index 1234, feature level 1
+security             unconfirmed by nodes 2 (run `dohle cluster secure --status`)
+topics               3
+partitions           12
+  under-replicated   4
+  under min ISR      1
+  offline            0
+  offline replica    orders-4 on this node: corrupt log
+full log dirs        node 2: /data
+
+NODE  STATE                 ROLES              KAFKA        PEER         ADMIN        RACK    REPLICAS  LEADERS
+1     active                controller,broker  node-1:9092  node-1:9093  node-1:9094  -       12        4
+2     fenced,draining,full  broker             node-2:9092  node-2:9093  node-2:9094  cellar  12        4
+
+hint: run `dohle explain cluster` to see why partitions are unhealthy
+";
+    assert_eq!(cluster::format_status(&status), expected);
+}
+
+#[test]
+fn formats_quorum_status() {
+    let voter = |node_id, directory: &str, problem: Option<&str>| proto::Voter {
+        node_id,
+        directory_id: directory.into(),
+        peer_address: format!("node-{node_id}:9093"),
+        problem: problem.map(str::to_owned),
+    };
+    let status = proto::QuorumStatus {
+        unreachable: Vec::new(),
+        election_micros: Default::default(),
+        is_reconfiguring: false,
+        leader: Some(2),
+        term: 7,
+        voters: vec![
+            voter(1, "AQEBAQEBAQEBAQEBAQEBAQ", None),
+            voter(2, "AgICAgICAgICAgICAgICAg", None),
+            voter(3, "AwMDAwMDAwMDAwMDAwMDAw", Some("unreachable")),
+        ],
+        applied_index: 1234,
+        failure_tolerance: 1,
+        learners: vec![voter(4, "BAQEBAQEBAQEBAQEBAQEBA", None)],
+    };
+    let expected = "\
+leader             2
+term               7
+applied index      1234
+failure tolerance  1 controller
+
+NODE  ROLE         PEER         DIRECTORY-ID            PROBLEM
+1     follower     node-1:9093  AQEBAQEBAQEBAQEBAQEBAQ  -
+2     leader       node-2:9093  AgICAgICAgICAgICAgICAg  -
+3     unavailable  node-3:9093  AwMDAwMDAwMDAwMDAwMDAw  unreachable
+4     learner      node-4:9093  BAQEBAQEBAQEBAQEBAQEBA  -
+";
+    assert_eq!(quorum::format_quorum(&status), expected);
+}
+
+#[test]
+fn node_removal_reports_its_impact() {
+    let mut removed = proto::RemovedNode { node_id: 3, ..Default::default() };
+    assert_eq!(nodes::format_removed(&removed), "removed node 3\n");
+    (removed.replicas, removed.under_min_isr, removed.offline) = (12, 4, 1);
+    let expected =
+        "removed node 3, leaving 12 partition(s) under-replicated (4 below min.insync.replicas, 1 without a leader)\n";
+    assert_eq!(nodes::format_removed(&removed), expected);
+}
+
+#[test]
+fn formats_topics() {
+    let expected = "\
+topic               orders
+id                  BwcHBwcHBwcHBwcHBwcHBw
+partitions          2
+replication factor  3
+size                ?
+config              retention.ms=1000
+
+PARTITION  LEADER  EPOCH  REPLICAS  ISR    ELR  OFFLINE  START  END  SIZE
+0          1       5      1,2,3     1,2,3  -    -        5      30   2.0KiB
+1          none    5      1,2,3     -      2    3        ?      ?    ?
+";
+    let latest = super::usage::tests::sample("BwcHBwcHBwcHBwcHBwcHBw", tokio::time::Instant::now(), &[(0, 5, 2048)]);
+    let measurement = super::usage::Measurement { earlier: None, latest };
+    let text = capture(|console| topic_views::print_topic(orders(), &measurement, Output::Table, console).finish());
+    assert_eq!(text, expected);
+}
+
+#[test]
+fn formats_events() {
+    let event = |kind| proto::Event { sequence: 1, timestamp_ms: 951_782_400_000, applied_index: 9, kind: Some(kind) };
+    let line = |kind| events::format_change(&event(kind));
+    let kinds = [
+        Kind::NodeChanged(proto::NodeChanged {
+            node_id: 3,
+            before: proto::NodeState::Active.into(),
+            after: proto::NodeState::Fenced.into(),
+            broker_epoch: 30,
+            draining: false,
+            full_log_dirs: vec!["/data".into()],
+        }),
+        Kind::LeaderChanged(proto::LeaderChanged {
+            topic: "orders".into(),
+            partition: 2,
+            before: Some(3),
+            after: None,
+            leader_epoch: 5,
+        }),
+        Kind::IsrChanged(proto::IsrChanged {
+            topic: "orders".into(),
+            partition: 2,
+            before: vec![1, 3],
+            after: vec![1],
+            elr: vec![],
+            partition_epoch: 9,
+        }),
+        Kind::ControllerChanged(proto::ControllerChanged { before: None, after: 2, epoch: 60 }),
+        Kind::ControllerChanged(proto::ControllerChanged { before: Some(2), after: 2, epoch: 61 }),
+        Kind::NodeChanged(proto::NodeChanged { node_id: 3, draining: true, ..Default::default() }),
+        Kind::NodeChanged(proto::NodeChanged {
+            node_id: 3,
+            before: proto::NodeState::ShuttingDown.into(),
+            after: proto::NodeState::Unspecified.into(),
+            broker_epoch: 30,
+            draining: true,
+            full_log_dirs: vec![],
+        }),
+        Kind::TopicChanged(proto::TopicChanged {
+            topic: "orders".into(),
+            topic_id: "BwcHBwcHBwcHBwcHBwcHBw".into(),
+            change: proto::Change::Deleted.into(),
+            partitions: 3,
+            restorable_until_ms: Some(951_782_400_000),
+        }),
+    ];
+    let lines: Vec<String> = kinds.into_iter().map(line).collect();
+    let expected = [
+        "node 3: active -> fenced, /data is full, epoch 30",
+        "partition orders-2: leader 3 -> none, epoch 5",
+        "partition orders-2: ISR [1,3] -> [1], ELR []",
+        "controller: none -> 2, epoch 60",
+        "controller: epoch 61",
+        "node 3: updated, draining, epoch 0",
+        "node 3: shutting_down -> unregistered, draining, epoch 30",
+        "topic orders: deleted, partitions 3, id BwcHBwcHBwcHBwcHBwcHBw, restorable until 2000-02-29T00:00:00Z",
+    ];
+    assert_eq!(lines, expected);
+}
+
+#[test]
+fn json_uses_proto_field_names_and_enum_strings() {
+    let json = |value: serde_json::Result<serde_json::Value>| value.expect("the message should serialize to JSON");
+    let node = json(serde_json::to_value(node(1)));
+    assert_eq!((&node["node_id"], &node["state"], &node["rack"]), (&1.into(), &"active".into(), &().into()));
+    let kind =
+        Kind::LeaderChanged(proto::LeaderChanged { topic: "orders".into(), after: Some(1), ..Default::default() });
+    let event =
+        json(serde_json::to_value(proto::Event { sequence: 4, timestamp_ms: 5, applied_index: 6, kind: Some(kind) }));
+    let expected = serde_json::json!({
+        "sequence": 4, "timestamp_ms": 5, "applied_index": 6,
+        "leader_changed": {"topic": "orders", "partition": 0, "before": null, "after": 1, "leader_epoch": 0},
+    });
+    assert_eq!(event, expected);
+    let topic = json(serde_json::to_value(orders()));
+    assert_eq!(topic["configs"], serde_json::json!({"retention.ms": "1000"}));
+    assert_eq!(nodes::format_nodes(&[]).lines().count(), 1, "an empty node table should have only a header");
+}

@@ -1,0 +1,88 @@
+//! The manifest of a running lab, which lets other commands on this machine find the lab's node processes.
+//!
+//! The lab rewrites `lab.json` in its directory whenever it starts a node. It also supervises the nodes, so a node that
+//! exits after SIGTERM is started again.
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::World;
+use crate::base::disk::OpenMode;
+use crate::host;
+
+/// The name prefix of lab directories. A random number follows it.
+pub(crate) const LAB_DIR_PREFIX: &str = "dohle-lab-";
+
+const MANIFEST_FILE: &str = "lab.json";
+
+/// The contents of a running lab's `lab.json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct LabManifest {
+    #[serde(skip)]
+    dir: PathBuf,
+    /// The process id of the lab itself.
+    process: u32,
+    pub(crate) nodes: Vec<ManifestNode>,
+}
+
+/// The node id, process id and admin address of one lab node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ManifestNode {
+    pub(crate) node: i32,
+    pub(crate) process: u32,
+    pub(crate) admin: String,
+}
+
+impl LabManifest {
+    /// Creates the manifest for the lab that runs in this process.
+    pub(crate) fn new(dir: &Path, nodes: Vec<ManifestNode>) -> Self {
+        Self { dir: dir.to_owned(), process: host::id(), nodes }
+    }
+
+    /// Replaces `lab.json` atomically. Skips fsync, which would stall the lab, as the file need not survive a reboot.
+    pub(crate) fn write(&self, world: &World) -> io::Result<()> {
+        let text = serde_json::to_vec(self).map_err(io::Error::other)?;
+        let temp_path = self.dir.join("lab.tmp");
+        let file = world.disk.open(&temp_path, OpenMode::Create)?;
+        file.set_len(0)?;
+        file.write_at(&[IoSlice::new(&text)], 0)?;
+        world.disk.rename(&temp_path, &self.dir.join(MANIFEST_FILE))
+    }
+
+    /// Finds the running lab that has a node in the address list `admin`, or the only running lab if that is `None`.
+    pub(crate) fn find(world: &World, admin: Option<&str>) -> Result<Self, String> {
+        let temp_dir = host::temp_dir();
+        let entries = world.disk.list(&temp_dir).map_err(|error| format!("{}: {error}", temp_dir.display()))?;
+        let is_lab = |name: &Path| name.to_string_lossy().starts_with(LAB_DIR_PREFIX);
+        let dirs = entries.into_iter().filter(|entry| is_lab(&entry.name)).map(|entry| temp_dir.join(entry.name));
+        let labs = dirs.filter_map(|dir| Self::read(world, &dir).ok());
+        let labs = labs.filter(|lab| host::is_running(lab.process));
+        let is_listed =
+            |node: &ManifestNode| admin.is_some_and(|list| list.split(',').any(|it| it.trim() == node.admin));
+        let is_match = |lab: &Self| admin.is_none() || lab.nodes.iter().any(is_listed);
+        let mut labs: Vec<Self> = labs.filter(is_match).collect();
+        match (labs.pop(), labs.first()) {
+            (Some(lab), None) => Ok(lab),
+            (Some(_), Some(_)) => Err(
+                "multiple labs are running on this machine\nhint: select one by passing a node's address to --admin"
+                    .to_owned(),
+            ),
+            (None, _) => Err("no matching lab is running on this machine\nhint: start one with `dohle lab`".to_owned()),
+        }
+    }
+
+    /// Reads the current version of this manifest from disk.
+    pub(crate) fn reload(&self, world: &World) -> Result<Self, String> {
+        Self::read(world, &self.dir)
+    }
+
+    fn read(world: &World, dir: &Path) -> Result<Self, String> {
+        let not_running = || format!("the lab in {} is no longer running", dir.display());
+        let bytes =
+            world.disk.read(&dir.join(MANIFEST_FILE)).map_err(|error| error.to_string())?.ok_or_else(not_running)?;
+        let lab: Self = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
+        Ok(Self { dir: dir.to_owned(), ..lab })
+    }
+}

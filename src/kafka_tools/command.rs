@@ -1,0 +1,54 @@
+//! Parses an adapter's flags, runs it, and reports its errors.
+
+use clap::Parser;
+
+use crate::cli_core::console::{Console, Exit, Output};
+use crate::cli_core::error::CliError;
+use crate::host;
+
+/// Parses a tool's arguments. If they are invalid or ask for help, prints the message and returns the exit code.
+pub(super) fn parse<Flags: Parser>(arguments: &[String], console: &mut Console) -> Result<Flags, Exit> {
+    let name = arguments.first().map_or("", String::as_str);
+    let command = Flags::command().version(env!("CARGO_PKG_VERSION")).max_term_width(120);
+    let parsed = command.try_get_matches_from(arguments).and_then(|matches| Flags::from_arg_matches(&matches));
+    parsed.map_err(|error| {
+        if !error.use_stderr() {
+            console.print(&error.to_string());
+            return Exit::Success;
+        }
+        let hint = format!("hint: run `{name} --help` to see the flags that Dohle's version of this tool supports");
+        console.eprintln(error.to_string().replace("\nFor more information, try '--help'.", &hint).trim());
+        Exit::Usage
+    })
+}
+
+/// Parses a tool's arguments, runs `tool` on an async runtime, and prints its error.
+pub(super) fn run_tool<Flags: Parser>(
+    arguments: &[String],
+    console: &mut Console,
+    tool: impl AsyncFnOnce(Flags, &mut Console) -> Result<(), CliError>,
+) -> Exit {
+    let flags = match parse(arguments, console) {
+        Ok(flags) => flags,
+        Err(exit) => return exit,
+    };
+    let runtime = host::control_runtime().map_err(|error| failure(format!("failed to start the runtime: {error}")));
+    match runtime.and_then(|runtime| runtime.block_on(tool(flags, console))) {
+        Ok(()) => Exit::Success,
+        Err(CliError { exit, message }) => {
+            console.print_error(&message, Output::Table);
+            // Scripts that were written for Kafka's tools expect status 1 when an operation fails.
+            if exit == Exit::Usage { exit } else { Exit::Failed }
+        }
+    }
+}
+
+/// Returns the error for invalid input.
+pub(super) fn usage_error(message: impl Into<String>) -> CliError {
+    CliError { exit: Exit::Usage, message: message.into() }
+}
+
+/// Returns the error for an operation that failed.
+pub(super) fn failure(message: impl Into<String>) -> CliError {
+    CliError { exit: Exit::Failed, message: message.into() }
+}

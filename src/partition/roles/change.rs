@@ -1,0 +1,274 @@
+//! Switches a partition between the leader and follower roles, and applies metadata and timer events to it.
+
+use std::sync::Arc;
+
+use crate::base::ids::{LeaderEpoch, NodeId, Offset};
+use crate::base::time::Millis;
+use crate::config::internal_topics::CONSUMER_OFFSETS;
+use crate::partition::effects::{PartitionEffect, PostUnlock};
+use crate::partition::state::{DeleteWaiter, FollowerState, LeaderState, Partition, PartitionInner, Role};
+use crate::partition::{NotLeaderReason, PartitionError, TopicSettings};
+use crate::replication_rules::follower::{Follower, FollowerEffects, Leadership};
+use crate::replication_rules::isr::{BrokerStatus, IsrProposal, ProposalOutcome};
+use crate::replication_rules::leader::{Leader, LeaderAssignment, LeaderEffects};
+
+/// The role that the cluster metadata assigns to a replica.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TargetRole {
+    Lead(LeaderAssignment),
+    Follow(Leadership),
+    /// The partition has no leader.
+    Wait,
+}
+
+impl Partition {
+    /// Runs `act` under the partition lock, then unlocks and runs the replies and other actions that `act` queued.
+    pub(in crate::partition) fn with_state<T>(
+        self: &Arc<Self>,
+        act: impl FnOnce(&mut PartitionInner, &mut PostUnlock) -> T,
+    ) -> T {
+        let mut after = PostUnlock::default();
+        let result = {
+            let mut state = self.lock();
+            let result = act(&mut state, &mut after);
+            state.run_effects(self, &mut after);
+            result
+        };
+        after.run(&self.context.effects);
+        result
+    }
+
+    /// Switches to the role that the metadata assigns. Applying the same role again has no effect.
+    pub fn apply_role(self: &Arc<Self>, target_role: &TargetRole) -> Result<(), PartitionError> {
+        self.with_state(|state, after| state.apply_role(self, target_role, after))
+    }
+
+    /// Applies new topic settings and the role atomically, so that a leader never combines settings and an ISR from
+    /// different metadata versions.
+    pub fn configure(
+        self: &Arc<Self>,
+        settings: TopicSettings,
+        target_role: &TargetRole,
+    ) -> Result<(), PartitionError> {
+        self.with_state(|state, after| {
+            state.settings = settings;
+            state.log.set_options(settings.log);
+            state.request_maintenance(self, after);
+            state.apply_role(self, target_role, after)
+        })
+    }
+
+    /// Stops all disk writes by this replica, because it is being deleted or its log has failed. This also stops tasks
+    /// that still reference the replica, which could otherwise write into a new replica's directory of the same name.
+    pub(crate) fn mark_removed(&self) {
+        self.lock().log.mark_removed();
+    }
+
+    /// Blocks until the disk calls that started before `mark_removed` have returned. Call this before the log's
+    /// directory is renamed or reused.
+    pub(crate) fn wait_for_disk_calls(&self) {
+        let wait = self.lock().log.disk_call_waiter();
+        wait();
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.lock().log.is_removed()
+    }
+
+    /// Notifies the leader state machine that the status of broker `id` changed in the metadata.
+    pub fn on_broker_changed(self: &Arc<Self>, id: NodeId, status: BrokerStatus) {
+        let now = self.context.now();
+        self.with_state(|state, _| {
+            if let Role::Leading(leader) = &mut state.role {
+                leader.core.on_broker_changed(id, status, now, &mut leader.effects);
+            }
+            if let Some(Some(assignment)) = state.deferred_lead()
+                && let Some(replica) = assignment.replicas.iter_mut().find(|replica| replica.id == id)
+            {
+                replica.status = status;
+            }
+        });
+    }
+
+    /// Handles the timer set by a [`PartitionEffect::WakeAt`].
+    pub fn tick(self: &Arc<Self>) {
+        let now = self.context.now();
+        self.with_state(|state, after| {
+            if state.maintenance.flush_at.is_some_and(|at| at <= now) {
+                state.request_flush(self, after);
+            }
+            if let Role::Leading(leader) = &mut state.role {
+                leader.core.tick(now, &mut leader.effects);
+            }
+        });
+    }
+
+    /// Passes the result of a [`PartitionEffect::Propose`] to the leader state machine.
+    pub fn on_proposal_outcome(self: &Arc<Self>, proposal: &IsrProposal, outcome: ProposalOutcome) {
+        let now = self.context.now();
+        self.with_state(|state, _| {
+            if let Role::Leading(leader) = &mut state.role {
+                leader.core.on_proposal_outcome(proposal, outcome, now, &mut leader.effects);
+            }
+        });
+    }
+}
+
+impl Role {
+    pub(in crate::partition) fn follower(core: Follower) -> Self {
+        Self::Following(FollowerState { core, effects: FollowerEffects::new(), acks: None })
+    }
+
+    /// Returns the leader state machine, or a `NotLeader` error that carries `leader` as a hint for the client.
+    pub(in crate::partition) fn as_leader(
+        &self,
+        leader: Option<(NodeId, LeaderEpoch)>,
+    ) -> Result<&Leader, PartitionError> {
+        let reason = if leader.is_some() { NotLeaderReason::Follower } else { NotLeaderReason::NoLeader };
+        match self {
+            Self::Leading(leading) => Ok(&leading.core),
+            _ => Err(PartitionError::NotLeader { leader, reason }),
+        }
+    }
+
+    pub(in crate::partition) fn high_watermark(&self) -> Offset {
+        match self {
+            Self::Leading(leader) => leader.core.high_watermark(),
+            Self::Following(follower) => follower.core.high_watermark(),
+            Self::Changing => unreachable!("the replica should not be in the middle of a role change"),
+        }
+    }
+}
+
+impl PartitionInner {
+    pub(in crate::partition) fn apply_role(
+        &mut self,
+        partition: &Arc<Partition>,
+        target_role: &TargetRole,
+        after: &mut PostUnlock,
+    ) -> Result<(), PartitionError> {
+        // A replica cannot lead until its pending reset is done. See `truncation.rs`.
+        if let Some(deferred_lead) = self.deferred_lead() {
+            *deferred_lead = None;
+            if let TargetRole::Lead(assignment) = target_role {
+                *deferred_lead = Some(assignment.clone());
+                return Ok(());
+            }
+        }
+        let (context, now) = (&partition.context, partition.context.now());
+        self.wake_follower_readers(after);
+        match target_role {
+            TargetRole::Lead(assignment) => {
+                self.mark_used(partition, after);
+                self.become_leader(context.me, assignment, now, after)?;
+                self.watch_transactions(partition, after);
+                self.append_parked(partition, after);
+            }
+            TargetRole::Follow(leadership) => {
+                if !self.producers.is_empty() {
+                    self.mark_used(partition, after); // schedules maintenance, which expires idle producers
+                }
+                self.leader_hint = Some((leadership.leader, leadership.leader_epoch));
+                if self.step_down(after) {
+                    self.is_disk_full = false; // an append that failed as leader must not block following
+                }
+                // Let pending consumer offset commits wait for their outcome. If they failed now, the client's retry
+                // could overwrite later commits that the new leader already has.
+                let awaits_outcome = *partition.name == *CONSUMER_OFFSETS.name && context.lease.is_held(now);
+                if !awaits_outcome {
+                    self.fail_commit_waiters(after);
+                }
+                let follower = self.follower();
+                follower.core.follow(*leadership, &mut follower.effects);
+                self.reject_parked(after);
+            }
+            TargetRole::Wait => {
+                self.leader_hint = None;
+                self.resign(after);
+                self.follower().core.detach();
+                self.reject_parked(after);
+            }
+        }
+        self.flush_if_required(partition, after);
+        Ok(())
+    }
+
+    pub(in crate::partition) fn become_leader(
+        &mut self,
+        me: NodeId,
+        assignment: &LeaderAssignment,
+        now: Millis,
+        after: &mut PostUnlock,
+    ) -> Result<(), PartitionError> {
+        self.leader_hint = Some((me, assignment.leader_epoch));
+        if let Role::Leading(leader) = &mut self.role {
+            if leader.core.leader_epoch() == assignment.leader_epoch {
+                leader.core.on_partition_changed(assignment, self.settings.policy, now, &mut leader.effects);
+                return Ok(());
+            }
+            // Producers keep waiting for their commits, because the log is unchanged in the new epoch.
+            self.step_down(after);
+        }
+        // R14: record the new epoch at the log end offset before accepting any append.
+        self.log.begin_epoch(assignment.leader_epoch)?;
+        self.log.store_epochs_if_needed(self.role.high_watermark());
+        let Role::Following(follower) = std::mem::replace(&mut self.role, Role::Changing) else {
+            unreachable!("a replica that is not the leader must be a follower")
+        };
+        let mut effects = LeaderEffects::new();
+        let core = follower.core.lead(me, assignment, self.settings.policy, now, &mut effects);
+        self.role = Role::Leading(LeaderState { core, effects, streams: Vec::new(), delete_waiters: Vec::new() });
+        Ok(())
+    }
+
+    /// Steps down if this replica is the leader, and fails the produce requests that are waiting for a commit.
+    pub(in crate::partition) fn resign(&mut self, after: &mut PostUnlock) {
+        self.step_down(after);
+        self.fail_commit_waiters(after);
+    }
+
+    /// Switches from leader to follower, and returns whether this replica was the leader. Records that are not
+    /// committed yet may still be committed by the next leader.
+    pub(in crate::partition) fn step_down(&mut self, after: &mut PostUnlock) -> bool {
+        if !matches!(self.role, Role::Leading(_)) {
+            return false;
+        }
+        let Role::Leading(leader) = std::mem::replace(&mut self.role, Role::Changing) else {
+            unreachable!("the replica should still be the leader")
+        };
+        self.role = Role::follower(leader.core.resign());
+        let error = self.resigned_error();
+        for DeleteWaiter { done, .. } in leader.delete_waiters {
+            after.reply(done, Err(error.clone()));
+        }
+        self.wake_readers(after);
+        leader.streams.iter().for_each(|stream| after.reject_stream(stream.id));
+        true
+    }
+
+    /// Fails the produce requests that are waiting for a commit, so that their clients look for the new leader.
+    pub(in crate::partition) fn fail_commit_waiters(&mut self, after: &mut PostUnlock) {
+        let error = self.resigned_error();
+        self.commit_waiters.drain(|waiter| after.reply(waiter, Err(error.clone())));
+    }
+
+    pub(in crate::partition) fn resigned_error(&self) -> PartitionError {
+        PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Resigned }
+    }
+
+    /// Runs the state machine's pending effects. Effects that must not run under the lock are queued in `after`.
+    pub(in crate::partition) fn run_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        self.run_leader_effects(partition, after);
+        self.run_follower_effects(partition, after);
+        self.complete_deletions(after);
+        self.report_failed_log(partition, after);
+    }
+
+    /// If the log has failed and this is not reported yet, tells the broker so that another replica can take over.
+    fn report_failed_log(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        if let Some(cause) = self.log.failure_reason().filter(|_| !self.failure_reported) {
+            after.effect(PartitionEffect::LogFailed(Arc::clone(partition), Arc::clone(cause)));
+            self.failure_reported = true;
+        }
+    }
+}

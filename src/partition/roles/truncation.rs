@@ -1,0 +1,202 @@
+//! Truncates or resets a follower's log on a worker, without a sync under the partition lock.
+//!
+//! Both first write a checkpoint, then change the files under the lock, and then flush. They hold the flush lock
+//! throughout, because another flush would raise the recovery point over the records that are about to be removed.
+//!
+//! The role can change between these steps:
+//! - A truncation is cancelled if that happens before the files change. Its checkpoint only makes recovery do more.
+//! - A reset is never cancelled, because a crash after its checkpoint discards the records anyway. A replica that is
+//!   elected meanwhile starts to lead once its log is empty, so that it acknowledges nothing that would be discarded.
+//! - A follower opens no stream until the flush is done. It may receive records of an older epoch than those it
+//!   removed, so recovery could not tell where they end if a power loss brought the removed ones back.
+//! - A leader appends without waiting for the flush. Its epoch is the newest, so recovery cuts off removed records that
+//!   reappear after its own.
+
+use std::sync::Arc;
+
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::time::Millis;
+use crate::partition::effects::{PartitionEffect, PostUnlock};
+use crate::partition::state::{Partition, PartitionInner, PendingReset, Role, Truncation};
+use crate::partition::{Moment, NotLeaderReason, PartitionError, ProducerLoader, TargetRole};
+use crate::replication_rules::leader::LeaderAssignment;
+use crate::replication_rules::verifications::Verifications;
+
+/// The pause before another flush, if a flush has left a truncation unsynced.
+const FLUSH_RETRY_MS: u64 = 1_000;
+
+impl Partition {
+    /// Executes a [`PartitionEffect::Truncate`] unless it is already done or the epoch has changed. Blocks on disk I/O.
+    ///
+    /// `lower_checkpoint` must durably lower the checkpointed offsets to its argument. Otherwise, a crash could leave
+    /// the recovery point beyond the end of the log. It is called without the partition lock.
+    pub fn truncate(
+        self: &Arc<Self>,
+        to: Offset,
+        epoch: LeaderEpoch,
+        lower_checkpoint: impl FnOnce(Offset) -> Result<(), PartitionError>,
+    ) -> Result<(), PartitionError> {
+        let _flush_guard = self.lock_flush();
+        let recovery_point = {
+            let mut state = self.lock();
+            if !state.needs_truncation(to, epoch) {
+                return Ok(());
+            }
+            state.log.prepare_truncation(to).map_err(|error| self.on_locked_read_failed(error))?
+        };
+        lower_checkpoint(recovery_point)?;
+
+        let moment = self.context.moment();
+        let is_truncated = self.with_state(|state, after| {
+            if !state.needs_truncation(to, epoch) {
+                return Ok(false);
+            }
+            state.apply_truncation(to, moment, after).map(|()| true)
+        })?;
+        if is_truncated { self.finish_truncation(Ok(())) } else { Ok(()) }
+    }
+
+    /// Executes a [`PartitionEffect::ResetLog`] unless it is already done or the epoch has changed. Blocks on disk I/O.
+    ///
+    /// `checkpoint` must durably checkpoint that the log starts at `at` and has no recovery point. It is called only if
+    /// the reset is about to happen, because a crash after that checkpoint loses all records.
+    ///
+    /// If the replica is elected while `checkpoint` runs, it becomes the leader in this call instead of `apply_role`.
+    pub fn reset_log(
+        self: &Arc<Self>,
+        at: Offset,
+        epoch: LeaderEpoch,
+        checkpoint: impl FnOnce() -> Result<(), PartitionError>,
+    ) -> Result<(), PartitionError> {
+        let _flush_guard = self.lock_flush();
+        {
+            let mut state = self.lock();
+            if !state.needs_reset(at, epoch) {
+                return Ok(());
+            }
+            state.log.lower_recovery_point(Offset(0));
+            let reset = Some(PendingReset { at, deferred_lead: None });
+            state.truncation = Some(Box::new(Truncation { reset, is_open_deferred: false }));
+        }
+        let checkpointed = checkpoint();
+
+        let moment = self.context.moment();
+        let changed = self.with_state(|state, after| {
+            let pending = state.truncation.as_mut().and_then(|truncation| truncation.reset.take());
+            let emptied = checkpointed.and_then(|()| state.apply_reset(at, moment, after));
+            let led = match pending.and_then(|pending| pending.deferred_lead) {
+                Some(assignment) => state.apply_role(self, &TargetRole::Lead(assignment), after),
+                None => Ok(()),
+            };
+            emptied.and(led)
+        });
+        self.finish_truncation(changed)
+    }
+
+    /// Returns whether a truncation to `offset` would remove all records of some leader epoch.
+    pub(crate) fn has_epoch_from(&self, offset: Offset) -> bool {
+        let state = self.lock();
+        let removed = offset..state.log.log_end();
+        state.log.epochs().iter().any(|epoch| removed.contains(&epoch.start))
+    }
+
+    /// Returns whether a [`PartitionEffect::ResetLog`] is still due.
+    pub(crate) fn needs_reset(&self, at: Offset, epoch: LeaderEpoch) -> bool {
+        self.lock().needs_reset(at, epoch)
+    }
+
+    /// Flushes the log if it was `changed` successfully. The caller must hold the flush lock.
+    fn finish_truncation(self: &Arc<Self>, changed: Result<(), PartitionError>) -> Result<(), PartitionError> {
+        let report_failure = |error| self.context.effects.push([PartitionEffect::DiskFailed(Arc::clone(self), error)]);
+        let flushed = changed.and_then(|()| self.flush_exclusively(report_failure));
+        let now = self.context.now();
+        self.with_state(|state, after| state.settle_truncation(self, now, after));
+        flushed
+    }
+
+    /// Notifies the follower state machine that truncating or resetting the log failed.
+    pub(crate) fn on_truncation_failed(self: &Arc<Self>) {
+        self.with_state(|state, _| {
+            if let Role::Following(follower) = &mut state.role {
+                follower.core.on_truncation_failed(&mut follower.effects);
+            }
+        });
+    }
+}
+
+impl PartitionInner {
+    /// Returns the offset at which the log is about to restart, while the checkpoint of a reset is being written.
+    pub(crate) fn pending_reset(&self) -> Option<Offset> {
+        Some(self.truncation.as_ref()?.reset.as_ref()?.at)
+    }
+
+    /// Returns the place for a leadership that must wait for a reset, or `None` if no reset is pending.
+    pub(crate) fn deferred_lead(&mut self) -> Option<&mut Option<LeaderAssignment>> {
+        Some(&mut self.truncation.as_mut()?.reset.as_mut()?.deferred_lead)
+    }
+
+    /// Returns whether the follower must wait for a truncation or reset to become durable before it opens a stream.
+    /// If so, `settle_truncation` tells it when to try again.
+    pub(crate) fn defer_open(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) -> bool {
+        if self.log.has_unsynced_truncation() {
+            self.request_flush(partition, after);
+        } else if self.pending_reset().is_none() {
+            return false;
+        }
+        self.truncation.get_or_insert_default().is_open_deferred = true;
+        true
+    }
+
+    /// Lets the follower replicate again if its truncation is durable, and otherwise schedules another flush. Call this
+    /// after every flush, including one that failed.
+    pub(crate) fn settle_truncation(&mut self, partition: &Arc<Partition>, now: Millis, after: &mut PostUnlock) {
+        if self.log.has_unsynced_truncation() {
+            let retry_at = now.plus(FLUSH_RETRY_MS);
+            let can_flush = self.log.failure_reason().is_none() && !self.log.is_removed();
+            if can_flush && self.maintenance.flush_at.is_none_or(|at| at > retry_at) {
+                self.maintenance.flush_at = Some(retry_at);
+                after.effect(PartitionEffect::WakeAt(Arc::clone(partition), retry_at));
+            }
+        } else if self.pending_reset().is_none() {
+            let is_open_deferred = self.truncation.take().is_some_and(|truncation| truncation.is_open_deferred);
+            if is_open_deferred && matches!(self.role, Role::Following(_)) {
+                after.effect(PartitionEffect::Open(Arc::clone(partition), 0));
+            }
+        }
+    }
+
+    fn apply_truncation(&mut self, to: Offset, moment: Moment, after: &mut PostUnlock) -> Result<(), PartitionError> {
+        self.truncations += 1;
+        self.log.truncate_to(to)?;
+        let end = self.log.log_end();
+        self.roll_back_producers(end, moment);
+        let truncated = PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Truncated };
+        self.commit_waiters.on_truncated(end, |writer| after.reply(writer, Err(truncated.clone())));
+        let follower = self.follower();
+        follower.core.on_truncated(end, &mut follower.effects);
+        Ok(())
+    }
+
+    fn apply_reset(&mut self, at: Offset, moment: Moment, after: &mut PostUnlock) -> Result<(), PartitionError> {
+        self.fail_commit_waiters(after);
+        self.truncations += 1;
+        self.log.truncate_fully_and_start_at(at, moment.wall)?;
+        self.producers = ProducerLoader::new(moment).producers;
+        self.verifications = Verifications::default(); // the reset skips these transactions' end markers
+        let follower = self.follower();
+        follower.core.on_restarted(at, &mut follower.effects);
+        Ok(())
+    }
+
+    fn needs_truncation(&self, to: Offset, epoch: LeaderEpoch) -> bool {
+        self.is_in_epoch(epoch) && matches!(&self.role, Role::Following(it) if it.core.should_truncate_to(to))
+    }
+
+    fn needs_reset(&self, at: Offset, epoch: LeaderEpoch) -> bool {
+        self.is_in_epoch(epoch) && matches!(&self.role, Role::Following(it) if it.core.should_restart_at(at))
+    }
+
+    fn is_in_epoch(&self, epoch: LeaderEpoch) -> bool {
+        self.leader_hint.is_some_and(|(_, current)| current == epoch)
+    }
+}

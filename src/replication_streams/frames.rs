@@ -1,0 +1,200 @@
+//! Converts between replication protobuf frames and the types that partitions use.
+//!
+//! Decoding only checks that a frame is well formed. The `replica` state machines validate its contents.
+
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
+use crate::grpc::replication as proto;
+use crate::grpc::replication::follower_frame::Frame as FollowerMessage;
+use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
+use crate::log::EpochStart;
+use crate::peer_transport::Lane;
+use crate::replication_rules::effect::{OpenRequest, OpenResponse};
+use crate::replication_rules::follower::Watermarks;
+use crate::replication_rules::{EpochEnd, LogOffsets, StreamId};
+
+/// The replication protocol version that this broker implements.
+pub(super) const PROTOCOL_VERSION: u32 = 1;
+
+/// The number that a follower assigns to one partition's replication stream, unique within one connection.
+pub(super) type StreamHandle = u32;
+
+/// The error for a replication frame that violates the protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("malformed replication frame: {0}")]
+pub(crate) struct MalformedFrame(pub(super) &'static str);
+
+pub(super) fn follower_frame(frame: FollowerMessage) -> proto::FollowerFrame {
+    proto::FollowerFrame { frame: Some(frame) }
+}
+
+pub(super) fn leader_frame(frame: LeaderMessage) -> proto::LeaderFrame {
+    proto::LeaderFrame { frame: Some(frame) }
+}
+
+/// Decodes a 16-byte UUID.
+pub(super) fn decode_uuid(bytes: &[u8]) -> Result<Uuid, MalformedFrame> {
+    bytes.try_into().map(Uuid).map_err(|_| MalformedFrame("a UUID must be 16 bytes long"))
+}
+
+pub(super) fn encode_lane(lane: Lane) -> proto::Lane {
+    match lane {
+        Lane::Live => proto::Lane::Live,
+        Lane::CatchUp => proto::Lane::CatchUp,
+        Lane::Control | Lane::Relay => proto::Lane::Unspecified,
+    }
+}
+
+pub(super) fn encode_open(
+    handle: StreamHandle,
+    topic: TopicId,
+    partition: PartitionIndex,
+    open: &OpenRequest,
+) -> FollowerMessage {
+    FollowerMessage::Open(proto::Open {
+        handle,
+        topic_id: topic.0.0.to_vec().into(),
+        partition: partition.0,
+        leader_epoch: open.leader_epoch.0,
+        log_start: open.log_start.0,
+        log_end: open.log_end.0,
+        last_epoch: open.last_epoch.map(|epoch| epoch.0),
+    })
+}
+
+/// Decodes an Open frame into the topic id, the partition index and the follower's request.
+pub(super) fn decode_open(
+    open: &proto::Open,
+    stream: StreamId,
+) -> Result<(TopicId, PartitionIndex, OpenRequest), MalformedFrame> {
+    if open.log_start < 0 || open.log_end < open.log_start {
+        return Err(MalformedFrame("log offsets must satisfy 0 <= log_start <= log_end"));
+    }
+    let request = OpenRequest {
+        stream,
+        leader_epoch: LeaderEpoch(open.leader_epoch),
+        log_start: Offset(open.log_start),
+        log_end: Offset(open.log_end),
+        last_epoch: open.last_epoch.map(LeaderEpoch),
+    };
+    Ok((TopicId(decode_uuid(&open.topic_id)?), PartitionIndex(open.partition), request))
+}
+
+/// Encodes the leader's response to a follower's request to replicate a partition. On success, the response includes
+/// `epochs`, the start offsets of the leader epochs in the leader's log.
+pub(super) fn encode_open_result(
+    handle: StreamHandle,
+    opened: OpenResponse,
+    epochs: &[EpochStart],
+) -> proto::LeaderFrame {
+    use proto::open_result::Result as Wire;
+    let code = |code: proto::RejectionCode| Wire::RejectionCode(code.into());
+    let result = match opened {
+        OpenResponse::Ok { high_watermark, log_start } => Wire::Accepted(proto::Accepted {
+            high_watermark: high_watermark.0,
+            log_start: log_start.0,
+            epoch: epochs.iter().map(|entry| entry.epoch.0).collect(),
+            epoch_start: epochs.iter().map(|entry| entry.start.0).collect(),
+        }),
+        OpenResponse::Diverged(EpochEnd { epoch, end }) => {
+            Wire::Diverged(proto::Diverged { epoch: epoch.0, end_offset: end.0 })
+        }
+        OpenResponse::OutOfRange { log_start } => Wire::OutOfRange(proto::OutOfRange { log_start: log_start.0 }),
+        OpenResponse::FencedLeaderEpoch => code(proto::RejectionCode::FencedLeaderEpoch),
+        OpenResponse::UnknownLeaderEpoch => code(proto::RejectionCode::UnknownLeaderEpoch),
+        OpenResponse::NotLeader => code(proto::RejectionCode::NotLeader),
+        OpenResponse::NotReplica => code(proto::RejectionCode::NotReplica),
+        OpenResponse::StaleBrokerEpoch => code(proto::RejectionCode::StaleBrokerEpoch),
+    };
+    leader_frame(LeaderMessage::Open(proto::OpenResult { handle, result: Some(result) }))
+}
+
+pub(super) fn decode_open_result(result: &proto::OpenResult) -> Result<OpenResponse, MalformedFrame> {
+    use proto::open_result::Result as Wire;
+    Ok(match result.result.as_ref().ok_or(MalformedFrame("OpenResult has no result"))? {
+        Wire::Accepted(accepted) => OpenResponse::Ok {
+            high_watermark: decode_offset(accepted.high_watermark)?,
+            log_start: decode_offset(accepted.log_start)?,
+        },
+        Wire::Diverged(diverged) => OpenResponse::Diverged(EpochEnd {
+            epoch: LeaderEpoch(diverged.epoch),
+            end: decode_offset(diverged.end_offset)?,
+        }),
+        Wire::OutOfRange(range) => OpenResponse::OutOfRange { log_start: decode_offset(range.log_start)? },
+        Wire::RejectionCode(code) => match proto::RejectionCode::try_from(*code) {
+            Ok(proto::RejectionCode::FencedLeaderEpoch) => OpenResponse::FencedLeaderEpoch,
+            Ok(proto::RejectionCode::UnknownLeaderEpoch) => OpenResponse::UnknownLeaderEpoch,
+            Ok(proto::RejectionCode::NotReplica) => OpenResponse::NotReplica,
+            Ok(proto::RejectionCode::StaleBrokerEpoch) => OpenResponse::StaleBrokerEpoch,
+            // Treat unknown codes from newer versions as NotLeader, so that the follower retries after a backoff.
+            Ok(proto::RejectionCode::NotLeader | proto::RejectionCode::Unspecified) | Err(_) => OpenResponse::NotLeader,
+        },
+    })
+}
+
+/// Decodes the leader epochs from the response to a follower's request to replicate. A refusal has none.
+pub(super) fn decode_epochs(result: &proto::OpenResult) -> Result<Vec<EpochStart>, MalformedFrame> {
+    let Some(proto::open_result::Result::Accepted(accepted)) = &result.result else { return Ok(Vec::new()) };
+    if accepted.epoch.len() != accepted.epoch_start.len() {
+        return Err(MalformedFrame("each leader epoch must have exactly one start offset"));
+    }
+    let rows = accepted.epoch.iter().zip(&accepted.epoch_start);
+    let epochs =
+        rows.map(|(epoch, start)| Ok(EpochStart { epoch: LeaderEpoch(*epoch), start: decode_offset(*start)? }));
+    let epochs: Vec<_> = epochs.collect::<Result<_, MalformedFrame>>()?;
+    match epochs.is_sorted_by(|one, next| one.epoch < next.epoch && one.start <= next.start) {
+        true => Ok(epochs),
+        false => Err(MalformedFrame("leader epochs are not in ascending order")),
+    }
+}
+
+/// Decodes a follower's Acks frame into the follower's log offsets for each partition in the frame.
+pub(super) fn decode_acks(
+    acks: &proto::Acks,
+) -> Result<impl Iterator<Item = (StreamHandle, LogOffsets)> + '_, MalformedFrame> {
+    let rows = acks.handle.len();
+    if [acks.end_offset.len(), acks.flushed_offset.len(), acks.log_start.len()] != [rows; 3] {
+        return Err(MalformedFrame("the arrays in an Acks frame must all have the same length"));
+    }
+    let starts = acks.log_start.iter().copied().map(Offset);
+    let ends = acks.end_offset.iter().copied().map(Offset).zip(acks.flushed_offset.iter().copied().map(Offset));
+    let ends = ends.zip(starts).map(|((end, flushed_end), log_start)| LogOffsets { log_start, end, flushed_end });
+    Ok(acks.handle.iter().copied().zip(ends))
+}
+
+pub(super) fn encode_acks(rows: impl Iterator<Item = (StreamHandle, LogOffsets)>) -> FollowerMessage {
+    let mut acks = proto::Acks::default();
+    for (handle, ends) in rows {
+        acks.handle.push(handle);
+        acks.end_offset.push(ends.end.0);
+        acks.flushed_offset.push(ends.flushed_end.0);
+        acks.log_start.push(ends.log_start.0);
+    }
+    FollowerMessage::Acks(acks)
+}
+
+/// Decodes a Watermarks frame into the leader's high watermark and log start offset for each partition in the frame.
+pub(super) fn decode_watermarks(
+    marks: &proto::Watermarks,
+) -> Result<impl Iterator<Item = (StreamHandle, Watermarks)> + '_, MalformedFrame> {
+    let rows = marks.handle.len();
+    if [marks.high_watermark.len(), marks.log_start.len()] != [rows; 2] {
+        return Err(MalformedFrame("the arrays in a Watermarks frame must all have the same length"));
+    }
+    let columns = marks.high_watermark.iter().zip(&marks.log_start);
+    let columns = columns.map(|(high, start)| Watermarks { high_watermark: Offset(*high), log_start: Offset(*start) });
+    Ok(marks.handle.iter().copied().zip(columns))
+}
+
+pub(super) fn encode_watermarks(rows: impl Iterator<Item = (StreamHandle, Watermarks)>) -> proto::LeaderFrame {
+    let mut marks = proto::Watermarks::default();
+    for (handle, row) in rows {
+        marks.handle.push(handle);
+        marks.high_watermark.push(row.high_watermark.0);
+        marks.log_start.push(row.log_start.0);
+    }
+    leader_frame(LeaderMessage::Watermarks(marks))
+}
+
+fn decode_offset(number: i64) -> Result<Offset, MalformedFrame> {
+    if number < 0 { Err(MalformedFrame("an offset must not be negative")) } else { Ok(Offset(number)) }
+}

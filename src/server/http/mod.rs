@@ -1,4 +1,0 @@
-//! The HTTP endpoints of the admin port.
-
-pub mod health;
-pub mod metrics;

@@ -1,0 +1,128 @@
+//! The sender of an admin request, which the authentication layer adds to the request's extensions.
+
+use std::net::SocketAddr;
+
+use tonic::{Request, Status};
+
+use crate::base::ids::ClusterIdentity;
+use crate::grpc::peer::{RelayAccess, RelayHeader};
+use crate::metadata::Image;
+use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+use crate::metadata::security::AclVersion;
+use crate::security::Principal;
+use crate::server::authorizer::NodeAuthorizer;
+use crate::server::relay::check_access;
+use crate::server::security::NodeSecurity;
+
+/// The sender of an admin request.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub principal: Principal,
+    pub address: SocketAddr,
+    /// Whether the caller has this node's `admin.token`, which makes it a super user.
+    pub is_local_operator: bool,
+    /// The version of the ACLs against which the request was authorized, or `None` if ACLs do not apply to the caller.
+    pub acl_version: Option<AclVersion>,
+    /// The authorizer that checks the caller's permissions. `None` if the caller may do everything, because it has this
+    /// node's `admin.token` or the admin port requires no credentials.
+    pub(super) authorizer: Option<NodeAuthorizer>,
+}
+
+impl Caller {
+    /// Returns the sender of a request. Fails if the request has bypassed the authentication layer.
+    pub(crate) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        let caller = request.extensions().get::<Self>().cloned();
+        caller.ok_or_else(|| Status::unauthenticated("the request has not been authenticated"))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn local_operator() -> Self {
+        let (principal, address) = (Principal::anonymous(), SocketAddr::from(([127, 0, 0, 1], 0)));
+        Self { principal, address, is_local_operator: true, acl_version: None, authorizer: None }
+    }
+
+    /// Returns the header that identifies the caller in the requests that this node relays to a broker.
+    pub(crate) fn relay_header(&self, cluster: ClusterIdentity) -> RelayHeader {
+        RelayHeader {
+            cluster_id: cluster.encode(),
+            user: self.principal.name().to_owned(),
+            address: self.address.to_string(),
+            access: self.relay_access().into(),
+        }
+    }
+
+    /// Returns the caller for whom another node has relayed a request, or the reason to reject it.
+    pub(crate) fn from_relay_header(
+        header: &RelayHeader,
+        security: &NodeSecurity,
+        image: &Image,
+    ) -> Result<Self, &'static str> {
+        let access = header.access();
+        check_access(access, security.is_admin_locked(), security.authorizer.is_enabled())?;
+        let has_logged_in = matches!(access, RelayAccess::Acls | RelayAccess::Login);
+        if has_logged_in && security.is_rolled_back(image) {
+            return Err("the broker's metadata was rolled back, so it may lack ACLs");
+        }
+        Ok(Self {
+            principal: Principal::user(&header.user),
+            address: header.address.parse().map_err(|_| "the caller's address is invalid")?,
+            is_local_operator: access == RelayAccess::Token,
+            acl_version: None,
+            authorizer: has_logged_in.then(|| security.authorizer.clone()),
+        })
+    }
+
+    /// Returns how a broker must treat the requests that this node relays for the caller.
+    pub(crate) fn relay_access(&self) -> RelayAccess {
+        match &self.authorizer {
+            Some(authorizer) if authorizer.is_enabled() => RelayAccess::Acls,
+            Some(_) => RelayAccess::Login,
+            None if self.is_local_operator => RelayAccess::Token,
+            None => RelayAccess::Open,
+        }
+    }
+
+    pub(super) fn is_super_user(&self) -> bool {
+        self.is_local_operator || self.authorizer.as_ref().is_some_and(|it| it.is_super_user(&self.principal))
+    }
+
+    pub(super) fn depends_on_acls(&self) -> bool {
+        self.authorizer.as_ref().is_some_and(NodeAuthorizer::is_enabled) && !self.is_super_user()
+    }
+
+    /// Returns whether the caller has a permission, without logging a denial. Use it to filter results.
+    pub(crate) fn may(&self, image: &Image, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        self.authorizer.as_ref().is_none_or(|authorizer| {
+            authorizer.explain(image, &self.principal, self.address.ip(), operation, kind, name).is_allowed()
+        })
+    }
+
+    pub(crate) fn may_on_cluster(&self, image: &Image, operation: Operation) -> bool {
+        self.may(image, operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Fails with PERMISSION_DENIED, and logs the denial, unless the caller may perform `operation` on the resource.
+    /// This applies even in audit mode, in which Kafka clients' denials are only logged.
+    pub(crate) fn require(
+        &self,
+        image: &Image,
+        operation: Operation,
+        kind: ResourceType,
+        name: &str,
+    ) -> Result<(), Status> {
+        let Self { principal, address, authorizer, .. } = self;
+        let allows = |it: &NodeAuthorizer| it.authorize_strictly(image, principal, address.ip(), operation, kind, name);
+        if authorizer.as_ref().is_none_or(allows) {
+            return Ok(());
+        }
+        let resource = match kind {
+            ResourceType::Cluster => "the cluster".to_owned(),
+            _ => format!("{} {}", format!("{kind:?}").to_lowercase(), name.escape_debug()),
+        };
+        Err(Status::permission_denied(format!("{principal} lacks the {operation:?} permission on {resource}")))
+    }
+
+    pub(crate) fn require_on_cluster(&self, image: &Image, operation: Operation) -> Result<(), Status> {
+        self.require(image, operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+}

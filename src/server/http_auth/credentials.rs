@@ -1,0 +1,225 @@
+//! Reads the credentials of an admin request from its headers or TLS certificate, and caches verified passwords.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, ORIGIN};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
+
+use super::limiter::Permit;
+use super::unread::UnwrittenFrames;
+use crate::base::entropy::Entropy;
+use crate::base::limits::{ADMIN_PASSWORD_CACHE_TIME, MAX_CACHED_ADMIN_PASSWORDS, MAX_WAITING_ADMIN_LOGINS};
+use crate::metadata::users::{ScramCredential, Users};
+use crate::security::Principal;
+
+/// One of the ports whose callers the gate authenticates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PortKind {
+    Admin,
+    Registry,
+}
+
+/// The state of one connection to the admin port or the registry port.
+pub(super) struct ConnectionInfo {
+    pub port: PortKind,
+    pub address: SocketAddr,
+    /// Whether the connection uses plaintext or TLS. Set when the handshake has finished.
+    pub transport: OnceLock<Transport>,
+    has_authenticated: AtomicBool,
+    /// The connection's place in the limit on connections. It belongs to the first user who authenticated.
+    pub permit: OnceLock<Permit>,
+    pub unwritten: UnwrittenFrames,
+    /// Notified to close this connection when the admin port has too many unauthenticated ones.
+    pub evicted: Notify,
+    /// Limits how many requests may wait for a credential check while the connection is still unauthenticated.
+    pub waiting_logins: Semaphore,
+    /// Held while a password or token is checked, so that one connection cannot delay the others by much.
+    pub login_turn: tokio::sync::Mutex<()>,
+}
+
+pub(super) enum Transport {
+    Plaintext,
+    /// TLS, with the principal of the client's certificate if it sent one.
+    Tls(Option<Principal>),
+}
+
+impl ConnectionInfo {
+    pub fn new(port: PortKind, address: SocketAddr) -> Self {
+        Self {
+            port,
+            address: SocketAddr::new(address.ip().to_canonical(), address.port()),
+            transport: OnceLock::new(),
+            has_authenticated: AtomicBool::new(false),
+            permit: OnceLock::new(),
+            unwritten: UnwrittenFrames::default(),
+            evicted: Notify::new(),
+            waiting_logins: Semaphore::new(MAX_WAITING_ADMIN_LOGINS),
+            login_turn: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    /// Returns whether any request on this connection had valid credentials. If so, the limits on unauthenticated
+    /// connections no longer apply, but each later request is still checked.
+    pub fn has_authenticated(&self) -> bool {
+        self.has_authenticated.load(Ordering::Relaxed)
+    }
+
+    pub fn set_authenticated(&self) {
+        self.has_authenticated.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The unverified credentials of a request. It does not implement `Debug`, so that they cannot be printed.
+pub(super) enum Credentials {
+    Password {
+        user: String,
+        password: String,
+    },
+    Token(String),
+    Certificate(Principal),
+    Missing,
+    /// Credentials that are rejected without a check, for the given reason.
+    Unusable(&'static str),
+}
+
+/// A request's connection and credentials.
+pub(super) struct Claim {
+    pub connection: Arc<ConnectionInfo>,
+    pub credentials: Credentials,
+}
+
+impl Claim {
+    pub fn new(connection: Arc<ConnectionInfo>, headers: &HeaderMap) -> Self {
+        let transport = connection.transport.get();
+        let is_private = matches!(transport, Some(Transport::Tls(_))) || connection.address.ip().is_loopback();
+        // The console sends `None` before a login, so that the browser does not add a password that it remembers.
+        let header = headers.get(AUTHORIZATION).filter(|value| *value != "None");
+        let credentials = match (header, transport) {
+            // A browser adds the credentials that it remembers even to a request from a hostile web page. The
+            // console's own requests arrive without the header, because `web` has verified and removed it.
+            _ if headers.contains_key(ORIGIN) => Credentials::Unusable("requests from web pages are not accepted"),
+            (Some(_), _) if !is_private => Credentials::Unusable("credentials from another machine require TLS"),
+            (Some(header), _) => header.to_str().ok().and_then(parse).unwrap_or(Credentials::Unusable(
+                "the Authorization header is neither valid Basic nor valid Bearer credentials",
+            )),
+            (None, Some(Transport::Tls(Some(principal)))) => Credentials::Certificate(principal.clone()),
+            (None, _) => Credentials::Missing,
+        };
+        Self { connection, credentials }
+    }
+}
+
+fn parse(header: &str) -> Option<Credentials> {
+    let (scheme, value) = header.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(Credentials::Token(value.trim().to_owned()));
+    }
+    let decoded = String::from_utf8(STANDARD.decode(value.trim()).ok()?).ok()?;
+    let (user, password) = decoded.split_once(':').filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    Some(Credentials::Password { user: user.to_owned(), password: password.to_owned() })
+}
+
+/// The passwords that were correct in the last minute. It stores keyed hashes, and compares them in constant time.
+pub(super) struct PasswordCache {
+    key: hmac::Key,
+    entries: Mutex<BTreeMap<String, CachedPassword>>,
+}
+
+struct CachedPassword {
+    hash: hmac::Tag,
+    /// The user's SCRAM credentials when the password was verified. The cached password is ignored once they change.
+    credentials: Vec<ScramCredential>,
+    expires_at: Instant,
+}
+
+impl PasswordCache {
+    pub fn new(entropy: &dyn Entropy) -> Self {
+        let mut key = [0; 32];
+        entropy.fill(&mut key);
+        Self { key: hmac::Key::new(hmac::HMAC_SHA256, &key), entries: Mutex::default() }
+    }
+
+    pub fn contains(&self, users: &Users, user: &str, password: &str) -> bool {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner).get(user).is_some_and(|entry| {
+            Instant::now() < entry.expires_at
+                && users.credentials(user).map(|(_, credential)| credential).eq(&entry.credentials)
+                && hmac::verify(&self.key, password.as_bytes(), entry.hash.as_ref()).is_ok()
+        })
+    }
+
+    /// Remembers that the password was verified against `users`.
+    pub fn insert(&self, users: &Users, user: &str, password: &str) {
+        let entry = CachedPassword {
+            hash: hmac::sign(&self.key, password.as_bytes()),
+            credentials: users.credentials(user).map(|(_, credential)| credential.clone()).collect(),
+            expires_at: Instant::now() + ADMIN_PASSWORD_CACHE_TIME,
+        };
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        if entries.len() >= MAX_CACHED_ADMIN_PASSWORDS {
+            entries.clear();
+        }
+        entries.insert(user.to_owned(), entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a description of the credentials that a request with these headers presents.
+    fn presented(address: &str, transport: Transport, headers: &[(&'static str, &str)]) -> String {
+        let connection = ConnectionInfo::new(PortKind::Admin, address.parse().unwrap());
+        connection.transport.get_or_init(|| transport);
+        let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+        match Claim::new(Arc::new(connection), &headers).credentials {
+            Credentials::Password { user, password } => format!("password {user} {password}"),
+            Credentials::Token(token) => format!("token {token}"),
+            Credentials::Certificate(principal) => format!("certificate {principal}"),
+            Credentials::Missing => "missing".to_owned(),
+            Credentials::Unusable(_) => "unusable".to_owned(),
+        }
+    }
+
+    #[test]
+    fn plaintext_credentials_count_only_from_loopback() {
+        let token = [("authorization", "bearer abc")];
+        for address in ["127.0.0.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
+            assert_eq!(presented(address, Transport::Plaintext, &token), "token abc");
+        }
+        assert_eq!(presented("10.0.0.1:1", Transport::Plaintext, &token), "unusable");
+        assert_eq!(presented("10.0.0.1:1", Transport::Tls(None), &token), "token abc");
+    }
+
+    #[test]
+    fn header_takes_precedence_over_the_certificate() {
+        let with = |headers| presented("10.0.0.1:1", Transport::Tls(Some(Principal::user("bob"))), headers);
+        assert_eq!(with(&[]), "certificate User:bob");
+        assert_eq!(with(&[("authorization", "Basic YTpiOmM=")]), "password a b:c");
+        assert_eq!(with(&[("authorization", "Digest YTpiOmM=")]), "unusable");
+        assert_eq!(with(&[("authorization", "None")]), "certificate User:bob");
+        assert_eq!(with(&[("authorization", "Basic !")]), "unusable");
+        assert_eq!(with(&[("origin", "https://example.com")]), "unusable");
+    }
+
+    #[tokio::test]
+    async fn cache_holds_only_the_verified_password_and_only_for_a_minute() {
+        struct Zeros;
+        impl Entropy for Zeros {
+            fn fill(&self, _: &mut [u8]) {}
+        }
+        let (cache, users) = (PasswordCache::new(&Zeros), Users::default());
+        cache.insert(&users, "alice", "secret");
+        assert!(cache.contains(&users, "alice", "secret"));
+        assert!(!cache.contains(&users, "alice", "other") && !cache.contains(&users, "bob", "secret"));
+        cache.entries.lock().unwrap().get_mut("alice").unwrap().expires_at -= ADMIN_PASSWORD_CACHE_TIME;
+        assert!(!cache.contains(&users, "alice", "secret"));
+    }
+}

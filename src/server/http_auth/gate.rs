@@ -1,0 +1,346 @@
+//! Authenticates the sender of an admin request, and checks that they have the permission that its path needs.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rustls::ServerConfig;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use tracing::warn;
+
+use super::caller::Caller;
+use super::credentials::{Claim, Credentials, PasswordCache, PortKind};
+use super::limiter::Limiter;
+use super::permissions::Access;
+use super::registry::restricts_kafka_clients;
+use super::unread::ResponseBudget;
+use crate::base::World;
+use crate::base::limits::{
+    ADMIN_FAILURE_LOG_INTERVAL, MAX_ADMIN_BODIES_PER_USER, MAX_ADMIN_CONNECTIONS, MAX_ADMIN_CONNECTIONS_PER_USER,
+    MAX_CONCURRENT_ADMIN_TOKEN_CHECKS, MAX_REGISTRY_CONNECTIONS, MAX_REGISTRY_CONNECTIONS_PER_USER,
+};
+use crate::broker::Broker;
+use crate::config::listener::Protocol;
+use crate::config::{NodeConfig, Value, key};
+use crate::metadata::Image;
+use crate::metadata::security::LOCAL_OPERATOR;
+use crate::security::Principal;
+use crate::server::security::NodeSecurity;
+use crate::telemetry::Exposition;
+use crate::tls::token::{self, TOKEN_FILE};
+use crate::tls::{ServerTls, TlsError};
+use crate::web_console::AllowedHosts;
+
+/// The credentials and certificates with which the admin port and the schema registry's port check their callers.
+pub struct AdminGate {
+    pub(super) world: World,
+    pub(super) security: NodeSecurity,
+    pub(super) tls: ServerTls,
+    pub(crate) console_hosts: AllowedHosts,
+    token: String,
+    token_tls: OnceLock<Arc<ServerConfig>>,
+    /// The node's metadata and broker, once it has joined its cluster.
+    metadata: OnceLock<(watch::Receiver<Arc<Image>>, Option<Broker>)>,
+    passwords: PasswordCache,
+    running_token_checks: Semaphore,
+    /// For each principal who is sending a request, the permits to send one.
+    body_slots: Mutex<BTreeMap<Principal, Weak<Semaphore>>>,
+    connections: Limiter,
+    pub(super) responses: ResponseBudget,
+    /// A separate budget for `/metrics` and for the holder of `admin.token`, which must work when the other is used up.
+    pub(super) reserved_responses: ResponseBudget,
+    /// Whether the registry port requires credentials even while the admin port does not.
+    is_registry_restricted: bool,
+    registry_connections: Limiter,
+    pub(super) registry_responses: ResponseBudget,
+    failure_delay: Duration,
+    next_failure_log: Mutex<Instant>,
+    failed_logins: AtomicU64,
+    failed_handshakes: AtomicU64,
+    pub(super) dropped_connections: AtomicU64,
+}
+
+impl AdminGate {
+    /// Loads the admin port's certificate and generates the token with which commands on this machine authenticate.
+    /// The port shares one of `kafka_tls` if it has the same settings. Fails if the TLS settings are invalid.
+    pub fn new(
+        world: &World,
+        config: &NodeConfig,
+        security: NodeSecurity,
+        kafka_tls: &[ServerTls],
+    ) -> Result<Self, TlsError> {
+        let settings = &config.settings;
+        // The port inherits `ssl.client.auth` only where that setting already identifies Kafka clients.
+        let is_set = |name| settings.setting(name).is_some_and(|setting| setting.value != Value::Unset);
+        let inherits_client_auth = config.listeners.iter().any(|listener| listener.protocol == Protocol::Ssl)
+            && (is_set("ssl.truststore.location") || is_set("ssl.truststore.certificates"));
+        let protocol = if inherits_client_auth { Protocol::Ssl } else { Protocol::SaslSsl };
+        let tls = ServerTls::new(world, settings, "ADMIN", protocol, security.certificate.clone(), kafka_tls)?;
+        let mut token = [0; 32];
+        world.entropy.fill(&mut token);
+        let delay_ms = settings.number(key!("connection.failed.authentication.delay.ms"));
+        Ok(Self {
+            world: world.clone(),
+            security,
+            tls,
+            console_hosts: AllowedHosts::from_config(config),
+            token: URL_SAFE_NO_PAD.encode(token),
+            token_tls: OnceLock::new(),
+            metadata: OnceLock::new(),
+            passwords: PasswordCache::new(&*world.entropy),
+            running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
+            body_slots: Mutex::default(),
+            connections: Limiter::new("admin connections", MAX_ADMIN_CONNECTIONS, MAX_ADMIN_CONNECTIONS_PER_USER),
+            responses: ResponseBudget::new(),
+            reserved_responses: ResponseBudget::new(),
+            is_registry_restricted: restricts_kafka_clients(config),
+            registry_connections: Limiter::new(
+                "registry connections",
+                world.handshake_capacity(MAX_REGISTRY_CONNECTIONS),
+                world.handshake_capacity(MAX_REGISTRY_CONNECTIONS_PER_USER),
+            ),
+            registry_responses: ResponseBudget::new(),
+            failure_delay: Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0)),
+            next_failure_log: Mutex::new(Instant::now()),
+            failed_logins: AtomicU64::new(0),
+            failed_handshakes: AtomicU64::new(0),
+            dropped_connections: AtomicU64::new(0),
+        })
+    }
+
+    /// Writes `admin.token`, with which commands on this machine authenticate, to the data directory. A failure is only
+    /// logged, so that a node can start on a full disk.
+    ///
+    /// Each start replaces the token. While the node was down, another process may have listened on its port and
+    /// received the old token from a tool that does not verify the server.
+    pub fn save_token(&self, data_dir: &Path) {
+        if let Err(error) = self.world.disk.replace_private(&data_dir.join(TOKEN_FILE), self.token.as_bytes()) {
+            warn!(
+                event = "admin.token_not_saved",
+                %error,
+                "failed to write admin.token; commands on this machine need --command-config if the port is locked"
+            );
+        }
+    }
+
+    /// Returns the TLS settings with which the node proves to a client that it knows the token in `admin.token`.
+    pub(super) fn token_tls(&self) -> io::Result<Arc<ServerConfig>> {
+        if let Some(config) = self.token_tls.get() {
+            return Ok(Arc::clone(config));
+        }
+        let config = token::server_config(&self.world, &self.token)?;
+        Ok(Arc::clone(self.token_tls.get_or_init(|| config)))
+    }
+
+    /// Supplies the metadata in which users and ACLs are looked up. Until this is called, the token in `admin.token` is
+    /// the only credential that the admin port accepts.
+    pub(crate) fn attach(&self, images: watch::Receiver<Arc<Image>>, broker: Option<Broker>) {
+        self.metadata.get_or_init(|| (images, broker));
+    }
+
+    pub(super) fn images(&self) -> Option<&watch::Receiver<Arc<Image>>> {
+        self.metadata.get().map(|(images, _)| images)
+    }
+
+    /// Returns the metadata for checking users and ACLs. Fails if it is outdated or was rolled back, because it could
+    /// then contain a deleted user or lack a DENY rule.
+    fn image(&self) -> Result<Arc<Image>, Status> {
+        let image = self.metadata.get().and_then(|(images, broker)| {
+            // A controller starts with the metadata on its disk, which may be arbitrarily old.
+            let is_recent = broker.is_some() || *self.security.updates().is_caught_up.borrow();
+            let image = Arc::clone(&images.borrow());
+            let is_loaded = is_recent && has_loaded_metadata(&image, broker.as_ref());
+            (is_loaded && !self.security.is_rolled_back(&image)).then_some(image)
+        });
+        image.ok_or_else(|| Status::unavailable("this node has not loaded its users yet, and accepts only admin.token"))
+    }
+
+    /// Waits until this node has all users and ACLs that the active controller has. A node without a broker makes no
+    /// changes, so it need not wait.
+    pub(super) async fn sync_metadata(&self) -> Result<(), Status> {
+        match self.metadata.get() {
+            Some((_, Some(broker))) if !broker.sync_metadata().await => {
+                Err(Status::unavailable("this node cannot reach the active controller to confirm your credentials"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the semaphore that limits how many request bodies `principal` may send at once.
+    pub(super) fn body_slots(&self, principal: &Principal) -> Arc<Semaphore> {
+        let mut all = self.body_slots.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, slots| slots.strong_count() > 0);
+        let slots = all.get(principal).and_then(Weak::upgrade);
+        let slots = slots.unwrap_or_else(|| Arc::new(Semaphore::new(MAX_ADMIN_BODIES_PER_USER)));
+        all.insert(principal.clone(), Arc::downgrade(&slots));
+        slots
+    }
+
+    /// Returns whether requests on `port` need credentials.
+    pub(super) fn is_locked(&self, port: PortKind) -> bool {
+        self.security.is_admin_locked() || (port == PortKind::Registry && self.is_registry_restricted)
+    }
+
+    /// Authenticates the sender of a request, and checks that they have the permission `access`.
+    pub(super) async fn admit(&self, claim: &Claim, access: Access) -> Result<Caller, Status> {
+        let Claim { connection, credentials } = claim;
+        let is_local_operator = matches!(credentials, Credentials::Token(token)
+            if verify_slices_are_equal(token.as_bytes(), self.token.as_bytes()).is_ok());
+        let caller = |principal, authorizer| Caller {
+            principal,
+            address: connection.address,
+            is_local_operator,
+            authorizer,
+            acl_version: None,
+        };
+        if is_local_operator {
+            connection.set_authenticated();
+            return Ok(caller(Principal::user(LOCAL_OPERATOR), None));
+        }
+        if !self.is_locked(connection.port) {
+            return Ok(caller(Principal::anonymous(), None));
+        }
+        let mut caller = caller(self.authenticate(claim).await?, Some(self.security.authorizer.clone()));
+        // A connection above the limit counts as unauthenticated, so it is soon closed.
+        if !connection.has_authenticated() {
+            let permit = match connection.port {
+                PortKind::Admin => self.connections.try_acquire(&caller.principal)?,
+                PortKind::Registry => self.registry_connections.try_acquire(&caller.principal)?,
+            };
+            connection.permit.get_or_init(|| permit);
+            connection.set_authenticated();
+        }
+        let image = self.image()?;
+        caller.acl_version = caller.depends_on_acls().then(|| image.acl_version());
+        match access {
+            Access::Open | Access::PerResource => {}
+            Access::Cluster(operation) => caller.require_on_cluster(&image, operation)?,
+            Access::SuperUser if caller.is_super_user() => {}
+            Access::SuperUser => {
+                let (principal, address) = (&caller.principal, caller.address);
+                if self.may_log_failure() {
+                    warn!(event = "admin.super_user_required", %principal, %address, "rejected an admin request");
+                }
+                let hint = "run the command on the node's machine, or as a user that `super.users` lists";
+                return Err(Status::permission_denied(format!("{principal} is not a super user\nhint: {hint}")));
+            }
+        }
+        Ok(caller)
+    }
+
+    async fn authenticate(&self, Claim { connection, credentials }: &Claim) -> Result<Principal, Status> {
+        let busy = |_| Status::unavailable("too many requests on this connection are waiting for a login");
+        let waiting = (!connection.has_authenticated()).then(|| connection.waiting_logins.try_acquire());
+        let (_waiting, _turn) = (waiting.transpose().map_err(busy)?, connection.login_turn.lock().await);
+        let started_at = Instant::now();
+        let outcome = match credentials {
+            Credentials::Missing if connection.port == PortKind::Registry => {
+                return Err(Status::unauthenticated("this schema registry requires credentials"));
+            }
+            Credentials::Missing => return Err(Status::unauthenticated("this admin port requires credentials")),
+            Credentials::Unusable(reason) => Err(*reason),
+            Credentials::Certificate(principal) => Ok(principal.clone()),
+            Credentials::Password { user, password } => {
+                let verified = self.verify_password(connection.address, user, password).await?;
+                verified.ok_or("the user name or password is wrong")
+            }
+            Credentials::Token(token) => {
+                let _running = self.running_token_checks.acquire().await;
+                self.security.logins.verify_token(token).await.ok_or("the token is invalid or has expired")
+            }
+        };
+        if let Err(reason) = outcome {
+            self.record_failed_login(connection.address, reason);
+            // The delay includes the check, whose duration depends on the iteration count of the user's credentials.
+            sleep(self.failure_delay.saturating_sub(started_at.elapsed())).await;
+        }
+        outcome.map_err(Status::unauthenticated)
+    }
+
+    async fn verify_password(&self, from: SocketAddr, user: &str, password: &str) -> Result<Option<Principal>, Status> {
+        if !self.passwords.contains(self.image()?.users(), user, password) {
+            let image = self.image()?;
+            let mut check = PasswordCheck { gate: self, from, is_finished: false };
+            let verified = self.security.logins.verify_password(&image, from.ip(), user, password).await;
+            check.is_finished = true;
+            if verified.is_none() {
+                return Ok(None);
+            }
+            self.passwords.insert(image.users(), user, password);
+        }
+        // The user may have been changed during the check.
+        Ok(self.passwords.contains(self.image()?.users(), user, password).then(|| Principal::user(user)))
+    }
+
+    fn record_failed_login(&self, address: SocketAddr, reason: &str) {
+        self.failed_logins.fetch_add(1, Ordering::Relaxed);
+        if self.may_log_failure() {
+            // The user name is not logged, because people type their password there by mistake.
+            warn!(event = "admin.login_failed", %address, reason, "rejected the credentials of an admin request");
+        }
+    }
+
+    pub(super) fn record_failed_handshake(&self, address: SocketAddr, error: &dyn Display) {
+        self.failed_handshakes.fetch_add(1, Ordering::Relaxed);
+        if self.may_log_failure() {
+            warn!(event = "admin.handshake_failed", %address, %error, "a TLS handshake failed on the admin port");
+        }
+    }
+
+    fn may_log_failure(&self) -> bool {
+        let (now, mut next) = (Instant::now(), self.next_failure_log.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_due = now >= *next;
+        if is_due {
+            *next = now + ADMIN_FAILURE_LOG_INTERVAL;
+        }
+        is_due
+    }
+
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        let is_locked = u8::from(self.security.is_admin_locked());
+        out.gauge("dohle_admin_locked", "1 if the admin port requires credentials.").value(is_locked);
+        out.counter("dohle_admin_failed_logins_total", "Admin requests with wrong credentials.")
+            .value(self.failed_logins.load(Ordering::Relaxed));
+        out.counter("dohle_admin_failed_handshakes_total", "Failed TLS handshakes on the admin port.")
+            .value(self.failed_handshakes.load(Ordering::Relaxed));
+        out.counter(
+            "dohle_admin_dropped_connections_total",
+            "Admin connections closed for not authenticating in time.",
+        )
+        .value(self.dropped_connections.load(Ordering::Relaxed));
+        self.console_hosts.write_metrics(out);
+    }
+}
+
+/// A running password check, which counts as a failed login if it is cancelled. A cached password is accepted at once,
+/// so an attacker could otherwise guess unnoticed by cancelling every request that takes longer.
+struct PasswordCheck<'a> {
+    gate: &'a AdminGate,
+    from: SocketAddr,
+    is_finished: bool,
+}
+
+impl Drop for PasswordCheck<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.gate.record_failed_login(self.from, "the client cancelled the request during the password check");
+        }
+    }
+}
+
+/// Returns whether the node has loaded its cluster's metadata. On a broker, `image` must also include the broker's own
+/// current registration.
+pub(crate) fn has_loaded_metadata(image: &Image, broker: Option<&Broker>) -> bool {
+    let has_replayed = |broker: &Broker| broker.epoch().is_some_and(|it| image.applied().0.cast_signed() >= it.0);
+    image.cluster().id.is_some() && broker.is_none_or(has_replayed)
+}

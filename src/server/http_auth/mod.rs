@@ -1,0 +1,144 @@
+//! Authenticates and authorizes the requests of the admin port.
+//!
+//! `accept` performs the handshake of a connection. For each request, `permissions` says what its path requires,
+//! `credentials` reads what it presents, and `gate` verifies both. The handler receives the result as a [`Caller`].
+//!
+//! While the port is not locked, everyone may do everything. Once it is, [`authorize`] checks each gRPC and HTTP
+//! request before its body is read. ACLs are always enforced here, even while Kafka clients are only audited.
+//!
+//! A request can stay open for a long time, either as a stream or because its sender holds back the body. It is
+//! therefore checked again whenever the metadata or the lock changes (`recheck`).
+//!
+//! `limiter` gives each user a share of a resource, and `unread` limits the responses that callers have not read.
+//! `registry` applies the same logins and limits to the schema registry's port.
+
+mod accept;
+mod caller;
+mod credentials;
+mod gate;
+mod limiter;
+mod permissions;
+mod recheck;
+mod registry;
+mod unread;
+
+#[cfg(test)]
+mod stall_tests;
+
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use http::{HeaderValue, StatusCode};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
+
+pub(crate) use accept::serve;
+pub(crate) use caller::Caller;
+pub(crate) use credentials::PortKind;
+pub use gate::AdminGate;
+pub(crate) use gate::has_loaded_metadata;
+pub(crate) use limiter::{Limiter, Permit};
+pub(crate) use registry::RegistryLogin;
+
+use credentials::{Claim, ConnectionInfo};
+use permissions::Access;
+use recheck::Recheck;
+
+use crate::base::limits::{
+    ADMIN_REAUTHORIZATION_TIMEOUT, ADMIN_REQUEST_TIMEOUT, CONTROLLER_RETRY, MAX_ADMIN_REQUEST_BYTES,
+};
+
+/// Authenticates and authorizes a request before its handler runs. Every request to the admin port passes through this
+/// middleware.
+pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: Request, next: Next) -> Response {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    let access = permissions::required(request.uri().path());
+    if access == Some(Access::Open) {
+        return next.run(request).await;
+    }
+    let (Some(access), Some(connection)) = (access, request.extensions_mut().remove::<Arc<ConnectionInfo>>()) else {
+        // gRPC clients report this status as UNIMPLEMENTED.
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    let unwritten = connection.unwritten.clone();
+    let mut recheck = Recheck::new(Arc::clone(&gate), Claim::new(connection, request.headers()), access);
+    let caller = match recheck.admit().await {
+        Ok(caller) => caller,
+        Err(status) if is_grpc => return status.into_http::<Body>(),
+        Err(status) => return to_http(&status),
+    };
+    let is_reserved = caller.is_local_operator || request.uri().path() == "/metrics";
+    let (budget, principal) =
+        (if is_reserved { &gate.reserved_responses } else { &gate.responses }, caller.principal.clone());
+    let mut request = request.map(|body| recheck.clone().guard_request(body));
+    // Only Dohle's own methods change metadata, and each of their requests is a single message.
+    let response = if caller.authorizer.is_some() && request.uri().path().starts_with("/dohle.") {
+        run_with_current_acls(&gate, &mut recheck, caller, request, next).await.unwrap_or_else(Status::into_http)
+    } else {
+        request.extensions_mut().insert(caller);
+        next.run(request).await
+    };
+    response.map(|body| budget.meter(recheck.guard_response(body), principal, unwritten))
+}
+
+/// Runs a gRPC handler. If the controller rejects its change because the ACLs are no longer those that allowed it,
+/// authenticates and authorizes the request again, and repeats the handler. Only that rejection has the code `Aborted`.
+async fn run_with_current_acls(
+    gate: &AdminGate,
+    recheck: &mut Recheck,
+    mut caller: Caller,
+    request: Request,
+    next: Next,
+) -> Result<Response, Status> {
+    let (head, body) = request.into_parts();
+    let body = read_body(gate, &caller, body).await?;
+    // A node that was frozen or cut off may still know a revoked password, which could then be made valid again.
+    if recheck.changes_cluster() {
+        gate.sync_metadata().await?;
+        caller = recheck.admit().await?;
+    }
+    let deadline = Instant::now() + ADMIN_REAUTHORIZATION_TIMEOUT;
+    loop {
+        let mut request = Request::from_parts(head.clone(), Body::from(body.clone()));
+        request.extensions_mut().insert(caller);
+        let response = next.clone().run(request).await;
+        let is_stale = Status::from_header_map(response.headers()).is_some_and(|it| it.code() == Code::Aborted);
+        if !is_stale || Instant::now() >= deadline {
+            return Ok(response);
+        }
+        // The pause lets this node's metadata catch up.
+        sleep(CONTROLLER_RETRY).await;
+        caller = recheck.admit().await?;
+    }
+}
+
+/// Reads the body of a request. A user who never finishes sending requests holds a bounded amount of memory, and delays
+/// no other user.
+async fn read_body(gate: &AdminGate, caller: &Caller, body: Body) -> Result<Bytes, Status> {
+    let slots = gate.body_slots(&caller.principal);
+    let read = async {
+        let _slot = slots.acquire().await;
+        to_bytes(body, MAX_ADMIN_REQUEST_BYTES).await.map_err(|error| Status::from_error(error.into_inner()))
+    };
+    let too_slow = |_| Status::deadline_exceeded("the node timed out waiting for the body of the request");
+    timeout(ADMIN_REQUEST_TIMEOUT, read).await.map_err(too_slow)?
+}
+
+fn to_http(status: &Status) -> Response {
+    let code = match status.code() {
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let mut response = (code, format!("error: {}\n", status.message())).into_response();
+    if code == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"dohle\""));
+    }
+    response
+}

@@ -1,0 +1,65 @@
+//! The peer service through which a broker reports its busiest clients (`admin/clients.rs`) and its traffic counters
+//! (`admin/traffic.rs`) to an admin port.
+
+use std::time::Duration;
+
+use tokio::task::yield_now;
+use tonic::{Request, Response, Status};
+
+use crate::base::limits::{
+    CLIENT_MEASUREMENT_TIME, LOG_STATS_PARTITIONS_PER_YIELD, MAX_REPORTED_CLIENTS, PRODUCE_LATENCY_BOUNDS_SECONDS,
+};
+use crate::grpc::admin::{BrokerTraffic, BusiestClients, ClientRates};
+use crate::grpc::controller::client_traffic_server::{ClientTraffic, ClientTrafficServer};
+use crate::grpc::controller::{BrokerTrafficRequest, MeasureTrafficRequest};
+use crate::partition::TrafficKind;
+use crate::quorum::SetOnce;
+use crate::server::kafka::PeerRequestHandler;
+
+struct ClientTrafficService(SetOnce<PeerRequestHandler>);
+
+/// Creates the service for the peer port.
+pub(crate) fn service(handler: SetOnce<PeerRequestHandler>) -> ClientTrafficServer<impl ClientTraffic> {
+    ClientTrafficServer::new(ClientTrafficService(handler))
+}
+
+#[tonic::async_trait]
+impl ClientTraffic for ClientTrafficService {
+    async fn measure(&self, request: Request<MeasureTrafficRequest>) -> Result<Response<BusiestClients>, Status> {
+        let (handler, request) = (self.0.get()?, request.into_inner());
+        handler.broker().cluster_identity().check_peer(&request.cluster_id).map_err(Status::failed_precondition)?;
+        let (min, max) = CLIENT_MEASUREMENT_TIME.into_inner();
+        let duration = Duration::from_millis(request.duration_ms.into()).clamp(min, max);
+        let mut clients = handler.clients().measure(duration).await;
+        keep_busiest(&mut clients, MAX_REPORTED_CLIENTS);
+        Ok(Response::new(BusiestClients { clients, missing_brokers: Vec::new() }))
+    }
+
+    async fn describe(&self, request: Request<BrokerTrafficRequest>) -> Result<Response<BrokerTraffic>, Status> {
+        let handler = self.0.get()?;
+        let broker = handler.broker();
+        broker.cluster_identity().check_peer(&request.get_ref().cluster_id).map_err(Status::failed_precondition)?;
+        let epoch = broker.epoch().ok_or_else(|| Status::unavailable("this broker has not registered yet"))?;
+        // Only partitions have counters, because reactors would contend for those of a whole broker.
+        let (mut total, partitions) = (broker.traffic_of_deleted(), broker.partitions());
+        for chunk in partitions.chunks(LOG_STATS_PARTITIONS_PER_YIELD) {
+            chunk.iter().for_each(|partition| total += partition.traffic.counts());
+            yield_now().await;
+        }
+        Ok(Response::new(BrokerTraffic {
+            node_id: broker.node().0,
+            broker_epoch: epoch.0,
+            uptime_ms: handler.uptime().as_millis() as u64,
+            records_in: total.get(TrafficKind::MessagesIn),
+            bytes_in: total.get(TrafficKind::BytesIn),
+            bytes_out: total.get(TrafficKind::BytesOut),
+            produce_latency_counts: handler.times().count_produce_latencies(&PRODUCE_LATENCY_BOUNDS_SECONDS),
+        }))
+    }
+}
+
+/// Sorts clients by their bytes per second in both directions, and keeps the first `limit`.
+pub(crate) fn keep_busiest(clients: &mut Vec<ClientRates>, limit: usize) {
+    clients.sort_by(|a, b| (b.bytes_in + b.bytes_out).total_cmp(&(a.bytes_in + a.bytes_out)));
+    clients.truncate(limit);
+}

@@ -1,0 +1,77 @@
+//! The peer service through which a broker reports the sizes, offsets and traffic of the partitions that it leads.
+//!
+//! Kafka's APIs cannot do this for the admin port: DescribeLogDirs needs a permission on the whole cluster, and no API
+//! returns traffic counters. The calling node has already checked its caller's ACLs (`admin/logs.rs`).
+
+use std::collections::BTreeSet;
+
+use tokio::task::yield_now;
+use tonic::{Request, Response, Status};
+
+use crate::base::ids::{PartitionIndex, TopicId, Uuid};
+use crate::base::limits::{LOG_STATS_PARTITIONS_PER_YIELD, MAX_PEER_MESSAGE_BYTES};
+use crate::grpc::peer::leader_logs_server::{LeaderLogs, LeaderLogsServer};
+use crate::grpc::peer::{FollowersReply, FollowersRequest, LeaderLog, LeaderLogsReply, LeaderLogsRequest};
+use crate::partition::{Isolation, Partition, TrafficKind};
+use crate::quorum::SetOnce;
+use crate::server::kafka::PeerRequestHandler;
+
+struct LeaderLogsService(SetOnce<PeerRequestHandler>);
+
+/// Creates the service for the peer port.
+pub(crate) fn service(handler: SetOnce<PeerRequestHandler>) -> LeaderLogsServer<impl LeaderLogs> {
+    LeaderLogsServer::new(LeaderLogsService(handler))
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
+}
+
+#[tonic::async_trait]
+impl LeaderLogs for LeaderLogsService {
+    async fn followers(&self, request: Request<FollowersRequest>) -> Result<Response<FollowersReply>, Status> {
+        let request = request.into_inner();
+        let broker = self.0.get()?.broker_for(&request.cluster_id)?.clone();
+        let id = <[u8; 16]>::try_from(request.topic_id.as_ref()).ok().map(|id| TopicId(Uuid(id)));
+        let partition = id.and_then(|id| broker.partition(id, PartitionIndex(request.partition)).ok());
+        let progress = partition.and_then(|partition| partition.replication_progress());
+        let (end, start, ends) =
+            progress.ok_or_else(|| Status::unavailable("this node does not lead the partition"))?;
+        let end_offsets = ends.into_iter().map(|(node, end)| (node.0, end.0)).collect();
+        Ok(Response::new(FollowersReply { end_offset: end.0, epoch_start_offset: start.0, end_offsets }))
+    }
+
+    async fn describe(&self, request: Request<LeaderLogsRequest>) -> Result<Response<LeaderLogsReply>, Status> {
+        let request = request.into_inner();
+        let broker = self.0.get()?.broker_for(&request.cluster_id)?.clone();
+        let ids = request.topic_ids.iter().filter_map(|id| Some(TopicId(Uuid(id.as_ref().try_into().ok()?))));
+        let (ids, image) = (ids.collect::<BTreeSet<_>>(), broker.image());
+        let mut led = Vec::new();
+        for topic in ids.into_iter().filter_map(|id| image.topics().get(id)) {
+            let partitions = topic.partitions().filter(|(_, it)| it.state.leader == Some(broker.node()));
+            led.extend(partitions.map(|(index, _)| (topic.id, index)));
+        }
+        let mut logs = Vec::with_capacity(led.len());
+        for chunk in led.chunks(LOG_STATS_PARTITIONS_PER_YIELD) {
+            logs.extend(chunk.iter().filter_map(|(topic, index)| measure(&*broker.partition(*topic, *index).ok()?)));
+            yield_now().await;
+        }
+        Ok(Response::new(LeaderLogsReply { logs }))
+    }
+}
+
+/// Returns `None` if this broker may no longer be the leader, or does not know the high watermark yet.
+fn measure(partition: &Partition) -> Option<LeaderLog> {
+    let (start, _) = partition.earliest_offset().ok()?;
+    let (end, epoch) = partition.latest_offset(Isolation::ReadUncommitted).ok()?;
+    let traffic = partition.traffic.counts();
+    Some(LeaderLog {
+        topic_id: partition.topic.0.0.to_vec().into(),
+        partition: partition.index.0,
+        leader_epoch: epoch.0,
+        size_bytes: partition.size(),
+        start_offset: start.0,
+        end_offset: end.0,
+        records_in: traffic.get(TrafficKind::MessagesIn),
+        bytes_in: traffic.get(TrafficKind::BytesIn),
+        bytes_out: traffic.get(TrafficKind::BytesOut),
+    })
+}

@@ -1,0 +1,25 @@
+//! The gRPC services of the peer port. Each is a thin layer over another component.
+
+use tonic::transport::Server;
+use tonic::transport::server::Router;
+
+use crate::quorum::{Bootstrap, Controller, Quorum, SetOnce};
+
+pub(crate) mod client_traffic;
+pub mod controller;
+mod history_store;
+pub(crate) mod log_stats;
+pub mod peer;
+
+/// Returns the gRPC services for control traffic between nodes. They accept calls immediately, but return errors until
+/// the quorum or the controller has started.
+pub(crate) fn control_services(
+    bootstrap: Bootstrap,
+    quorum: SetOnce<Quorum>,
+    controller: SetOnce<Controller>,
+) -> Router {
+    let observer = bootstrap.clone();
+    let raft = peer::raft_service(quorum, move |cluster, address| observer.record_call(cluster, address));
+    let history = history_store::service(controller.clone());
+    Server::builder().add_service(history).add_service(raft).add_service(controller::service(bootstrap, controller))
+}
