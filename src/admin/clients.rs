@@ -11,11 +11,11 @@ use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 
 use super::{AdminServices, AdminState};
-use crate::base::limits::{CLIENT_MEASUREMENT_TIME, LOG_STATS_TIMEOUT, MAX_REPORTED_CLIENTS};
 use crate::grpc::admin::clients_server::Clients;
 use crate::grpc::admin::{BusiestClients, ClientRates, MeasureClientsRequest};
 use crate::grpc::controller::MeasureTrafficRequest;
 use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
+use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, LOG_STATS_TIMEOUT, MAX_REPORTED_CLIENTS};
 use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::Caller;

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 use super::session::RelaySession;
 use super::{AdminServices, min_isr};
 use crate::base::ids::NodeId;
-use crate::base::limits::{COMMAND_TIMEOUT, MAX_ADMIN_CONFIG_KEYS};
+use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::client::{BrokerConnection, ClientError};
 use crate::config::{Key, table};
 use crate::grpc::admin::configs_server::Configs;
@@ -26,6 +26,9 @@ use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::server::http_auth::Caller;
+
+/// Keys in one request of the `Configs` service. Each is looked up on the thread that also runs Raft.
+const MAX_ADMIN_CONFIG_KEYS: usize = 100;
 
 // The operation codes of IncrementalAlterConfigs.
 const SET: i8 = 0;

@@ -4,7 +4,6 @@ use std::fmt::Display;
 
 use super::election_wait;
 use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
-use crate::base::limits::MAX_VOTER_SILENCE;
 use crate::broker::OfflineReplica;
 use crate::config::listener::Protocol;
 use crate::controller::{awaited_brokers, supported_levels};
@@ -19,6 +18,7 @@ use crate::metadata::record::{FeatureLevel, RecordOrigin};
 use crate::metadata::security::SecurityStage;
 use crate::metadata::topics::Topic;
 use crate::quorum::Member;
+use crate::quorum::limits::MAX_VOTER_SILENCE;
 use crate::server::http_auth::Caller;
 
 fn listener(image: &Image, endpoint: &BrokerEndpoint) -> proto::Listener {

@@ -2,6 +2,8 @@
 //!
 //! Commands name topics by id, so that a retry cannot affect a later topic with the same name.
 
+use std::time::Duration;
+
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
@@ -10,7 +12,6 @@ use super::AdminServices;
 use super::election_wait::{self, ElectionWait, Located, reported_state};
 use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::RESTORE_STEP_TIMEOUT;
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
@@ -20,6 +21,9 @@ use crate::metadata::deleted::RestorableTopic;
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::server::http_auth::Caller;
+
+/// How long a topic restore waits for partition leaders. The caller must get its result within `ADMIN_REQUEST_TIMEOUT`.
+const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tonic::async_trait]
 impl DeletedTopics for AdminServices {

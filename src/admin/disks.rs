@@ -6,9 +6,9 @@ use std::path::Path;
 use tonic::Status;
 use tracing::info;
 
+use super::limits::RELAY_RETRY_TIMEOUT;
 use super::session::{RelaySession, log_outcome};
 use crate::base::ids::NodeId;
-use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::client::{BrokerConnection, ClientError};
 use crate::grpc::admin::{DescribeNodeRequest, Disk, DiskReplica, MoveReplicaRequest, NodeDisks, ReplicaMove};
 use crate::kafka_wire::ErrorCode;

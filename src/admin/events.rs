@@ -4,10 +4,10 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tonic::{Request, Response, Status};
 
 use super::AdminServices;
-use crate::base::limits::DEFAULT_EVENTS_AGE_MS;
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::events_server::Events;
 use crate::grpc::admin::{Event, MetadataLogRequest, WatchRequest};
+use crate::grpc::limits::DEFAULT_EVENTS_AGE_MS;
 use crate::server::http_auth::Caller;
 
 #[tonic::async_trait]

@@ -7,8 +7,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health as Service, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::base::limits::HEALTH_POLL;
-use crate::base::limits::MAX_ADMIN_LOOKUP_BYTES;
+use super::limits::{HEALTH_POLL, MAX_ADMIN_LOOKUP_BYTES};
 use crate::telemetry::Health;
 
 struct HealthService {

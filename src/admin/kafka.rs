@@ -4,6 +4,7 @@
 //! broker. The brokers' Kafka handlers enforce the caller's ACLs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -11,15 +12,23 @@ use tonic::{Request, Status};
 
 use super::AdminServices;
 use crate::base::World;
-use crate::base::limits::{
-    MAX_RELAYED_OPERATIONS, MAX_RELAYED_REQUESTS, MAX_RELAYED_REQUESTS_PER_USER, RELAYED_OPERATION_TIMEOUT,
-};
 use crate::client::{ClientError, ClientRuntime, KafkaCluster};
 use crate::kafka_wire::ErrorCode;
 use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter};
 use crate::server::lazy_reactor::LazyReactor;
 use crate::server::relay::RelayNetwork;
+
+/// Requests about groups, transactions or settings that an admin port runs at once, because each holds the brokers'
+/// responses in memory. Further ones wait.
+const MAX_RELAYED_OPERATIONS: usize = 16;
+
+/// Such requests that run or wait, in total and for one user. Each holds its decoded message. Further ones fail.
+const MAX_RELAYED_REQUESTS: usize = 64;
+const MAX_RELAYED_REQUESTS_PER_USER: usize = 8;
+
+/// How long such a request may wait and run. It is below `ADMIN_REQUEST_TIMEOUT`, so that the caller gets the error.
+const RELAYED_OPERATION_TIMEOUT: Duration = Duration::from_secs(14);
 
 const CLIENT_ID: &str = "dohle-admin";
 

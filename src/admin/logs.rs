@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -19,11 +20,11 @@ use super::topics::{find_topic, visible_topics};
 use super::{AdminServices, AdminState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
-use crate::base::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES, TRIM_STEP_TIMEOUT};
 use crate::client::{ClientError, KafkaCluster, OffsetSpec, TopicPartition};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::logs_server::Logs;
 use crate::grpc::admin::{DescribeLogsRequest, LogStats, TopicLogs, TrimTopicRequest, TrimmedPartition, TrimmedTopic};
+use crate::grpc::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES};
 use crate::grpc::peer::leader_logs_client::LeaderLogsClient;
 use crate::grpc::peer::{LeaderLog, LeaderLogsRequest};
 use crate::kafka_wire::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -33,6 +34,9 @@ use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::topics::Topic;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::Caller;
+
+/// The time for each of the two steps of trimming a topic, planning and deleting. Both fit in one relayed operation.
+const TRIM_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The offset in a trim request that stands for the end of the partition, or for the request's timestamp.
 const END: i64 = -1;

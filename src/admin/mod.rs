@@ -13,6 +13,7 @@
 //! `admin_auth` authenticates each request and checks cluster permissions. The handlers check those for topics.
 
 mod grpc_health;
+pub(crate) mod limits;
 pub mod metrics;
 pub mod port;
 pub mod probes;
@@ -68,12 +69,6 @@ use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::{ClusterIdentity, NodeId};
-use crate::base::limits::{
-    MAX_CLIENT_MEASUREMENTS, MAX_CLIENT_MEASUREMENTS_PER_USER, MAX_EVENT_READERS, MAX_EVENT_READERS_PER_USER,
-    MAX_EXPLANATIONS, MAX_EXPLANATIONS_PER_USER, MAX_HISTORY_FOLLOWERS, MAX_HISTORY_FOLLOWERS_PER_USER,
-    MAX_HISTORY_REPLAYS, MAX_HISTORY_REPLAYS_PER_USER, MAX_LOG_STATS_READERS, MAX_LOG_STATS_READERS_PER_USER,
-    MAX_TRAFFIC_READERS, MAX_TRAFFIC_READERS_PER_USER,
-};
 use crate::base::network::Network;
 use crate::broker::Broker;
 use crate::grpc::admin as proto;
@@ -87,6 +82,38 @@ use crate::server::lazy_reactor::LazyReactor;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 pub use change_counts::ChangeCounts;
+
+/// Followers on one node that read the history, in total and for one user. Each holds an image of its own. Further
+/// followers get changes without their origins.
+const MAX_HISTORY_FOLLOWERS: usize = 16;
+const MAX_HISTORY_FOLLOWERS_PER_USER: usize = 4;
+
+/// One user's share of `MAX_EVENT_READERS`.
+const MAX_EVENT_READERS_PER_USER: usize = 16;
+
+/// Maximum number of clients that watch a node's events at the same time.
+const MAX_EVENT_READERS: usize = 64;
+
+/// Requests for log sizes that an admin port serves at once. Each holds about 200 bytes for each partition.
+const MAX_LOG_STATS_READERS: usize = 16;
+const MAX_LOG_STATS_READERS_PER_USER: usize = 4;
+
+/// Measurements that an admin port runs at once, in total and for one user. Each holds a connection to every broker,
+/// and about 50 bytes there for each client.
+const MAX_CLIENT_MEASUREMENTS: usize = 16;
+const MAX_CLIENT_MEASUREMENTS_PER_USER: usize = 4;
+
+/// Requests for traffic counters that an admin port serves at once. Each holds a connection to every broker.
+const MAX_TRAFFIC_READERS: usize = 16;
+const MAX_TRAFFIC_READERS_PER_USER: usize = 8;
+
+/// Explanations that an admin port computes at once, in total and for one user. Each may visit every partition.
+const MAX_EXPLANATIONS: usize = 8;
+const MAX_EXPLANATIONS_PER_USER: usize = 4;
+
+/// Queries on one node, in total and for one user. Each holds an image of its own.
+const MAX_HISTORY_REPLAYS: usize = 16;
+const MAX_HISTORY_REPLAYS_PER_USER: usize = 4;
 
 /// The node components that the admin services use. Available once the node has joined its cluster.
 pub struct NodeServices {

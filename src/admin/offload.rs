@@ -6,8 +6,10 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::Status;
 
 use super::AdminServices;
-use crate::base::limits::LISTING_CHUNK_MESSAGES;
 use crate::metadata::Image;
+
+/// Messages of a listing that a worker builds at once. Raft's thread encodes them without yielding.
+const LISTING_CHUNK_MESSAGES: usize = 1_024;
 
 impl AdminServices {
     /// Calls `read` with `image` on the worker.

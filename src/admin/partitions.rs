@@ -5,7 +5,6 @@ use tonic::{Request, Response, Status};
 use super::topics::{origin, unexpected_reply};
 use super::{AdminServices, convert, topics};
 use crate::base::ids::{InvalidUuid, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::MAX_REBALANCE_SIZES;
 use crate::controller;
 use crate::controller::{AdoptStrays, AlterReassignments, Command, PartitionOutcome, Reply};
 use crate::grpc::ResponseStream;
@@ -16,6 +15,7 @@ use crate::grpc::admin::{
     PurgeStraysReply, PurgeStraysRequest, ReassignReply, ReassignRequest, Reassignment, RejectedReassignment,
     StrayTopic, Topic, TopicSummary,
 };
+use crate::grpc::limits::MAX_REBALANCE_SIZES;
 use crate::metadata::Image;
 use crate::server::http_auth::Caller;
 

@@ -7,7 +7,6 @@ use tonic::{Request, Response, Status};
 use super::AdminServices;
 use super::topics::origin;
 use crate::base::ids::NodeId;
-use crate::base::limits::RAFT_SNAPSHOT_CHUNK_BYTES;
 use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::metadata_server::Metadata;
@@ -18,6 +17,7 @@ use crate::grpc::admin::{
 };
 use crate::metadata::Image;
 use crate::metadata::configs::QUORUM_MEMBER;
+use crate::quorum::limits::RAFT_SNAPSHOT_CHUNK_BYTES;
 use crate::quorum::{Backup, StoredMetadata};
 use crate::server::http_auth::{Caller, has_loaded_metadata};
 

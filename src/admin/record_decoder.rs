@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -13,14 +14,22 @@ use tonic::{Code, Status};
 
 use super::registry_client::RegistryClient;
 use crate::base::executor::Worker;
-use crate::base::limits::{
-    MAX_READER_SCHEMA_BYTES, MAX_READER_SCHEMAS, MAX_READER_UNKNOWN_SCHEMAS, READER_SCHEMA_LIFETIME,
-};
 use crate::coordinator::registry::SchemaMessage;
 use crate::grpc::admin::{DecodedData, SchemaDependency};
 use crate::record::split_schema_id;
+use crate::schema::limits::MAX_RESOLVED_SCHEMA_BYTES;
 use crate::schema::{Dependency, Schema, SchemaError};
 use crate::server::registry::catch_panic;
+
+/// How long a reader of the admin API caches schemas and failed lookups. It then notices new schemas and changed ACLs.
+const READER_SCHEMA_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The number of cached schemas, and the size of their texts, at which such a reader empties its cache.
+const MAX_READER_SCHEMAS: usize = 256;
+const MAX_READER_SCHEMA_BYTES: usize = MAX_RESOLVED_SCHEMA_BYTES;
+
+/// Maximum number of failed lookups per `READER_SCHEMA_LIFETIME`. Binary data can have another "id" in every record.
+const MAX_READER_UNKNOWN_SCHEMAS: usize = 32;
 
 /// Decodes either the keys or the values of one reader, so that binary keys cannot use up the lookups for values.
 pub(super) struct RecordDecoder {

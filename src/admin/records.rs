@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::Context;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::middleware::Next;
@@ -23,18 +24,14 @@ use tonic::{Request, Response, Status};
 
 use super::AdminServices;
 use super::record_decoder::RecordDecoder;
-use super::records_state::{CachedWriter, CallerKey, PendingCommits};
+use super::records_state::{CachedWriter, CallerKey, MAX_ADMIN_PRODUCE_CALLS, PendingCommits};
 use super::registry_client::RegistryClient;
 use super::search::Search;
 use super::topics::find_topic;
 use crate::base::clock::WallMillis;
 use crate::base::entropy::Entropy;
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::base::limits::{
-    ADMIN_PRODUCE_TIMEOUT, ADMIN_PRODUCER_LIFETIME, ADMIN_REQUEST_TIMEOUT, ADMIN_STALL_TIMEOUT,
-    MAX_ADMIN_PRODUCE_CALLS, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS, MAX_READER_BATCH_BYTES,
-    MAX_READER_CHUNK_BYTES, SEARCH_PROGRESS_INTERVAL,
-};
+use crate::client::limits::{MAX_READER_BATCH_BYTES, MAX_READER_CHUNK_BYTES};
 use crate::client::{
     ClientError, ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions, RecordChunk,
     RecordWriter, ShareMember, ShareReader, StartPosition, TopicReader, WriteSettings,
@@ -46,10 +43,22 @@ use crate::grpc::admin::{
     CommitRecordsRequest, CommitRecordsResponse, ConsumeRecordsRequest, ConsumedRecords, ProduceRecordsRequest,
     ProducedRecord, ProducedRecords, RecordHeader, SearchProgress, TopicRecord,
 };
+use crate::grpc::limits::{
+    ADMIN_REQUEST_TIMEOUT, ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
+};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::security::Principal;
 use crate::server::http_auth::{Caller, Permit};
+
+/// How often a search reports its progress.
+const SEARCH_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The delivery timeout of such a call. With one request that is still in flight, it fits in `ADMIN_REQUEST_TIMEOUT`.
+const ADMIN_PRODUCE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// How long a node reuses a caller's producer, so that frequent calls do not each use up a producer id.
+const ADMIN_PRODUCER_LIFETIME: Duration = Duration::from_secs(60);
 
 const TYPE_HINT: &str = "hint: `dohle group list` shows the type; use --share-group only for a share group";
 

@@ -8,13 +8,18 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::base::World;
-use crate::base::limits::{
-    MAX_ADMIN_PRODUCE_CALLS, MAX_ADMIN_PRODUCE_CALLS_PER_USER, MAX_RECORD_READERS, MAX_RECORD_READERS_PER_USER,
-};
 use crate::client::{KafkaCluster, RecordWriter};
 use crate::security::Principal;
 use crate::server::http_auth::Limiter;
 use crate::server::lazy_reactor::LazyReactor;
+
+/// `Records/Consume` calls on one node. Each holds a decompressed batch, and a fetch response from each broker.
+const MAX_RECORD_READERS: usize = 16;
+const MAX_RECORD_READERS_PER_USER: usize = 4;
+
+/// `Records/Produce` calls in progress on one node, and producers that the node keeps for further calls.
+pub(super) const MAX_ADMIN_PRODUCE_CALLS: usize = 16;
+const MAX_ADMIN_PRODUCE_CALLS_PER_USER: usize = 8;
 
 /// Everything about a caller that affects its permissions: its name, its address, and whether it has the admin token.
 pub(super) type CallerKey = (Principal, IpAddr, bool);

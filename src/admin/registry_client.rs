@@ -10,9 +10,9 @@ use tonic::{Code, Status};
 
 use super::AdminServices;
 use crate::base::executor::Worker;
-use crate::base::limits::{MAX_RESOLVED_SCHEMA_BYTES, MAX_SCHEMA_REFERENCES};
 use crate::coordinator::registry::{ErrorMessage, SchemaMessage, encode_path_segment};
 use crate::grpc::admin::SchemaDependency;
+use crate::schema::limits::{MAX_RESOLVED_SCHEMA_BYTES, MAX_SCHEMA_REFERENCES};
 use crate::server::http_auth::Caller;
 use crate::server::registry::SchemaRegistry;
 

@@ -6,11 +6,11 @@ use axum::response::Response;
 use http::HeaderValue;
 use tonic::service::Routes;
 
+use super::limits::MAX_ADMIN_LOOKUP_BYTES;
 use super::{AdminServices, grpc_health, records};
-use crate::base::limits::{
-    MAX_ADMIN_LOOKUP_BYTES, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_SCHEMA_BYTES, MAX_RELAYED_REQUEST_BYTES,
-};
+use crate::grpc::limits::MAX_ADMIN_PRODUCE_BYTES;
 use crate::grpc::{ADMIN_DESCRIPTORS, STALE_HEADER, admin as proto};
+use crate::schema::limits::MAX_SCHEMA_BYTES;
 use crate::telemetry::{Condition, Health};
 use proto::acls_server::AclsServer;
 use proto::clients_server::ClientsServer;
@@ -32,6 +32,12 @@ use proto::strays_server::StraysServer;
 use proto::topics_server::TopicsServer;
 use proto::transactions_server::TransactionsServer;
 use proto::users_server::UsersServer;
+
+/// The size of an admin request about groups, transactions or settings. Decoding one can take 25 times as much memory.
+const MAX_RELAYED_REQUEST_BYTES: usize = 256 * 1024;
+
+/// Maximum size of a request to the admin API's `Schemas` service, which contains a schema and its references' names.
+const MAX_ADMIN_SCHEMA_BYTES: usize = MAX_SCHEMA_BYTES + 128 * 1024;
 
 /// Returns the routes of the admin services, the gRPC health service and reflection.
 pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {

@@ -1,13 +1,21 @@
 //! Filters the records of a `Records/Consume` call by a substring, and counts what it has scanned.
 
+use std::time::Duration;
+
 use memchr::memmem::Finder;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::base::limits::{MAX_SEARCH_BYTES, MAX_SEARCH_TEXT_BYTES, MAX_SEARCH_TIME};
 use crate::client::ConsumedRecord;
 use crate::grpc::admin::{ConsumeRecordsRequest, RecordSearch, SearchProgress};
 use crate::record::Record;
+
+/// The length of the text that a search looks for.
+const MAX_SEARCH_TEXT_BYTES: usize = 1024;
+
+/// A search that does not follow stops at either of these, so that one request cannot read a whole disk.
+const MAX_SEARCH_BYTES: u64 = 1024 * 1024 * 1024;
+const MAX_SEARCH_TIME: Duration = Duration::from_secs(60);
 
 /// One search in progress.
 pub(super) struct Search {

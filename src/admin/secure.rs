@@ -9,15 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::limits::SECRET_RELOAD_INTERVAL;
 use super::{AdminServices, AdminState, acls};
 use crate::base::ids::NodeId;
-use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, SECRET_RELOAD_INTERVAL, SECURITY_SURVEY_TIMEOUT};
 use crate::controller::{Command, SetSecurityStage};
 use crate::grpc::admin::{
     AwaitedNode, NodeSecurityStatus, PlaintextClient, SecureRequest, SecurityStatus, SecuritySummary,
@@ -25,12 +26,17 @@ use crate::grpc::admin::{
 use crate::grpc::controller::DescribeRequest;
 use crate::grpc::controller::security_client::SecurityClient;
 use crate::grpc::controller::security_server::Security;
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::security::SecurityStage;
 use crate::peer_transport::{Lane, Peer, PeerError};
 use crate::security::authorizer::Decision;
 use crate::server::authorizer::MissingAccess;
 use crate::tls::authority::generate_secret;
+
+/// How long a node waits for another node's security state. Two such waits and a controller command fit in
+/// `ADMIN_REQUEST_TIMEOUT`.
+const SECURITY_SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The security status that each node reported, or the reason why it could not be obtained.
 type Survey = BTreeMap<NodeId, Result<NodeSecurityStatus, String>>;

@@ -7,7 +7,6 @@ use tonic::{Request, Status};
 
 use super::AdminServices;
 use crate::base::clock::{WallClock, WallMillis};
-use crate::base::limits::{MAX_LISTED_CHANGES, MAX_RELAYED_NAMES, MAX_SUGGESTED_ID_BYTES};
 use crate::base::spelling::nearest;
 use crate::client::KafkaCluster;
 use crate::config::listener::Address;
@@ -15,6 +14,13 @@ use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::server::http_auth::Caller;
+
+/// The groups or topics that one such request may name, and the length of an id for which it suggests a similar one.
+const MAX_RELAYED_NAMES: usize = 1_000;
+const MAX_SUGGESTED_ID_BYTES: usize = 256;
+
+/// The groups or partitions that an error message or a log event about such a request lists. The rest are counted.
+const MAX_LISTED_CHANGES: usize = 20;
 
 /// A request's caller, with a Kafka client that acts as that caller.
 pub(super) struct RelaySession {

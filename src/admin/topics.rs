@@ -6,8 +6,8 @@ use tonic::{Request, Response, Status};
 
 use super::{AdminServices, convert, min_isr};
 use crate::base::ids::TopicId;
-use crate::base::limits::COMMAND_TIMEOUT;
 use crate::broker::SubmitError;
+use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::config::key;
 use crate::controller::{
     Command, CreatePartitions, CreateTopics, DeleteTopics, NewPartitions, NewTopic, Rejection, RejectionCode, Reply,

@@ -1,18 +1,22 @@
 //! Collects the traffic counters of all brokers (`peer_services/client_traffic.rs`) for `Cluster/DescribeTraffic`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tonic::Status;
 
 use super::{AdminServices, AdminState};
-use crate::base::limits::{BROKER_TRAFFIC_TIMEOUT, PRODUCE_LATENCY_BOUNDS_SECONDS};
 use crate::grpc::admin::{BrokerTraffic, ClusterTraffic};
 use crate::grpc::controller::BrokerTrafficRequest;
 use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
+use crate::grpc::limits::PRODUCE_LATENCY_BOUNDS_SECONDS;
 use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::Caller;
+
+/// How long a node waits for a broker's traffic counters. It is shorter than the interval at which charts poll them.
+const BROKER_TRAFFIC_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl AdminServices {
     pub(super) async fn cluster_traffic(&self, caller: &Caller) -> Result<ClusterTraffic, Status> {

@@ -8,10 +8,10 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::AdminServices;
+use super::limits::RELAY_RETRY_TIMEOUT;
 use super::session::{RelaySession, log_outcome, not_found};
 use crate::base::clock::WallMillis;
 use crate::base::ids::ProducerId;
-use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::broker::TRANSACTION_STATE;
 use crate::client::{ClientError, Coordinator, TopicPartition, TransactionView, TxnStartOffsets};
 use crate::grpc::ResponseStream;

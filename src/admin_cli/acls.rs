@@ -13,7 +13,6 @@ use super::listing::print_stream;
 use super::target::AdminClient;
 use super::users::parse_user_name;
 use super::{join_ids, render};
-use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::acls_client::AclsClient;
@@ -21,6 +20,7 @@ use crate::grpc::admin::users_client::UsersClient;
 use crate::grpc::admin::{
     Access, AccessDecision, Acl, AclList, ListAclsRequest, ListUsersRequest, MissingAcls, MissingAclsRequest,
 };
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::acls::{CLUSTER_NAME, WILDCARD, WILDCARD_PRINCIPAL};
 use crate::security::Principal;
 use crate::security::authorizer::Decision;

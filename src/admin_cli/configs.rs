@@ -1,13 +1,13 @@
 //! `dohle config get|set|unset`, `dohle topic alter`, and the running cluster's values for `dohle config explain`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::target::{AdminClient, Target, render};
 use crate::base::World;
-use crate::base::limits::{CONFIG_LOOKUP_TIMEOUT, EXPLAIN_HISTORY_TIMEOUT};
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
@@ -19,7 +19,11 @@ use crate::grpc::admin::{
     AlterConfigRequest, CappedMinIsr, ConfigEntry, ConfigValue, Configuration, DescribeConfigRequest,
     ExplainSettingRequest,
 };
+use crate::grpc::limits::EXPLAIN_HISTORY_TIMEOUT;
 use crate::host;
+
+/// How long a command waits for settings that it can do without. `dohle config explain` must work without a cluster.
+const CONFIG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 const HIDDEN: &str = "[hidden]";
 

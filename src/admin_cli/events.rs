@@ -1,5 +1,7 @@
 //! `dohle events` and `dohle metadata log|at|diff`: print the changes and the past states in the metadata history.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use prost::Message;
 
@@ -7,7 +9,6 @@ use super::origin::format_origin;
 use super::target::{AdminClient, Target};
 use super::{to_json, tree};
 use crate::base::World;
-use crate::base::limits::{DEFAULT_EVENTS_AGE_MS, EVENTS_FOLLOW_DELAY, MAX_LOG_FOLLOW_DELAY};
 use crate::cli_core::calendar::{format_utc, parse_duration, parse_time};
 use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
@@ -17,7 +18,10 @@ use crate::grpc::admin::{
     Event, HistoryRange, MetadataAtRequest, MetadataDiffRequest, MetadataLogEntry, MetadataLogReply,
     MetadataLogRequest, MetadataState,
 };
+use crate::grpc::limits::{DEFAULT_EVENTS_AGE_MS, MAX_LOG_FOLLOW_DELAY};
 use crate::grpc::sentences::describe;
+
+const EVENTS_FOLLOW_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Args)]
 #[command(after_help = "\

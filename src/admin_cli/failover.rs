@@ -4,15 +4,21 @@
 //! command sends its first request, and is never revised. A change is therefore sent at most once, even if the node
 //! fails before it responds.
 
+use std::time::Duration;
+
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::timeout;
 
 use super::health::get_readiness;
 use super::target::{AdminAddress, AdminClient, invalid_address, strip_scheme};
 use crate::base::World;
-use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_FAILOVER_DELAY};
 use crate::cli_core::console::Exit;
+use crate::cli_core::credentials::ADMIN_CONNECT_TIMEOUT;
 use crate::cli_core::error::CliError;
+
+/// How long an admin command waits for one node in `--admin` before it also tries the next. A frozen node delays the
+/// command by this much, and a node that is only slow can still be selected.
+const ADMIN_FAILOVER_DELAY: Duration = Duration::from_millis(500);
 
 impl AdminClient {
     /// Connects to the first ready node in `target`. If none is ready, as after a loss of quorum, connects to the node

@@ -10,10 +10,12 @@ use serde::Serialize;
 use tonic::{Response, Status};
 
 use super::target::{AdminClient, to_json};
-use crate::base::limits::PRINTED_ROWS_PER_BATCH;
 use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::Streaming;
+
+/// Rows of a listing that a command holds before it prints them. A table of up to this many rows is fully aligned.
+const PRINTED_ROWS_PER_BATCH: usize = 1_000;
 
 /// Prints the messages of a streaming gRPC call. `to_table` formats one batch of them, with any header row.
 pub(super) async fn print_stream<T: Message + Default + Serialize>(

@@ -14,7 +14,6 @@ use tokio::time::sleep;
 use super::dry_run::DryRun;
 use super::target::AdminClient;
 use super::{join_ids, render};
-use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_REBALANCE_SIZES};
 use crate::cli_core::console::{Console, Exit, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::logs_client::LogsClient;
@@ -24,6 +23,7 @@ use crate::grpc::admin::{
     Condition, DescribeLogsRequest, ListNodesRequest, ListPartitionsRequest, Node as Broker, Partition, PartitionSize,
     PlanRequest, ReassignRequest, Reassignment,
 };
+use crate::grpc::limits::{MAX_PEER_MESSAGE_BYTES, MAX_REBALANCE_SIZES};
 
 /// The interval between polls for reassignments in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -18,19 +18,19 @@ use super::target::AdminClient;
 use super::to_json;
 use super::usage::Sample;
 use crate::base::World;
-use crate::base::limits::{
-    ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
-    MAX_READER_BATCH_BYTES,
-};
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::calendar::{parse_duration, parse_time};
 use crate::cli_core::console::{Console, Exit, Output, printable};
 use crate::cli_core::error::CliError;
+use crate::client::limits::MAX_READER_BATCH_BYTES;
 use crate::grpc::admin::consume_records_request::Start;
 use crate::grpc::admin::records_client::RecordsClient;
 use crate::grpc::admin::{
     CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, DescribeSchemaRequest, LogStats,
     ProduceRecordsRequest, RecordHeader, RecordSearch, TopicRecord,
+};
+use crate::grpc::limits::{
+    ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
 };
 use crate::host;
 

@@ -10,7 +10,6 @@ use super::confirm::will_prompt;
 use super::target::AdminClient;
 use super::{join_ids, listing, render};
 use crate::base::World;
-use crate::base::limits::MAX_SCHEMA_BYTES;
 use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::schemas_client::SchemasClient;
@@ -20,6 +19,7 @@ use crate::grpc::admin::{
     SchemaVersion, SubjectSummary,
 };
 use crate::host;
+use crate::schema::limits::MAX_SCHEMA_BYTES;
 
 const COMPATIBILITY_LEVELS: [&str; 7] =
     ["BACKWARD", "BACKWARD_TRANSITIVE", "FORWARD", "FORWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE", "NONE"];

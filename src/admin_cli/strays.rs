@@ -7,12 +7,12 @@ use super::listing::print_stream;
 use super::target::AdminClient;
 use super::{configs, join_ids, render, topic_views};
 use crate::base::ids::TopicId;
-use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::strays_client::StraysClient;
 use crate::grpc::admin::{AdoptStraysRequest, ListStraysRequest, PurgeStraysRequest, StrayTopic};
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 
 #[derive(Subcommand)]
 pub(crate) enum StrayCommand {

@@ -14,13 +14,14 @@ use tonic::{Code, Response, Status};
 
 use super::login::{AdminChannel, Login, log_in};
 use crate::base::World;
-use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_REQUEST_TIMEOUT, MAX_CLIENT_RESPONSE_BYTES};
 use crate::cli_core::console::{Console, Exit, Output};
-use crate::cli_core::credentials::CredentialArgs;
+use crate::cli_core::credentials::{ADMIN_CONNECT_TIMEOUT, CredentialArgs};
 use crate::cli_core::error::CliError;
+use crate::client::limits::MAX_CLIENT_RESPONSE_BYTES;
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::grpc::admin::cluster_client::ClusterClient;
+use crate::grpc::limits::ADMIN_REQUEST_TIMEOUT;
 use crate::grpc::{STALE_HEADER, Streaming};
 
 const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";

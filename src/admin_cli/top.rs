@@ -10,12 +10,12 @@ use tokio::time::sleep_until;
 use super::target::{AdminClient, Target, join_ids, to_json};
 use super::usage::{Measurement, RATE_COLUMNS, Sample, Usage, format_bytes};
 use crate::base::World;
-use crate::base::limits::CLIENT_MEASUREMENT_TIME;
 use crate::cli_core::calendar::{format_utc, parse_duration};
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::clients_client::ClientsClient;
 use crate::grpc::admin::{BusiestClients, DescribeLogsRequest, MeasureClientsRequest};
+use crate::grpc::limits::CLIENT_MEASUREMENT_TIME;
 use crate::host;
 
 /// Moves the cursor to the top left corner, and clears the terminal.

@@ -6,13 +6,14 @@ use super::configs::{self, Owner};
 use super::target::{AdminClient, render};
 use super::topic_views::{count_partitions, fetch_topic, new_client, parse_topic_name};
 use crate::base::World;
-use crate::base::limits::{MAX_PARTITIONS_PER_REQUEST, MAX_PEER_MESSAGE_BYTES};
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::calendar::{parse_duration, parse_time};
 use crate::cli_core::console::{Console, Exit, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::logs_client::LogsClient;
 use crate::grpc::admin::{AddPartitionsRequest, TrimTopicRequest, TrimmedTopic};
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
+use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("change").required(true).multiple(true), after_help = "\

@@ -12,7 +12,6 @@ use super::listing::Listing;
 use super::login::AdminChannel;
 use super::target::{AdminClient, id_or_none, join_ids, render};
 use super::usage::{Measurement, MeasurementStream, RATE_COLUMNS, Usage, or_unknown};
-use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::Streaming;
@@ -21,6 +20,7 @@ use crate::grpc::admin::topics_client::TopicsClient;
 use crate::grpc::admin::{
     DescribeLogsRequest, DescribeTopicRequest, ListPartitionsRequest, ListTopicsRequest, Partition, Topic, TopicSummary,
 };
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::topics::check_name;
 
 #[derive(Args)]

@@ -10,11 +10,11 @@ use super::target::AdminClient;
 use super::topic_views::{self, new_client, parse_topic_name};
 use super::{configs, render, topic_changes, usage};
 use crate::base::World;
-use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::{CappedMinIsr, CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic};
+use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 
 #[derive(Subcommand)]
 pub(crate) enum TopicCommand {

@@ -10,11 +10,11 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::target::AdminClient;
-use crate::base::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES};
 use crate::cli_core::error::CliError;
 use crate::grpc::Streaming;
 use crate::grpc::admin::logs_client::LogsClient;
 use crate::grpc::admin::{DescribeLogsRequest, LogStats, TopicLogs, TopicSummary};
+use crate::grpc::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES};
 
 /// The time between the two samples of `--rates`.
 const RATE_INTERVAL: Duration = Duration::from_secs(1);

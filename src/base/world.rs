@@ -6,9 +6,12 @@ use super::clock::WallClock;
 use super::disk::Disk;
 use super::entropy::Entropy;
 use super::executor::Executor;
-use super::limits::OPEN_FILES_FOR_ALL_HANDSHAKES;
 use super::network::Network;
 use super::store::StoreFactory;
+
+/// The open-file limit below which the handshake slots of all three ports shrink in proportion. Connections without
+/// credentials can then hold about 40 % of the file descriptors, which leaves the rest for logs and real clients.
+const OPEN_FILES_FOR_ALL_HANDSHAKES: usize = 8192;
 
 /// A node's access to the operating system. Components receive a clone of it instead of using global state.
 #[derive(Clone)]

@@ -28,7 +28,7 @@ use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
 };
-use crate::base::limits::{LEADER_TRANSFER_TIMEOUT, MAX_DIRECTORY_WAIT, METADATA_BROKER_WAIT, PRODUCER_IDS_TIMEOUT};
+use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
 use crate::config::ResolvedConfig;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::coordinator::group::GroupCoordinatorShard;
@@ -43,6 +43,16 @@ use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, NotLeaderReason, Partition, PartitionError, TrafficCounts};
 use crate::replication_streams::{ReplicationFollower, ReplicationLeader};
+
+/// How long a Metadata request waits for an unfenced broker, for example after startup. A response without brokers is
+/// useless, but a long wait would keep the client from trying other nodes.
+const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
+
+/// How long a broker waits for the directories of new partitions to be created before it publishes new metadata.
+const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
+
+/// How long a broker waits for its registration, and then for a new block of producer ids.
+const PRODUCER_IDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Logs are opened in parallel if at least this many partitions changed. For fewer, waking threads costs too much.
 const MIN_PARALLEL_OPENS: usize = 8;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -24,13 +25,18 @@ use super::{coordinators, effects, transactions};
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::{ClusterIdentity, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::{LOG_RECOVERY_THREADS, SHUTDOWN_NOTICE_TIMEOUT};
 use crate::config::ResolvedConfig;
 use crate::log::{DirMeta, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Registration;
 use crate::partition::{BrokerContext, Partition};
 use crate::replication_streams::{BrokerView, ReplicationFollower, ReplicationLeader};
+
+/// How long a stopping broker waits for the controllers to receive its shutdown notice.
+const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
+const LOG_RECOVERY_THREADS: usize = 4;
 
 /// The broker's identity, and the state that its previous process left behind.
 pub struct BrokerIdentity {

@@ -14,6 +14,7 @@
 
 mod controller_client;
 mod lifecycle;
+pub(crate) mod limits;
 mod partitions;
 mod peers;
 mod storage;

@@ -6,10 +6,9 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::base::World;
-use crate::base::limits::MAX_PEER_SECRETS;
 use crate::cli_core::console::{Console, Exit, Output, TextTable};
 use crate::host;
-use crate::security::secret::{ClusterSecret, PeerSecret};
+use crate::security::secret::{ClusterSecret, MAX_PEER_SECRETS, PeerSecret};
 use crate::tls::authority::{generate_secret, parse_secret};
 
 #[derive(Args)]

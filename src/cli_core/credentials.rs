@@ -4,16 +4,19 @@
 //! is safe because a server must prove its identity through TLS before it receives any of these credentials.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use tokio::time::timeout;
 
 use crate::base::World;
-use crate::base::limits::ADMIN_CONNECT_TIMEOUT;
 use crate::client::ClientSecurity;
 use crate::config::{ConfigFile, NodeConfig, parse_properties};
 use crate::host;
 use crate::tls::token::TOKEN_FILE;
+
+/// Connect and response timeouts of admin commands. They allow for a node that waits for an active controller.
+pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const COMMAND_CONFIG_ENV_VAR: &str = "DOHLE_COMMAND_CONFIG";
 const CLIENT_PROPERTIES_FILE: &str = "client.properties";

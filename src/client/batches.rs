@@ -5,9 +5,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::consumer::{Fetched, next_batch};
+use super::limits::MAX_READER_BATCH_BYTES;
 use super::{ClientError, TopicPartition};
 use crate::base::ids::Offset;
-use crate::base::limits::MAX_READER_BATCH_BYTES;
 use crate::kafka_wire::Records;
 use crate::kafka_wire::messages::fetch::PartitionData;
 use crate::record::{Batch, EndTxnMarker, Record, RecordIter, TxnOutcome};

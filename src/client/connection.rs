@@ -15,15 +15,18 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::limits::MAX_CLIENT_RESPONSE_BYTES;
 use super::{ClientError, ClientRuntime, SecuredStream};
 use crate::base::executor::Task;
-use crate::base::limits::{MAX_CLIENT_QUEUED_REQUESTS, MAX_CLIENT_RESPONSE_BYTES};
 use crate::base::network;
 use crate::kafka_wire::api::Versions;
 use crate::kafka_wire::frame::next_frame;
 use crate::kafka_wire::header::ResponseHeader;
 use crate::kafka_wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use crate::kafka_wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
+
+/// Requests that the built-in client may queue for sending on one connection.
+const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
 
 /// The version of the ApiVersions request to send. Version 3 works with every broker since Kafka 2.4. A newer version
 /// could be unsupported, and the broker would then respond in a different format.

@@ -24,10 +24,16 @@ use super::pool::ConnectionPool;
 use super::{BrokerConnection, ClientError, KafkaCluster, TopicPartition, backoff};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{NodeId, Offset};
-use crate::base::limits::{MAX_CONSUMER_CHUNKS, MAX_CONSUMER_FETCH_BYTES, MAX_CONSUMER_PARTITION_BYTES};
 use crate::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use crate::kafka_wire::{ErrorCode, Records, Text};
 use crate::record::{Batch, BatchHeader, Record, RecordError};
+
+/// The built-in consumer's fetch size limits, in bytes: one per broker and one per partition.
+const MAX_CONSUMER_FETCH_BYTES: i32 = 4 * 1024 * 1024;
+const MAX_CONSUMER_PARTITION_BYTES: i32 = 1024 * 1024;
+
+/// Fetched chunks that the built-in consumer buffers for its caller. Fetching pauses at this limit.
+const MAX_CONSUMER_CHUNKS: usize = 64;
 
 /// How long a leader may delay a fetch response while there is no data.
 const MAX_FETCH_WAIT: Duration = Duration::from_millis(250);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
+use super::limits::MAX_DECODED_GROUP_BYTES;
 use super::metadata::{address, by_topic};
 use super::{BrokerConnection, ClientError, GroupView, KafkaCluster, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::base::limits::MAX_DECODED_GROUP_BYTES;
 use crate::kafka_wire::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };

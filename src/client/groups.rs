@@ -127,7 +127,7 @@ fn partitions((topic, indexes): (Text, Vec<i32>)) -> impl Iterator<Item = TopicP
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::limits::MAX_DECODED_GROUP_BYTES;
+    use crate::client::limits::MAX_DECODED_GROUP_BYTES;
 
     #[test]
     fn a_malformed_assignment_counts_as_empty() {

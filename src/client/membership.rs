@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use tokio::time::{Instant, sleep};
 
+use super::limits::MAX_DECODED_GROUP_BYTES;
 use super::{BrokerConnection, ClientError, Coordinator, KafkaCluster, backoff};
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::base::limits::MAX_DECODED_GROUP_BYTES;
 use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, PROTOCOL_TYPE};
 use crate::kafka_wire::messages::heartbeat::HeartbeatRequest;
 use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponseMember};

@@ -25,6 +25,7 @@
 //! must be repeatable.
 
 mod error;
+pub(crate) mod limits;
 pub use error::ClientError;
 
 mod security;

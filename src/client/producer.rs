@@ -22,9 +22,14 @@ use super::{ClientError, KafkaCluster, TopicPartition};
 use crate::base::clock::WallMillis;
 use crate::base::executor::Task;
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::base::limits::{MAX_PRODUCER_BUFFER_BYTES, MAX_PRODUCER_QUEUED_RECORDS};
 use crate::kafka_wire::Text;
 use crate::record::Codec;
+
+/// Capacity of the built-in producer's input queue, in records.
+const MAX_PRODUCER_QUEUED_RECORDS: usize = 64 * 1024;
+
+/// Bytes of undelivered keys and values that the built-in producer buffers.
+const MAX_PRODUCER_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerOptions {

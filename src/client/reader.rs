@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::batches::{ConsumedRecord, FetchedBatches};
 use super::consumer::Fetched;
+use super::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
 use super::membership::{Membership, PartitionOffsets};
 use super::{ClientError, Consumer, KafkaCluster, OffsetSpec, TopicPartition};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
-use crate::base::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
 use crate::kafka_wire::{ErrorCode, Text};
 
 /// The interval between heartbeats, and between checks for new partitions.

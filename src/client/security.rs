@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use super::ClientError;
 use crate::base::World;
 use crate::base::entropy::Entropy;
-use crate::base::limits::MAX_CLIENT_LOGIN_RESPONSE_BYTES;
 use crate::base::network::{Connection, Network};
 use crate::kafka_wire::frame::next_frame;
 use crate::kafka_wire::header::ResponseHeader;
@@ -29,6 +28,9 @@ use crate::metadata::users::ScramMechanism;
 use crate::security::jaas;
 use crate::security::scram::ScramClient;
 use crate::tls;
+
+/// The size of a SASL response that the client accepts. SCRAM messages have a few hundred bytes.
+const MAX_CLIENT_LOGIN_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// The version of SaslHandshake and SaslAuthenticate to send. Every broker since Kafka 2.2 supports it.
 const SASL_API_VERSION: i16 = 1;

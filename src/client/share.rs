@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep};
 use super::batches::{ConsumedRecord, FetchedBatches};
 use super::consumer::Fetched;
 use super::coordinator::check_code;
+use super::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
 use super::reader::RecordChunk;
 use super::{BrokerConnection, ClientError, Coordinator, KafkaCluster, TopicPartition, backoff};
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
-use crate::base::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
 use crate::kafka_wire::messages::fetch::PartitionData;
 use crate::kafka_wire::messages::share_acknowledge::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, ShareAcknowledgeRequest,

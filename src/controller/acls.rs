@@ -5,9 +5,16 @@
 use super::draft::Draft;
 use super::security::{check_capacity, check_length, check_request};
 use super::{Rejection, RejectionCode};
-use crate::base::limits::{MAX_ACL_COMPARISONS, MAX_ACLS, MAX_SECURITY_CHANGES};
 use crate::metadata::MetadataRecord;
 use crate::metadata::acls::{Acl, AclFilter, CLUSTER_NAME, ResourceType};
+use crate::metadata::limits::MAX_SECURITY_CHANGES;
+
+/// Maximum numbers of ACLs, SCRAM users and quota values in a cluster. Every node keeps all of them in memory. A
+/// typical entry takes about 200 bytes.
+pub(super) const MAX_ACLS: usize = 100_000;
+
+/// Maximum number of times that one request may compare an ACL with a filter. The controller is blocked meanwhile.
+pub(super) const MAX_ACL_COMPARISONS: usize = 5_000_000;
 
 /// A request to create ACLs. The reply is `Reply::Outcomes`, with one entry for each ACL.
 #[derive(Clone, PartialEq, Eq, Debug)]

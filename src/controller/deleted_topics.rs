@@ -11,12 +11,16 @@ use super::draft::Draft;
 use super::{Rejection, RejectionCode, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::TopicId;
-use crate::base::limits::{MAX_RESTORABLE_PARTITIONS, MAX_RESTORABLE_TOPICS};
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
 use crate::metadata::deleted::Deletion;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
+
+/// How many deleted topics can be restored, and how many partitions they may have in total. They stay in the metadata,
+/// and a broker needs several syncs to set each replica aside. Beyond these limits, the oldest are purged.
+const MAX_RESTORABLE_TOPICS: usize = 1_000;
+const MAX_RESTORABLE_PARTITIONS: usize = 10_000;
 
 /// Deletes a topic. It stays restorable if the cluster has a grace period and the topic is within the size limit.
 pub(super) fn delete(draft: &mut Draft<'_>, topic: TopicId, partition_count: usize) {

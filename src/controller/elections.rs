@@ -19,7 +19,6 @@ use super::election_rule::{self, Basis, Contest, Replica, Unclean, Verdict};
 use super::{PartitionOutcome, Rejection, RejectionCode};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::{MAX_ELECTIONS_PER_DECISION, RESTART_COOLDOWN};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::{LogReports, Node, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
@@ -27,6 +26,14 @@ use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long leader elections avoid a broker that has just restarted. Clients that failed to connect while it was down
+/// may still be backing off. librdkafka waits up to 10 s, and resets its backoff after 10 s without a retry.
+const RESTART_COOLDOWN: Duration = Duration::from_secs(15);
+
+/// Maximum leader changes per step of a preferred leader election, so that brokers and clients can keep up.
+const MAX_ELECTIONS_PER_DECISION: usize = 2_000;
 
 /// The intended state of a partition, which is the input to a leader election.
 pub(super) struct ChangePlan {

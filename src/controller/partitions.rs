@@ -4,8 +4,8 @@ use super::draft::Draft;
 use super::placement::{self, Assignment};
 use super::{Rejection, RejectionCode, elections};
 use crate::base::ids::{NodeId, PartitionIndex};
-use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::MetadataRecord;
+use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::nodes::Node;
 
 /// A request to add partitions to some topics.

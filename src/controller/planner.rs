@@ -20,13 +20,18 @@
 use super::Reassignment;
 use super::reassignments::can_cancel;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
-use crate::base::limits::{MAX_REBALANCE_EXCHANGES, MIN_REBALANCE_GAIN_BYTES};
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::{Partition, PartitionState};
 use crate::metadata::topics::Topic;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of replica swaps in a rebalance plan. Each swap requires a scan of all partition sizes.
+const MAX_REBALANCE_EXCHANGES: usize = 200;
+
+/// A rebalance swaps two replicas only if that evens out their brokers' disk usage by at least this many bytes.
+const MIN_REBALANCE_GAIN_BYTES: u64 = 64 << 20;
 
 /// Plans reassignments that empty the `evacuated` brokers, or that rebalance the cluster if none are given. A
 /// reassignment in progress is left alone unless it is waiting for an unavailable broker.

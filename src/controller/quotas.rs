@@ -3,9 +3,10 @@
 use super::draft::Draft;
 use super::security::{check_capacity, check_length, check_request};
 use super::{Rejection, RejectionCode};
-use crate::base::limits::MAX_QUOTAS;
 use crate::metadata::MetadataRecord;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaValue};
+
+const MAX_QUOTAS: usize = 100_000;
 
 /// A request to change client quotas. The reply is `Reply::Outcomes`, with one entry for each alteration.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use crate::base::ids::PartitionIndex;
-use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::kafka_wire::ErrorCode;
+use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 
 /// The error for a rejected command, or for one rejected item of a command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

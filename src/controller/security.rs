@@ -1,8 +1,8 @@
 //! The checks that the commands for ACLs, users and quotas share, and the check that a command is still authorized.
 
 use super::{Rejection, RejectionCode};
-use crate::base::limits::{MAX_SECURITY_CHANGES, MAX_SECURITY_NAME_BYTES};
 use crate::metadata::Image;
+use crate::metadata::limits::{MAX_SECURITY_CHANGES, MAX_SECURITY_NAME_BYTES};
 use crate::metadata::security::AclVersion;
 
 /// Rejects a client's command if the broker authorized it with ACLs that are no longer current.

@@ -6,10 +6,12 @@
 use super::draft::Draft;
 use super::security::{check_capacity, check_length, check_request};
 use super::{Rejection, RejectionCode};
-use crate::base::limits::{MAX_USERS, SCRAM_ITERATIONS_RANGE};
 use crate::metadata::MetadataRecord;
+use crate::metadata::limits::SCRAM_ITERATIONS_RANGE;
 use crate::metadata::security::{ADMIN_USER, LOCAL_OPERATOR, SecurityStage};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
+
+const MAX_USERS: usize = 100_000;
 
 /// A request to change SCRAM credentials. The reply is `Reply::Outcomes`, with one entry for each alteration.
 #[derive(Clone, PartialEq, Eq, Debug)]

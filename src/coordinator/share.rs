@@ -25,7 +25,6 @@ use super::log::{collect_batch, write_in_chunks};
 use super::{CoordinatorLog, Reply};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
-use crate::base::limits::MAX_SHARE_STATE_PARTITIONS;
 use crate::base::time::Millis;
 use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::{
     ShareSnapshotKey, ShareSnapshotValue, StateBatch,
@@ -33,6 +32,9 @@ use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::{
 use crate::kafka_wire::internal_topics::share_group_state::{ARCHIVING, AVAILABLE, ShareStateRecord};
 use crate::kafka_wire::{DecodeError, ErrorCode, Text, Writer};
 use crate::metadata::Image;
+
+/// Maximum number of partitions whose state one partition of `__share_group_state` stores.
+const MAX_SHARE_STATE_PARTITIONS: usize = 100_000;
 
 /// How often leaders are reminded of pending dead letters. Most are written long before the first reminder.
 const REMINDER_INTERVAL_MS: u64 = 5_000;

@@ -16,7 +16,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::limits::MAX_SHARE_WINDOW_RECORDS;
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::kafka_wire::ErrorCode;
@@ -26,6 +25,10 @@ use crate::kafka_wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRec
 
 #[cfg(test)]
 mod tests;
+
+/// Maximum distance between the oldest unfinished record of a partition and a delivered one. Whole batches are
+/// delivered even beyond `share.partition.max.record.locks`, and a batch can hold millions of records.
+const MAX_SHARE_WINDOW_RECORDS: i64 = 20_000;
 
 /// The acknowledgement types of the protocol. Type 0 reports an offset without a record.
 pub const ACCEPT: i8 = 1;

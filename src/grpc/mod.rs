@@ -7,6 +7,7 @@
 
 mod client;
 mod codec;
+pub(crate) mod limits;
 pub(crate) mod sentences;
 mod server;
 pub mod words;

@@ -7,9 +7,13 @@ use tokio::runtime::{Builder, LocalOptions, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
+use super::limits::MAX_QUEUED_REACTOR_TASKS;
 use super::workers::WorkerPools;
 use crate::base::executor::{BoxFuture, Executor, FailureSignal, LocalTaskFactory, Reactor, Task, Worker};
-use crate::base::limits::{BACKGROUND_NICE_INCREMENT, MAX_QUEUED_REACTOR_TASKS};
+
+/// How much a background thread's nice value is raised. It then gets about a tenth of a busy core, so it still makes
+/// progress, and soon releases any lock that it shares with other threads.
+const BACKGROUND_NICE_INCREMENT: i32 = 10;
 
 #[derive(Default)]
 pub(super) struct ThreadExecutor {

@@ -7,6 +7,7 @@
 mod children;
 mod disk;
 mod executor;
+pub mod limits;
 mod links;
 mod network;
 mod process;

@@ -12,8 +12,10 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::base::disk::{FileRange, truncated_error};
 use crate::base::executor::BoxFuture;
-use crate::base::limits::LISTEN_BACKLOG;
 use crate::base::network::{ByteStream, Connection, DetachedStream, Listener, Network, poll_copy};
+
+/// Connections that the kernel queues for a listener. If the queue overflows, a client waits a second and tries again.
+const LISTEN_BACKLOG: u32 = 4096;
 
 pub(super) struct TcpNetwork;
 

@@ -10,13 +10,17 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
+use std::time::Duration;
 use std::{io, thread};
 
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs, statvfs};
 use rustix::io::Errno;
 use tracing::warn;
 
-use crate::base::limits::{STORE_RESERVE_BYTES, STORE_RESERVE_RETRY};
+use super::limits::STORE_RESERVE_BYTES;
+
+/// Pause between attempts to reserve disk space for the metadata store while the disk is too full.
+const STORE_RESERVE_RETRY: Duration = Duration::from_secs(1);
 
 const FILE_NAME: &str = ".reserve";
 

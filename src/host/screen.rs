@@ -11,7 +11,7 @@ use ratatui::termion::screen::{ToAlternateScreen, ToMainScreen};
 use ratatui::termion::{clear, cursor, style};
 use tokio::sync::mpsc;
 
-use crate::base::limits::MAX_LAB_QUEUED_INPUTS;
+use super::limits::MAX_LAB_QUEUED_INPUTS;
 
 /// The terminal in raw mode, or `None` once it has been restored.
 #[derive(Clone)]

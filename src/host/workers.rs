@@ -25,7 +25,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
 
 use crate::base::executor::{BoxFuture, FailureSignal, Job, Worker};
-use crate::base::limits::MAX_QUEUED_JOBS;
+
+/// Capacity of a worker's job queue. A longer queue would only hide that the disk cannot keep up.
+const MAX_QUEUED_JOBS: usize = 1024;
 
 /// How long a thread waits for a job before it exits. Starting a thread takes far less than a millisecond, so one start
 /// in this time costs nothing noticeable.

@@ -9,7 +9,6 @@ use super::connection::{ConnectionArgs, REQUEST_TIMEOUT, check};
 use super::java_format::{sort_like_hash_map, string_hash};
 use super::properties::parse_settings;
 use crate::base::World;
-use crate::base::limits::SCRAM_ITERATIONS_RANGE;
 use crate::cli_core::console::{Console, Exit, printable};
 use crate::cli_core::error::CliError;
 use crate::client::KafkaCluster;
@@ -24,6 +23,7 @@ use crate::kafka_wire::messages::describe_user_scram_credentials::{
     CredentialInfo, DescribeUserScramCredentialsRequest, UserName,
 };
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::limits::SCRAM_ITERATIONS_RANGE;
 use crate::metadata::quotas::QuotaEntity;
 use crate::metadata::users::ScramMechanism;
 use crate::security::scram;

@@ -27,6 +27,7 @@
 
 pub mod api;
 pub mod error;
+pub(crate) mod limits;
 
 pub mod message;
 pub mod messages;

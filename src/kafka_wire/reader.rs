@@ -14,10 +14,18 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::error::ErrorCode;
+use super::limits::MAX_KAFKA_STRING_BYTES;
 use super::tagged::{TaggedField, TaggedFields};
 use super::text::Text;
 use super::{Records, Uuid};
-use crate::base::limits::{KAFKA_REQUEST_ENTRY_BYTES, MAX_DECODED_REQUEST_BYTES, MAX_KAFKA_STRING_BYTES};
+
+/// Estimated bytes of memory needed to handle one array element of a request. The encoded element may be as small as
+/// one byte.
+const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
+
+/// Limit on the estimated memory of a request's arrays (see `kafka_wire/reader.rs`): about 250,000 topics and
+/// partitions.
+const MAX_DECODED_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 
 /// The most memory reserved for an array before its elements are decoded. Without this limit, a false element count
 /// could cause a large allocation at every level of nesting.

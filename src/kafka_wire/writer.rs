@@ -17,10 +17,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::error::ErrorCode;
 use super::frame::Frame;
+use super::limits::MAX_KAFKA_MESSAGE_BYTES;
 use super::tagged::{KnownTags, TaggedFields};
 use super::text::Text;
 use super::{Records, Uuid};
-use crate::base::limits::MAX_KAFKA_MESSAGE_BYTES;
 
 /// Values of at least this size are sent from their own buffer. Smaller values are cheaper to copy into the frame.
 const MIN_SPLICE_BYTES: usize = 4 * 1024;

@@ -31,9 +31,13 @@ use super::gateway::Gateway;
 use super::session::Action;
 use super::state::{LabState, NodeStatus};
 use crate::base::World;
-use crate::base::limits::{ACCEPT_RETRY, ADMIN_STALL_TIMEOUT, MAX_LAB_CONNECTIONS};
+use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, Listener};
+use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
 use crate::web_console::{AllowedHosts, with_console};
+
+/// Maximum number of connections to the lab's web console. A browser opens about six.
+const MAX_LAB_CONNECTIONS: usize = 256;
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9090";
 const ADMIN_PATH_PREFIX: &str = "/dohle.admin.v1.";

@@ -31,10 +31,14 @@ use super::summary::{Summary, format_count, read_back_briefly};
 use super::{LabArguments, view};
 use crate::base::World;
 use crate::base::ids::NodeId;
-use crate::base::limits::{LAB_FLUSH_TIMEOUT, MAX_LAB_QUEUED_INPUTS};
 use crate::cli_core::console::{Console, Exit};
 use crate::client::KafkaCluster;
+use crate::host::limits::MAX_LAB_QUEUED_INPUTS;
 use crate::host::{self, FullScreen, ScreenWriter};
+
+/// How long a quitting lab waits for outstanding acknowledgements, and then for the records to be read back. Both are
+/// short, because the cluster may be unable to respond.
+const LAB_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The interval between checks for exited nodes and new events.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(50);

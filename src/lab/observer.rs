@@ -20,10 +20,11 @@ use super::summary::{format_count, format_pause};
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::ids::NodeId;
-use crate::base::limits::MAX_LAB_SAMPLES;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::quorum_client::QuorumClient;
 use crate::grpc::admin::{ListNodesRequest, Node, NodeState, QuorumStatus, QuorumStatusRequest};
+
+const MAX_LAB_SAMPLES: usize = 500;
 
 /// The interval between polls of the admin API.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

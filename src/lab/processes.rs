@@ -18,11 +18,13 @@ use crate::admin_cli::Operator;
 use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::NodeId;
-use crate::base::limits::MAX_LAB_LOG_READ_BYTES;
 use crate::cli_core::error::CliError;
 use crate::cli_core::lab_manifest::{LAB_DIR_PREFIX, LabManifest, ManifestNode};
 use crate::client::ClientError;
 use crate::host::{self, Child, ChildExit};
+
+/// Maximum number of bytes that the lab reads from a node's log at a time, so that debug logging cannot stall it.
+const MAX_LAB_LOG_READ_BYTES: u64 = 256 * 1024;
 
 /// The initial number of nodes.
 const INITIAL_NODES: i32 = 3;

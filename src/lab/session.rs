@@ -20,7 +20,9 @@ use super::state::{LabState, NodeState, NodeStatus, Operation, Tone};
 use crate::admin_cli::Operator;
 use crate::base::World;
 use crate::base::ids::NodeId;
-use crate::base::limits::MAX_LAB_NODES;
+
+/// Maximum number of nodes in a lab. Each has its own colour, and their cards fit side by side in 80 columns.
+const MAX_LAB_NODES: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -11,8 +11,10 @@ use serde::Serialize;
 use super::load::REPLICAS;
 use super::report::FaultReport;
 use crate::base::ids::NodeId;
-use crate::base::limits::MAX_LAB_EVENTS;
 use crate::client::PartitionView;
+
+/// The numbers of timeline entries and latency samples that the lab keeps. They fill a very large terminal.
+const MAX_LAB_EVENTS: usize = 200;
 
 /// The time that one bar of the latency graph covers.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);

@@ -12,8 +12,9 @@ use super::check::{LiveChecker, ReadHistory};
 use super::load::partitions;
 use super::report::Timeline;
 use crate::base::ids::Offset;
-use crate::base::limits::LAB_READ_BACK_TIMEOUT;
 use crate::client::{Consumer, KafkaCluster};
+
+const LAB_READ_BACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Summary {

@@ -22,8 +22,14 @@ use super::segment::dir::{FileKind, SegmentDir};
 use super::{EpochStart, Log, LogError, checkpoint};
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{Offset, PartitionIndex, Uuid};
-use crate::base::limits::{LOG_MOVE_FILE_COST, MAX_LOG_MOVE_STEP_BYTES};
 use crate::base::mutants::Mutant;
+
+/// A replica that moves to another log directory is copied and synced in steps of this size. The last step, during
+/// which the partition waits, is at most twice as large.
+pub(crate) const MAX_LOG_MOVE_STEP_BYTES: u64 = 4 << 20;
+
+/// A small file counts as this many bytes of a step, because each file needs a sync.
+const LOG_MOVE_FILE_COST: u64 = 256 << 10;
 
 const FUTURE_DIR: &str = "future";
 /// The number of files that may be left to copy when the partition is paused.

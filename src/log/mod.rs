@@ -87,7 +87,7 @@ pub use recovery::{LastShutdown, ProducerVisitor, RecoveredLog, RecoveryParams, 
 
 pub use recovery::snapshot::ProducerEntry;
 
-mod copy;
+pub(crate) mod copy;
 pub use copy::LogCopy;
 pub(crate) use copy::LogFiles;
 

@@ -23,13 +23,16 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
     NodeId, Offset, PartitionIndex, ProducerId, TopicId, Uuid,
 };
-use crate::base::limits::MAX_ORIGIN_FIELD_BYTES;
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use crate::grpc::metadata as proto;
 use bytes::Bytes;
 use prost::Message;
 use proto::metadata_record::MetadataRecord as Kind;
+
+/// The length at which the client id, the address and the reason of a change are cut. A client id may have 32 KB, and
+/// every change would carry it.
+const MAX_ORIGIN_FIELD_BYTES: usize = 256;
 
 /// An error from decoding or applying an entry of the metadata log.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -18,6 +18,7 @@
 //! `proto/metadata.proto`, `codec.rs`, `apply.rs` (the image and the hash), `delta.rs`, `snapshot.rs` and `tests.rs`.
 //! The compiler does not catch an omission in `snapshot.rs`.
 
+pub(crate) mod limits;
 pub mod record;
 
 pub mod acls;

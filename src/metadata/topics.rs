@@ -7,11 +7,14 @@
 use super::hash::{Digest, DigestKind};
 use super::partitions::Partition;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId, Uuid};
-use crate::base::limits::MAX_TOPIC_TOMBSTONES;
 use imbl::OrdMap;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// How many ids of deleted topics the metadata remembers (1.6 MB in a snapshot). Once an id is forgotten, brokers
+/// cannot tell that the topic was deleted, so they move its leftover replicas aside instead of deleting them.
+const MAX_TOPIC_TOMBSTONES: usize = 100_000;
 
 /// The topics that are always internal. See [`Image::is_internal_topic`](super::Image::is_internal_topic).
 pub(super) const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];

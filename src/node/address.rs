@@ -13,10 +13,10 @@ use tracing::warn;
 use super::identity::NodeIdentity;
 use crate::base::World;
 use crate::base::executor::BoxFuture;
-use crate::base::limits::SEED_TIMEOUT;
 use crate::base::network::{Connection, Listener, Network};
 use crate::config::listener::Address;
 use crate::config::{NodeConfig, SeedConfig};
+use crate::quorum::limits::SEED_TIMEOUT;
 
 /// Returns the peer address to advertise to other nodes.
 pub(super) async fn advertised_peer(

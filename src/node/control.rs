@@ -15,7 +15,6 @@ use super::{health, recovery};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::base::limits::{BOOTSTRAP_STAGGER, QUORUM_JOIN_INTERVAL};
 use crate::base::mutants::Mutant;
 use crate::config::{NodeConfig, Origin, SeedConfig, cluster_settings, key};
 use crate::controller::liveness::FailureDetectorConfig;
@@ -27,6 +26,12 @@ use crate::quorum::{
     allocate_node_id, follow_controllers, request_join, spawn_maintenance,
 };
 use crate::telemetry::{Condition, Health};
+
+/// How often a node with the controller role asks to join the quorum.
+const QUORUM_JOIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Delay between successive voters' attempts to bootstrap the cluster, so that the attempts do not compete.
+const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
 
 /// The services that handle control-plane requests from other nodes. `quorum` and `controller` are set later.
 #[derive(Clone)]

@@ -1,6 +1,7 @@
 //! Starts and stops a node's data plane: the broker and its Kafka listeners.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::warn;
@@ -12,7 +13,6 @@ use super::ports::Port;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::IncarnationId;
-use crate::base::limits::SHUTDOWN_LINGER;
 use crate::broker::{Broker, BrokerIdentity, RunningBroker};
 use crate::config::listener::ListenerConfig;
 use crate::config::{NodeConfig, key};
@@ -25,6 +25,10 @@ use crate::server::kafka::{PeerRequestHandler, PortMetrics};
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 use crate::telemetry::{Condition, Health};
+
+/// How long a stopping broker keeps redirecting clients to the new leaders. If it only closed their connections, the
+/// clients would have to discover the new leaders themselves.
+const SHUTDOWN_LINGER: Duration = Duration::from_millis(300);
 
 /// The node's health state, which the data plane updates.
 pub(super) struct NodeHealth<'a> {

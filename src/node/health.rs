@@ -6,10 +6,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::base::limits::{HEALTH_POLL, NO_CONTROLLER_POLL, NO_CONTROLLER_WARNING};
+use crate::admin::limits::HEALTH_POLL;
 use crate::broker::Broker;
 use crate::quorum::Controller;
 use crate::telemetry::{Condition, Health};
+
+/// How long there must be no active controller before a node warns, so that normal elections cause no warning.
+const NO_CONTROLLER_WARNING: Duration = Duration::from_secs(3);
+
+/// How often cluster health is checked while no controller is active.
+const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
 
 /// Keeps the control-plane health conditions up to date on a controller.
 pub(super) async fn watch_quorum(controller: Controller, health: Health) {

@@ -9,10 +9,9 @@ use super::error::StartError;
 use super::identity::NodeIdentity;
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, DirectoryId, IncarnationId, NodeId};
-use crate::base::limits::REDISCOVERY_INTERVAL;
-use crate::broker::Broker;
-use crate::broker::PreviousRun;
+use crate::broker::{Broker, PreviousRun};
 use crate::config::NodeConfig;
+use crate::quorum::limits::REDISCOVERY_INTERVAL;
 use crate::quorum::{Bootstrap, Member, Quorum, Roster, SetOnce};
 
 /// The ids and addresses with which this node's broker registers in the cluster.

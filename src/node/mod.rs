@@ -23,6 +23,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tonic::transport::server::Router;
 use tracing::info;
@@ -31,7 +32,6 @@ use crate::admin::port::{AdminGate, AdminPort, NodeServices, QuorumQuery};
 use crate::base::World;
 use crate::base::disk::FileLock;
 use crate::base::executor::Task;
-use crate::base::limits::QUORUM_STATUS_TIMEOUT;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::{NodeConfig, key};
 use crate::quorum::{Controller, Quorum, SetOnce};
@@ -49,6 +49,9 @@ pub use membership::Membership;
 use membership::load_membership;
 use ports::{Port, Ports, hold_clients, load_tls};
 use security::SecurityManager;
+
+/// How long a node tries to get the quorum status from the active controller. It is longer than an election.
+const QUORUM_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const LOCK_FILE: &str = ".lock";
 

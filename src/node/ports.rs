@@ -12,10 +12,11 @@ use tracing::warn;
 
 use super::error::StartError;
 use crate::base::World;
-use crate::base::limits::{ACCEPT_RETRY, MAX_STARTUP_HOLD};
+use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::Listener;
 use crate::config::NodeConfig;
 use crate::config::listener::{Address, ListenerConfig, Protocol};
+use crate::server::limits::MAX_STARTUP_HOLD;
 use crate::server::security::NodeSecurity;
 use crate::tls::{ServerTls, TlsError};
 

@@ -23,11 +23,11 @@ use tracing::{info, warn};
 
 use super::error::{SecurityError, StartError};
 use super::identity::NodeIdentity;
+use crate::admin::limits::SECRET_RELOAD_INTERVAL;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::executor::{Task, Worker};
-use crate::base::limits::{CERTIFICATE_RENEWAL_AGE, SECRET_RELOAD_INTERVAL};
 use crate::broker::{Broker, SubmitError};
 use crate::config::listener::{Address, ListenerConfig, Protocol};
 use crate::config::{NodeConfig, key};
@@ -42,6 +42,9 @@ use crate::tls::authority::{generate_secret, issue_certificate};
 pub(super) use files::SavedState;
 use files::{read_secret, write_client_files};
 use gate::Gate;
+
+/// The age at which a node replaces its own certificate. It is early enough not to trigger expiry alerts.
+const CERTIFICATE_RENEWAL_AGE: Duration = Duration::from_hours(30 * 24);
 
 /// How often a node without a broker checks whether its controller has caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::effects::PartitionEffects;
 use super::full_log_dirs::FullLogDirs;
+use super::limits::PRODUCER_RETRY_WINDOW_MS;
 use super::read::tail_memory::TailMemory;
 use super::read::workers::ReadWorkers;
 use super::roles::lease::Lease;
@@ -17,7 +18,6 @@ use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Reactor;
 use crate::base::ids::NodeId;
-use crate::base::limits::PRODUCER_RETRY_WINDOW_MS;
 use crate::base::time::Millis;
 use crate::replication_rules::StreamId;
 

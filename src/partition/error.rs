@@ -2,8 +2,8 @@
 
 use tracing::debug;
 
+use super::limits::{MAX_LOGGED_NAME_CHARS, MAX_PRODUCERS_PER_PARTITION};
 use crate::base::ids::{LeaderEpoch, NodeId};
-use crate::base::limits::{MAX_LOGGED_NAME_CHARS, MAX_PRODUCERS_PER_PARTITION};
 use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::log::LogError;
 use crate::record::{RecordError, RecordErrorKind};

@@ -19,11 +19,20 @@ use super::state::{DeleteWaiter, Partition, PartitionInner, Role};
 use super::{BrokerContext, Moment, PartitionError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
-use crate::base::limits::{IDLE_PERIODS_PER_FLUSH, MAX_MAINTENANCE_INTERVAL_MS, PARTITION_IDLE};
 use crate::base::time::Millis;
 use crate::log::{CleanedSegment, CleanerInput, Compaction, DeletedFiles, DirtyRange, Flush, LastBatch, LogError};
 use crate::replication_rules::Durability;
 use crate::replication_rules::producers::ProducerRow;
+
+/// How long a partition must be idle before it releases its memory and closes its flushed files. Noticing that can take
+/// twice as long, and the allocator needs another 10 s, so a node's memory shrinks within a minute after a load.
+const PARTITION_IDLE: Duration = Duration::from_secs(20);
+
+/// The periods of `PARTITION_IDLE` before an idle log is flushed, so that an occasional write does not cost an fsync.
+const IDLE_PERIODS_PER_FLUSH: u8 = 3;
+
+/// The longest interval between maintenance checks of a non-empty partition, in case the wall clock jumps.
+const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;
 
 /// The result of DeleteRecords on the leader.
 pub struct DeleteResult {

@@ -13,6 +13,7 @@ mod damage;
 mod effects;
 mod error;
 mod full_log_dirs;
+pub(crate) mod limits;
 mod maintenance;
 mod read;
 mod relocation;

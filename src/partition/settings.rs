@@ -3,7 +3,6 @@
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, TopicId};
-use crate::base::limits::FLUSH_INTERVAL_MS;
 use crate::config::key::{Key, Value};
 use crate::config::{ResolvedConfig, TopicKeyName, key, table};
 use crate::log::{CleanerConfig, LogOptions, Retention};
@@ -14,6 +13,9 @@ use crate::record::check::{BatchRules, RecordField, TimestampType};
 use crate::record::compression::Compression;
 use crate::replication_rules::Durability;
 use crate::replication_rules::isr::IsrPolicy;
+
+/// The flush interval for `durability=interval` if `flush.ms` is not set.
+const FLUSH_INTERVAL_MS: u64 = 1_000;
 
 /// The part of a topic's configuration that its partitions need.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

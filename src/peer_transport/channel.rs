@@ -20,8 +20,10 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use super::Lane;
-use crate::base::limits::SLOW_PEER_GRACE;
 use crate::base::network::{Connection, Network};
+
+/// After a call times out, a peer that responded within this period is considered slow rather than dead.
+const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
 
 /// A client for another node's peer port, which connects on demand.
 pub(crate) struct Peer {

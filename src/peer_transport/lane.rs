@@ -14,11 +14,22 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 use tonic::transport::{Endpoint, Server};
 
-use crate::base::limits::{
-    LANE_HANDSHAKE_TIMEOUT, REPLICATION_CONNECTION_WINDOW_BYTES, REPLICATION_HTTP2_FRAME_BYTES, REPLICATION_KEEPALIVE,
-    REPLICATION_KEEPALIVE_TIMEOUT, REPLICATION_STREAM_WINDOW_BYTES,
-};
+use super::limits::{LANE_HANDSHAKE_TIMEOUT, REPLICATION_CREDIT_BYTES};
 use crate::base::network::Connection;
+
+/// HTTP/2 window sizes for replication, large enough that `REPLICATION_CREDIT_BYTES` is the only flow limit.
+const REPLICATION_STREAM_WINDOW_BYTES: u32 = REPLICATION_CREDIT_BYTES;
+const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STREAM_WINDOW_BYTES;
+
+/// HTTP/2 frame size on a replication connection. A follower must copy records that span several frames, so one frame
+/// holds a batch of the default `message.max.bytes`, which is slightly more than 1 MiB.
+const REPLICATION_HTTP2_FRAME_BYTES: u32 = (1024 + 64) * 1024;
+
+/// A replication connection is pinged after being idle for this long.
+const REPLICATION_KEEPALIVE: Duration = Duration::from_secs(1);
+
+/// A replication connection is closed if a ping gets no response for this long.
+const REPLICATION_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The kind of traffic on a connection between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

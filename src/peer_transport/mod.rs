@@ -7,6 +7,7 @@
 mod channel;
 mod handshakes;
 mod lane;
+pub(crate) mod limits;
 mod peer_tls;
 mod probe;
 mod serve;

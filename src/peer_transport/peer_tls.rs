@@ -23,6 +23,7 @@ mod revocable;
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -31,14 +32,20 @@ use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::lane::Lane;
+use super::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::base::World;
 use crate::base::executor::BoxFuture;
-use crate::base::limits::{LANE_HANDSHAKE_TIMEOUT, MAX_PEER_SECRETS, PEER_REJECTION_LOG_INTERVAL, PEER_TLS_TIMEOUT};
 use crate::base::network::{Connection, Listener, Network};
-use crate::security::secret::{Fingerprint, PeerSecret};
+use crate::security::secret::{Fingerprint, MAX_PEER_SECRETS, PeerSecret};
 use crate::tls;
 use keys::PeerKey;
 use revocable::Revocable;
+
+/// Timeout of the TLS handshake on the peer port.
+const PEER_TLS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Minimum time between two log lines about the same kind of failure to authenticate another node.
+const PEER_REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The first byte of a connection between nodes that will use TLS. The lower values 0xd0 to 0xd3 start plaintext
 /// connections (`lane.rs`).

@@ -13,6 +13,7 @@ use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -22,8 +23,12 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::lane;
 use crate::base::executor::BoxFuture;
 use crate::base::ids::NodeId;
-use crate::base::limits::{PROBE_TICK, PROBE_TICKS};
 use crate::base::network::Network;
+
+/// Timeout for checking whether another node is alive, in timer ticks. Ticks are counted instead of elapsed time, so
+/// that the other node does not appear dead just because this process was paused.
+const PROBE_TICKS: u32 = 20;
+const PROBE_TICK: Duration = Duration::from_millis(20);
 
 /// The result of a liveness probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

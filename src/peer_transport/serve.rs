@@ -9,8 +9,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tonic::transport::server::Connected;
 
-use crate::base::limits::MAX_QUEUED_CONNECTIONS;
 use crate::base::network::Connection;
+
+/// Maximum number of accepted connections queued for a server. Further ones wait in the kernel's backlog.
+const MAX_QUEUED_CONNECTIONS: usize = 64;
 
 /// A stream of accepted connections for a tonic server.
 pub(crate) struct Incoming(mpsc::Receiver<Connection>);

@@ -13,6 +13,7 @@ use super::active::decision_loop::{CommittedReply, ControllerConfig, DecisionErr
 use super::feed::FeedSubscriber;
 use super::history::HistoryStore;
 use super::image::ImageReceiver;
+use super::limits::MAX_VOTER_SILENCE;
 use super::liveness::probes::{SuspectProber, SuspectsReceiver};
 use super::liveness::sessions::{Session, SessionEvent, SessionId, SessionMonitor};
 use super::liveness::stats::{ElectionTimes, FailoverStats, LastContacts};
@@ -26,13 +27,18 @@ use super::set_once::SetOnce;
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
-use crate::base::limits::{MAX_QUEUED_COMMANDS, MAX_QUEUED_SESSION_EVENTS, MAX_VOTER_SILENCE};
 use crate::config::ResolvedConfig;
 use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::grpc::controller as proto;
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
+
+/// Capacity of the active controller's command queue. Senders wait while the queue is full.
+const MAX_QUEUED_COMMANDS: usize = 1024;
+
+/// Capacity of the controller's queue of broker session events. Each session reserves a slot for its close event.
+const MAX_QUEUED_SESSION_EVENTS: usize = 16 * 1024;
 
 /// A cloneable handle to this node's controller, which may be active or a standby.
 #[derive(Clone)]

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use openraft::entry::RaftEntry;
@@ -15,14 +16,20 @@ use openraft::{EntryPayload, RaftLogReader};
 use tokio::time::timeout;
 
 use super::image::ImageReceiver;
+use super::limits::{MAX_FEED_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
 use super::raft::handle::Quorum;
 use super::raft::log::RaftLog;
 use super::raft::types::Member;
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{FEED_KEEPALIVE, MAX_FEED_ENTRIES, MAX_FEED_REPLAY_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
 use crate::grpc::controller as proto;
 use crate::metadata::{Image, MetadataRecord, codec, snapshot};
 use proto::feed_frame::Frame;
+
+/// How long a controller's metadata stream to a broker may be idle before the controller sends a keepalive.
+const FEED_KEEPALIVE: Duration = Duration::from_secs(1);
+
+/// A broker that lags by more entries than this receives a metadata snapshot instead of the log.
+const MAX_FEED_REPLAY_ENTRIES: u64 = 10_000;
 
 /// The state of one metadata feed stream.
 pub(super) struct FeedSubscriber {

@@ -18,6 +18,7 @@ mod bootstrap;
 mod feed;
 mod history;
 mod image;
+pub mod limits;
 mod liveness;
 mod membership;
 mod raft;

@@ -13,11 +13,10 @@ use bytes::Bytes;
 
 use super::batch::{Batch, BatchHeader, Codec, NO_TIMESTAMP};
 use super::compression::Compression;
-use super::error::{RecordError, RejectReason, RejectedRecord, SchemaViolation};
+use super::error::{MAX_BATCH_SCHEMA_IDS, RecordError, RejectReason, RejectedRecord, SchemaViolation};
 use super::records::RawRecord;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
-use crate::base::limits::MAX_BATCH_SCHEMA_IDS;
 
 pub use super::error::RecordField;
 

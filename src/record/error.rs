@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use crate::base::limits::MAX_BATCH_SCHEMA_IDS;
+/// Maximum number of distinct schema ids in a batch that is produced to a topic with schema validation.
+pub(crate) const MAX_BATCH_SCHEMA_IDS: usize = 256;
 
 /// The reason why a batch is invalid. `record` is the 0-based index of a record in the batch.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

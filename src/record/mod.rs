@@ -32,7 +32,7 @@ mod batch;
 pub(crate) use batch::NO_SEQUENCE;
 pub use batch::{Attributes, Batch, BatchHeader, Codec, HEADER_LEN, NO_TIMESTAMP};
 
-mod error;
+pub(crate) mod error;
 pub use error::RecordError;
 pub(crate) use error::{RecordErrorKind, RejectReason, RejectedRecord, SchemaViolation};
 

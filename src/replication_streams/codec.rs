@@ -29,9 +29,13 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 use tower::ServiceExt;
 
 use super::frames::MalformedFrame;
-use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_REPLICATION_MESSAGE_BYTES};
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::replication as proto;
 use crate::log::LogSlice;
+
+/// Maximum size of a message from a leader to a follower. Old logs may hold batches above `MAX_BATCH_BYTES`, and
+/// rejecting such a batch would break the connection between the two brokers repeatedly.
+const MAX_REPLICATION_MESSAGE_BYTES: usize = i32::MAX as usize;
 
 /// The HTTP path of the `Replicate` call.
 pub(crate) const REPLICATE_PATH: &str = "/dohle.replication.v1.Replication/Replicate";

@@ -27,9 +27,9 @@ use tonic::body::Body;
 use tracing::debug;
 
 use super::frames::{self, MalformedFrame, StreamHandle};
+use super::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_HELLO_TIMEOUT};
 use super::{BrokerView, codec};
 use crate::base::ids::{BrokerEpoch, NodeId};
-use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_HELLO_TIMEOUT};
 use crate::base::mutants::Mutant;
 use crate::grpc::replication as proto;
 use crate::grpc::replication::follower_frame::Frame as FollowerMessage;

@@ -12,6 +12,7 @@ mod codec;
 mod follower;
 pub mod frames;
 mod leader;
+mod limits;
 
 use std::sync::Arc;
 

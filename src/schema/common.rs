@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use crate::base::limits::MAX_SCHEMA_STEPS;
+/// Maximum number of steps that one request may spend comparing schemas, or one record being converted or validated.
+const MAX_SCHEMA_STEPS: usize = 2_000_000;
 
 /// The text of a referenced schema, and the name by which other schemas refer to it.
 #[derive(Clone, Copy, Debug)]

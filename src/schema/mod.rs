@@ -7,12 +7,13 @@ mod avro;
 mod common;
 mod json;
 mod json_schema;
+pub(crate) mod limits;
 mod protobuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::limits::{MAX_RESOLVED_SCHEMA_BYTES, MAX_SCHEMA_BYTES, MAX_SCHEMA_REFERENCES};
 use crate::record::SCHEMA_ID_MAGIC;
+use crate::schema::limits::{MAX_RESOLVED_SCHEMA_BYTES, MAX_SCHEMA_BYTES, MAX_SCHEMA_REFERENCES};
 use avro::AvroSchema;
 use json_schema::JsonSchema;
 use protobuf::ProtobufSchema;

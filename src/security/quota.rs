@@ -9,8 +9,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::base::limits::{MAX_QUOTA_BUCKETS, MAX_QUOTA_CLIENT_ID_BYTES, QUOTA_SWEEP_INTERVAL};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, Quotas};
+
+/// Number of client quota buckets, of up to 500 bytes each, above which new client ids share their user's bucket.
+const MAX_QUOTA_BUCKETS: usize = 20_000;
+
+/// Client ids that agree in this many bytes share the bucket of a default quota. An id can be 32 KiB long.
+const MAX_QUOTA_CLIENT_ID_BYTES: usize = 255;
+
+/// Minimum time between two searches for unused quota buckets, each of which visits all buckets.
+const QUOTA_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest time for which a client is throttled. It is the largest value of `throttle_time_ms`, about 25 days.
 const MAX_DEBT: Duration = Duration::from_millis(i32::MAX as u64);

@@ -11,9 +11,11 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::scram;
 use crate::base::entropy::Entropy;
-use crate::base::limits::MAX_PEER_SECRETS;
 use crate::metadata::security::ADMIN_USER;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
+
+/// Maximum number of peer secrets in a secret file. A rotation needs two, and the rest allow for unfinished rotations.
+pub(crate) const MAX_PEER_SECRETS: usize = 4;
 
 /// The name of the secret file in the data directory, which is used unless `dohle.secret.file` is set.
 pub const SECRET_FILE: &str = "cluster.secret";

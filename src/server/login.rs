@@ -14,9 +14,9 @@ use tokio::time::timeout;
 
 use self::key_cache::KeyCache;
 use self::password_queue::PasswordQueue;
+use super::login::key_cache::KEY_SET_TIMEOUT;
 use crate::base::World;
 use crate::base::executor::Worker;
-use crate::base::limits::KEY_SET_TIMEOUT;
 use crate::config::ResolvedConfig;
 use crate::config::sasl::{KeySource, SaslConfig, listener_names};
 use crate::metadata::Image;

@@ -9,6 +9,7 @@ pub mod authorizer;
 pub(crate) mod http_auth;
 pub mod kafka;
 pub(crate) mod lazy_reactor;
+pub mod limits;
 pub mod login;
 pub mod peer_port;
 pub mod peer_services;

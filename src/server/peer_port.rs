@@ -16,11 +16,16 @@ use super::kafka::PeerRequestHandler;
 use super::peer_services;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
-use crate::base::limits::{ACCEPT_RETRY, LANE_HANDSHAKE_TIMEOUT, MAX_PEER_HANDSHAKES};
+use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, DetachedStream, Listener};
+use crate::peer_transport::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::peer_transport::{Greeting, Handshakes, Incoming, Lane, PeerTls};
 use crate::quorum::SetOnce;
 use crate::replication_streams::ReplicationLeader;
+
+/// Maximum number of connections to the peer port in each phase of the handshake: the greeting, and TLS. Older ones are
+/// dropped to make room, so this must exceed the number that the nodes of a large cluster open at the same moment.
+const MAX_PEER_HANDSHAKES: usize = 512;
 
 /// The services that a node offers to other nodes.
 pub struct PeerServices {

@@ -18,10 +18,13 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::base::executor::BoxFuture;
-use crate::base::limits::MAX_RELAY_HEADER_BYTES;
 use crate::base::network::{Connection, Listener, Network};
 use crate::grpc::peer::{RelayAccess, RelayHeader};
+use crate::metadata::limits::MAX_SECURITY_NAME_BYTES;
 use crate::peer_transport::Lane;
+
+/// The size of the header that opens such a connection, and of the reply. It fits the longest principal.
+const MAX_RELAY_HEADER_BYTES: usize = 4 * super::MAX_SECURITY_NAME_BYTES;
 
 const READY: u8 = 0;
 

@@ -14,9 +14,17 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
 
 use crate::base::World;
-use crate::base::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING, CERTIFICATE_LIFETIME};
 use crate::security::secret::{ClusterSecret, PeerSecret, generate_password};
 use crate::tls;
+
+/// The lifetime of the generated certificate authority. It is long, because every client must be told of a new one.
+const CA_LIFETIME: Duration = Duration::from_hours(20 * 365 * 24);
+
+/// The lifetime of the certificate that a node issues to itself.
+const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
+
+/// How long before its creation a generated certificate becomes valid, for clients whose clocks are slow.
+const CERTIFICATE_BACKDATING: Duration = Duration::from_hours(24);
 
 /// The subject of every cluster's CA. Certificates name their issuer, so changing this would invalidate existing files.
 const CA_NAME: &str = "Dohle cluster CA";

@@ -6,6 +6,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -20,11 +21,14 @@ use super::stores::{StoreFiles, TlsSettings};
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Task;
-use crate::base::limits::{TLS_RELOAD_INTERVAL, TLS_RELOAD_SETTLE_TIME};
 use crate::config::listener::Protocol;
 use crate::config::{ResolvedConfig, Value};
 use crate::security::Principal;
 use crate::security::certificate::PrincipalMapper;
+
+/// How often key stores and trust stores are reread, and how long a changed file must stay the same to be used.
+const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+const TLS_RELOAD_SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The certificate that a node issues to itself, once it has the cluster's CA.
 type GeneratedCertificate = watch::Receiver<Option<Arc<CertifiedKey>>>;

@@ -17,7 +17,12 @@ use rustls::sign::CertifiedKey;
 
 use super::provider::{Algorithms, TlsError, provider};
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::limits::{MAX_KEY_DERIVATION_ITERATIONS, MAX_KEY_STORE_BYTES};
+
+/// Maximum size of a key store or trust store. A bundle of all public CAs has about 250 KiB.
+const MAX_KEY_STORE_BYTES: usize = 4 << 20;
+
+/// Maximum PBKDF2 iterations of an encrypted private key, which take about a second. OpenSSL uses 2,048.
+pub(super) const MAX_KEY_DERIVATION_ITERATIONS: u32 = 2_000_000;
 
 const KEY_STORE: &str = "ssl.keystore.location";
 const TRUST_STORE: &str = "ssl.truststore.location";

@@ -21,8 +21,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::base::disk::{FileRange, truncated_error};
-use crate::base::limits::{MAX_TLS_HANDSHAKE_BYTES, TLS_BUFFER_BYTES};
 use crate::base::network::{ByteStream, Connection, DetachedStream};
+
+/// Bytes that a client may send during a TLS handshake. Java has the same limit for one handshake message.
+const MAX_TLS_HANDSHAKE_BYTES: usize = 32 * 1024;
+
+/// Ciphertext that a busy TLS connection buffers in each direction. Four full records share one system call.
+const TLS_BUFFER_BYTES: usize = 64 * 1024;
 
 /// The first byte that every TLS client sends.
 pub(crate) const HANDSHAKE_BYTE: u8 = 0x16;

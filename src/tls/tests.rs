@@ -7,8 +7,7 @@ use pkcs8::der::{Encode, Length};
 use pkcs8::pkcs5::pbes2::{EncryptionScheme, Kdf, Parameters, ScryptParams};
 
 use super::provider::Algorithms;
-use super::stores::{StoreFiles, TlsSettings};
-use crate::base::limits::MAX_KEY_DERIVATION_ITERATIONS;
+use super::stores::{MAX_KEY_DERIVATION_ITERATIONS, StoreFiles, TlsSettings};
 use crate::base::rng::Rng;
 
 const PASSWORD: &str = "hunter2";

@@ -10,7 +10,6 @@ use dohle::base::ids::{
     BootstrapId, BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, MetadataIndex, NodeId,
     RecoveryId, Uuid,
 };
-use dohle::base::limits::MAX_COMMAND_BYTES;
 use dohle::base::store::Store;
 use dohle::config::{ResolvedConfig, Roles};
 use dohle::controller::liveness::FailureDetectorConfig;
@@ -22,6 +21,7 @@ use dohle::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use dohle::metadata::nodes::{BootKind, Node, Registration};
 use dohle::metadata::record::{FeatureLevel, RecordOrigin};
 use dohle::metadata::{Image, StateHash, codec, snapshot};
+use dohle::quorum::limits::MAX_COMMAND_BYTES;
 use dohle::quorum::{
     Controller, ControllerConfig, ControllerTasks, DecisionError, HardState, ImageState, LeaderTerm, Member,
     ProposeError, Quorum, RaftLog, RaftTuning, StateMachine,

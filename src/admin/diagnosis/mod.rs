@@ -13,19 +13,18 @@ mod timeline;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
 use super::history::replay::{Reader, Segment, Step};
 use super::{AdminServices, convert};
+use crate::admin::limits::MAX_EXPLAINED_CAUSES;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, PartitionIndex};
-use crate::base::limits::{
-    EXPLAIN_HISTORY_TIMEOUT, EXPLAIN_RECENT_MS, EXPLAIN_SEARCH_DEADLINE, EXPLAIN_SEARCH_TIME, LOG_STATS_TIMEOUT,
-    MAX_EXPLAINED_CAUSES,
-};
 use crate::grpc::admin::{ChangeOrigin, Explanation, Finding};
+use crate::grpc::limits::{EXPLAIN_HISTORY_TIMEOUT, LOG_STATS_TIMEOUT};
 use crate::grpc::peer::leader_logs_client::LeaderLogsClient;
 use crate::grpc::peer::{FollowersReply, FollowersRequest};
 use crate::grpc::words;
@@ -37,6 +36,14 @@ use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::Caller;
 use inputs::{INFO, Inputs};
 use timeline::{Timeline, Watch};
+
+/// How long an explanation searches the metadata history, when after the request the search ends at the latest, and how
+/// long the request waits for it. Nodes may be frozen, so a partial result must arrive within seconds.
+const EXPLAIN_SEARCH_TIME: Duration = Duration::from_secs(3);
+const EXPLAIN_SEARCH_DEADLINE: Duration = Duration::from_millis(4_500);
+
+/// How far back an explanation looks for restarts and changes of settings, and how many of them it lists.
+const EXPLAIN_RECENT_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// The resource to explain. The caller's permission for it has been checked.
 pub(super) enum Subject {

@@ -4,8 +4,8 @@ use super::inputs::{CRITICAL, INFO, Inputs, WARNING, by, count, describe_boot, l
 use super::partition::{Problem, explain_groups, group};
 use super::timeline::{Cause, Event, Watch};
 use crate::admin::convert;
+use crate::admin::limits::MAX_EXPLAINED_CAUSES;
 use crate::base::ids::NodeId;
-use crate::base::limits::MAX_EXPLAINED_CAUSES;
 use crate::grpc::admin::Finding;
 use crate::metadata::nodes::Node;
 use crate::metadata::topics::Topic;

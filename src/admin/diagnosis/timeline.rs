@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::admin::history::replay::Change;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::MAX_EXPLAINED_CHANGES;
 use crate::config::{ValueType, table};
 use crate::grpc::admin::ChangeOrigin;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{BootKind, Node, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Image, MetadataRecord};
+
+const MAX_EXPLAINED_CHANGES: usize = 5;
 
 /// A value in the metadata whose latest changes an explanation needs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

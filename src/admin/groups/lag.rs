@@ -1,19 +1,23 @@
 //! Computes the state and lag of consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tonic::Status;
 
 use super::lookup::{host, require_group};
+use crate::admin::limits::RELAY_RETRY_TIMEOUT;
 use crate::admin::session::RelaySession;
 use crate::base::ids::Offset;
-use crate::base::limits::{LAG_LOOKUP_TIMEOUT, RELAY_RETRY_TIMEOUT};
 use crate::client::{ClientError, Coordinator, GroupView, KafkaCluster, MemberView, OffsetSpec, TopicPartition};
 use crate::grpc::admin::{
     DescribeGroupRequest, GroupDetails, GroupSummary, ListGroupsRequest, MemberSummary, PartitionLag,
 };
 use crate::kafka_wire::Text;
 use crate::metadata::acls::{Operation, ResourceType};
+
+/// How long such a request spends on each lookup for a group's lag. What it has not found by then is shown as unknown.
+const LAG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The log end offset of each partition, or `None` where it is unknown.
 pub(super) type EndOffsets = BTreeMap<TopicPartition, Option<Offset>>;

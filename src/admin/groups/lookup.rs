@@ -2,8 +2,8 @@
 
 use tonic::Status;
 
+use crate::admin::limits::RELAY_RETRY_TIMEOUT;
 use crate::admin::session::{RelaySession, not_found};
-use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::broker::CONSUMER_OFFSETS;
 use crate::client::{Coordinator, GroupView, MemberView};
 use crate::kafka_wire::Text;

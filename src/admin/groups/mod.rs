@@ -15,7 +15,7 @@ use tracing::info;
 
 use super::AdminServices;
 use super::session::{RelaySession, check_name_count, list_changes, log_outcome};
-use crate::base::limits::RELAY_RETRY_TIMEOUT;
+use crate::admin::limits::RELAY_RETRY_TIMEOUT;
 use crate::client::{Coordinator, GroupView};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::groups_server::Groups;

@@ -6,10 +6,10 @@ use tonic::Status;
 use tracing::info;
 
 use super::lookup::{ensure_inactive, find, require_group};
+use crate::admin::limits::RELAY_RETRY_TIMEOUT;
 use crate::admin::session::{RelaySession, list_changes, log_outcome};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::base::limits::RELAY_RETRY_TIMEOUT;
 use crate::client::{Coordinator, GroupView, KafkaCluster, LogRange, ResetTarget, TopicPartition};
 use crate::grpc::admin::reset_group_request::Target;
 use crate::grpc::admin::{GroupOffset, GroupReset, OffsetChange, PartitionSelector, ResetGroupRequest};

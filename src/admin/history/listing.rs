@@ -8,10 +8,15 @@ use super::replay::Change;
 use super::summary::Summary;
 use super::view::View;
 use crate::admin::{changes, convert};
-use crate::base::limits::{MAX_LOG_MESSAGE_BYTES, MAX_MERGED_EXPANSIONS_MS};
 use crate::grpc::admin::event::Kind;
 use crate::grpc::admin::{Event, MetadataLogEntry, MetadataLogReply};
 use crate::metadata::{Delta, Image, MetadataRecord};
+
+/// A message of a history listing ends at this size. One broker failure may change 100,000 partitions.
+const MAX_LOG_MESSAGE_BYTES: usize = 128 * 1024;
+
+/// The longest period whose ISR expansions are merged into one entry, and how long a follower waits for more of them.
+const MAX_MERGED_EXPANSIONS_MS: i64 = 5 * 60 * 1_000;
 
 /// The response to one request.
 pub(super) struct Listing {

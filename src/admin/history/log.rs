@@ -17,10 +17,16 @@ use super::past::before_start;
 use super::replay::{History, Reader, Step};
 use crate::base::clock::{WallClock, WallMillis};
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{EXPANSION_MERGE_DELAY, LOG_FOLLOW_RECONNECT, LOG_FOLLOW_RETRY, MAX_LOG_FOLLOW_DELAY};
 use crate::grpc::admin::{HistoryGap, HistoryRange, MetadataLogReply, MetadataLogRequest};
+use crate::grpc::limits::MAX_LOG_FOLLOW_DELAY;
 use crate::metadata::Image;
 use crate::server::http_auth::Limiter;
+
+const EXPANSION_MERGE_DELAY: Duration = Duration::from_secs(1);
+
+/// A follower's pause after it has lost the history, and after further failures.
+const LOG_FOLLOW_RECONNECT: Duration = Duration::from_millis(100);
+const LOG_FOLLOW_RETRY: Duration = Duration::from_secs(5);
 
 /// One item of a replay that runs on the history's thread.
 enum Item {

@@ -13,13 +13,18 @@ use super::replay::Reader;
 use super::view::View;
 use crate::admin::{AdminServices, convert};
 use crate::base::clock::WallMillis;
-use crate::base::limits::{MAX_FUTURE_QUERY_MS, MAX_STATE_ITEMS};
 use crate::grpc::admin::{
     self as proto, MetadataAtRequest, MetadataDiffRequest, MetadataLogReply, MetadataLogRequest, MetadataState,
 };
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::server::http_auth::{Caller, has_loaded_metadata};
+
+/// The topics or partitions in one message of a past state. Each takes at most a few hundred bytes.
+const MAX_STATE_ITEMS: usize = 1_000;
+
+/// How far the time of a past state may be in the future, because the caller's clock may be ahead.
+const MAX_FUTURE_QUERY_MS: i64 = 5_000;
 
 type Replies<T> = BoxStream<'static, Result<T, Status>>;
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, maybe_done};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
@@ -15,7 +16,6 @@ use tracing::warn;
 use crate::admin::AdminServices;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId};
-use crate::base::limits::{HISTORY_LIST_TIMEOUT, HISTORY_READ_TIMEOUT, MAX_QUEUED_HISTORY_RESULTS};
 use crate::grpc::controller as proto;
 use crate::grpc::controller::history_store_client::HistoryStoreClient;
 use crate::peer_transport::{Lane, Peer};
@@ -23,6 +23,16 @@ use crate::quorum::SegmentDecoder;
 pub(crate) use crate::quorum::{Change, Step};
 use crate::security::Principal;
 use crate::server::http_auth::{Caller, Permit};
+
+/// How long a node waits for the other controllers' lists of segments, if it has one that is up to date. A frozen
+/// controller delays a query by this much.
+const HISTORY_LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// How long a node waits for one call, or for a followed controller to record a change that the node has applied.
+const HISTORY_READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Results that a streamed query may produce ahead of its caller. Each can hold a copy of what one command changed.
+const MAX_QUEUED_HISTORY_RESULTS: usize = 4;
 
 /// A part of the history that starts with a snapshot, and can be replayed alone.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::limits::{MAX_SUMMARY_ITEM_CHARS, MAX_SUMMARY_ITEMS};
 use crate::grpc::admin::event::Kind;
 use crate::grpc::admin::{NodeChanged, NodeState};
 use crate::grpc::sentences::describe;
+
+/// The changes that a summary spells out, and the length of each, so that it stays one line.
+const MAX_SUMMARY_ITEMS: usize = 3;
+const MAX_SUMMARY_ITEM_CHARS: usize = 200;
 
 /// The changes to partitions are counted, and the first few other changes are spelled out.
 #[derive(Default)]

@@ -4,16 +4,23 @@
 //! does not respond in time, the lag of its partitions is omitted, and so is every sum that would include that lag.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::base::ids::{NodeId, PartitionIndex};
-use crate::base::limits::{MAX_METRIC_LABEL_BYTES, MAX_METRIC_OFFSETS, METRIC_END_OFFSETS_MAX_AGE};
 use crate::kafka_wire::internal_topics::consumer_offsets::offset_commit::OffsetCommitKey;
 use crate::kafka_wire::messages::list_offsets::ListOffsetsResponse;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 use crate::telemetry::Exposition;
+
+/// Limits on client-controlled data in a metrics scrape: the number of committed offsets and the group id length.
+const MAX_METRIC_OFFSETS: usize = 100_000;
+const MAX_METRIC_LABEL_BYTES: usize = 255;
+
+/// How long later scrapes reuse those end offsets, so that frequent scrapes put little load on other brokers.
+const METRIC_END_OFFSETS_MAX_AGE: Duration = Duration::from_secs(2);
 
 /// A committed offset. In a list, the offsets of one group and topic are adjacent.
 pub(super) type CommittedOffset = (OffsetCommitKey, i64);

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::limits::MIN_METRIC_WINDOW;
 use crate::quorum::RaftCounts;
 use crate::telemetry::Exposition;
+
+/// The minimum period of a metric that is a rate or an average. A shorter one would mostly measure the scrape itself.
+const MIN_METRIC_WINDOW: Duration = Duration::from_secs(10);
 
 /// The values of the counters at one scrape.
 #[derive(Clone, Copy)]

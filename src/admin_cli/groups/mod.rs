@@ -12,9 +12,9 @@ use super::listing::print_stream;
 use super::render;
 use super::target::AdminClient;
 use crate::base::World;
-use crate::base::limits::MAX_CLIENT_RESPONSE_BYTES;
 use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
+use crate::client::limits::MAX_CLIENT_RESPONSE_BYTES;
 use crate::grpc::admin::groups_client::GroupsClient;
 use crate::grpc::admin::{DeleteGroupsRequest, DeletedGroup, DescribeGroupRequest, ListGroupsRequest};
 

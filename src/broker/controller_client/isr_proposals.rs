@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::link::{SubmitError, broker_origin};
-use crate::base::limits::COMMAND_TIMEOUT;
 use crate::broker::Broker;
+use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::controller::{AlterPartition, AlterPartitions, AlteredPartition, Command, IsrMember, RejectionCode, Reply};
 use crate::metadata::partitions::LeaderRecovery;
 use crate::partition::Partition;

@@ -20,16 +20,20 @@ use tonic::{Code, Response, Status};
 
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
-use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT, CONTROLLER_RETRY, MAX_PEER_MESSAGE_BYTES};
+use crate::broker::limits::CONTROLLER_RETRY;
 use crate::controller::codec::{decode_reply, encode_command};
 use crate::controller::{Command, DeleteTopics, Rejection, RejectionCode, Reply, TopicNameOrId};
 use crate::grpc::controller as proto;
 use crate::grpc::controller::controller_client::ControllerClient;
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::Image;
 use crate::metadata::codec::encode_origin;
 use crate::metadata::nodes::Node;
 use crate::metadata::record::RecordOrigin;
 use crate::peer_transport::{Lane, Peer};
+
+/// Timeout for one attempt to send a command to a controller that is not known to be the active one.
+const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The broker's client for the controller quorum. It tracks the known controllers and which one is active.
 pub struct ControllerLink {

@@ -20,18 +20,26 @@ use tracing::{debug, error};
 
 use super::link::{ControllerLink, broker_origin, client};
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{
-    COMMAND_TIMEOUT, CONTROLLER_RETRY, FEED_TIMEOUT, METADATA_REFRESH_INTERVAL_MS, METADATA_REFRESH_TIMEOUT,
-    MIN_SUBSCRIPTION,
-};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::broker::Broker;
+use crate::broker::limits::{COMMAND_TIMEOUT, CONTROLLER_RETRY, FEED_TIMEOUT};
 use crate::controller::{AlterPartitions, Command};
 use crate::grpc::controller as proto;
 use crate::metadata::codec::{MetadataError, decode, decode_chunk};
 use crate::metadata::{Delta, Image, MetadataRecord, StateHash, snapshot};
 use crate::peer_transport::Peer;
+
+/// How long a broker keeps reading metadata from a possibly stale controller before switching to another. Switching
+/// sooner may not help, because all controllers may be stale while none is active.
+const MIN_SUBSCRIPTION: Duration = Duration::from_secs(1);
+
+/// How long ListOffsets assumes that this broker's metadata is current after the controller has confirmed it. This
+/// reduces controller load. Replacing an unresponsive partition leader takes longer than this interval.
+const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
+
+/// How long ListOffsets waits for the active controller to confirm that this broker's metadata is current.
+const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Streams metadata from a controller for as long as the broker runs, switching controllers when a stream ends.
 pub(crate) async fn follow(broker: Broker) {

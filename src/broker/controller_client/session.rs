@@ -16,11 +16,8 @@ use tracing::{debug, info, warn};
 use super::link::{ControllerLink, SubmitError, broker_origin, client};
 use crate::base::executor::Task;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId};
-use crate::base::limits::{
-    COMMAND_TIMEOUT, CONTROLLER_RETRY, FEED_TIMEOUT, HEARTBEAT_INTERVAL, HEARTBEAT_TIMEOUT, MAX_PROBES,
-    MAX_QUEUED_SESSION_MESSAGES,
-};
 use crate::broker::Broker;
+use crate::broker::limits::{COMMAND_TIMEOUT, CONTROLLER_RETRY, FEED_TIMEOUT};
 use crate::config::{cluster_settings, key, schema_registry_listen};
 use crate::controller::{
     AlterConfigs, Command, ConfigOperation, ConfigTarget, Register, Rejection, RejectionCode, ReplicaHealth, Reply,
@@ -30,7 +27,17 @@ use crate::grpc::controller as proto;
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::nodes::Node;
+use crate::peer_transport::limits::MAX_PROBES;
 use crate::peer_transport::{LivenessResult, Prober};
+
+/// A broker prefers other controllers if one has not responded to heartbeats for this long.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// Interval between a broker's heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Capacity of the queue of outgoing messages in a heartbeat session between a broker and a controller.
+const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
 
 /// Registers the broker and keeps it unfenced. On shutdown, tries to notify every controller before returning.
 pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {

@@ -10,8 +10,10 @@ use super::alarm::locked;
 use super::{Coordinators, Shard, ShardStateMachine};
 use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
-use crate::base::limits::STANDBY_REPLAY_INTERVAL;
 use crate::broker::Broker;
+
+/// How often a follower of a coordinator's partition replays new records, to be ready to take over.
+const STANDBY_REPLAY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long the coordinators' background task sleeps when no timer is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);

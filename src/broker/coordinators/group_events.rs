@@ -8,13 +8,20 @@ use std::collections::{BTreeMap, VecDeque};
 use tracing::info;
 
 use crate::base::clock::WallMillis;
-use crate::base::limits::{
-    GROUP_EVENT_LOG_INTERVAL_MS, MAX_EVENTS_PER_GROUP, MAX_GROUP_EVENT_TEXT_BYTES, MAX_GROUP_HISTORY_BYTES,
-    MAX_LOGGED_GROUP_EVENTS,
-};
 use crate::base::time::Millis;
+use crate::coordinator::group::events::MAX_GROUP_EVENT_TEXT_BYTES;
 use crate::coordinator::group::{GroupEvent, GroupEventKind};
 use crate::kafka_wire::Text;
+
+/// The number of recent events that a broker keeps of each group. This covers a few rebalances and fits on a screen.
+const MAX_EVENTS_PER_GROUP: usize = 20;
+
+/// Maximum memory for the recent events of all groups on a broker. Clients can create any number of groups.
+const MAX_GROUP_HISTORY_BYTES: usize = 16 * 1024 * 1024;
+
+/// A broker logs at most this many group events per interval, so that clients cannot flood its log.
+const MAX_LOGGED_GROUP_EVENTS: usize = 200;
+const GROUP_EVENT_LOG_INTERVAL_MS: u64 = 10_000;
 
 /// The estimated memory of an event, excluding its strings. It includes unused queue capacity and map entries.
 const EVENT_OVERHEAD_BYTES: usize = 1_024;

@@ -5,14 +5,15 @@
 //! more brokers join. In a new cluster, creation first waits briefly for the brokers that are expected to join.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{Coordinators, Shard, ShardStateMachine};
 use crate::base::ids::NodeId;
-use crate::base::limits::{FIND_COORDINATOR_TIMEOUT, INTERNAL_TOPIC_BROKER_WAIT, INTERNAL_TOPIC_TIMEOUT};
 use crate::broker::controller_client::link::{SubmitError, broker_origin};
+use crate::broker::limits::INTERNAL_TOPIC_TIMEOUT;
 use crate::broker::{Broker, InternalTopic};
 use crate::config::table::topic_key;
 use crate::config::{ResolvedConfig, Value};
@@ -23,6 +24,12 @@ use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::kafka_wire::ErrorCode;
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
+
+/// How long a FindCoordinator request waits for a live leader.
+const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long to wait for more brokers to join a new cluster before placing the replicas of an internal topic.
+const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 impl Broker {
     /// Returns an image that contains the internal topic, creating the topic if necessary.

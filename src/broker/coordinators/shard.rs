@@ -14,8 +14,8 @@ use super::requests::{PendingResponse, QueuedRequest};
 use super::state_machine::{ShardStateMachine, StepContext};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use crate::base::limits::{COORDINATOR_LOAD_TIMEOUT_MS, COORDINATOR_REPLAY_BYTES, MAX_UNCOMMITTED_RECORDS};
 use crate::base::mutants::Mutant;
+use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT_MS;
 use crate::coordinator::{AppendError, CoordinatorLog, DelayedReply, LogRecord, RequestId};
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Partition, PartitionError, ReplayRange, Watch};
@@ -23,6 +23,12 @@ use crate::record::check::MAX_STORED_EXPANDED_BYTES;
 use crate::record::{
     Batch, BatchBuilder, EndTxnMarker, NO_SEQUENCE, Record, RecordError, TransactionMarker, TxnOutcome,
 };
+
+/// Bytes of log that a coordinator replays per acquisition of its lock.
+const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
+
+/// Maximum number of uncommitted records per coordinator. Further writes are rejected.
+const MAX_UNCOMMITTED_RECORDS: i64 = 100_000;
 
 /// The coordinator for one partition of an internal topic.
 pub struct Shard<C: ShardStateMachine> {

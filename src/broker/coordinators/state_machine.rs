@@ -10,7 +10,6 @@ use super::alarm::{ChangedTopics, locked};
 use super::group_events::{GroupEventLog, log_event};
 use super::{CONSUMER_OFFSETS, InternalTopic};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
-use crate::base::limits::GROUP_MEMORY_WARNING_INTERVAL_MS;
 use crate::base::time::Millis;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::coordinator::group::{
@@ -21,6 +20,9 @@ use crate::coordinator::{CoordinatorLog, DelayedReply};
 use crate::kafka_wire::DecodeError;
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Moment};
+
+/// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
+const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
 
 const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
 

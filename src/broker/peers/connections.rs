@@ -9,8 +9,9 @@ use tonic::{Response, Status};
 
 use crate::base::World;
 use crate::base::ids::{NodeId, TopicId, Uuid};
-use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, PEER_REQUEST_TIMEOUT};
 use crate::broker::Broker;
+use crate::broker::limits::PEER_REQUEST_TIMEOUT;
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::peer_client::PeerClient;
 use crate::peer_transport::{Lane, Peer};
 

@@ -2,11 +2,12 @@
 //!
 //! Brokers use ListOffsets for this, but support only the query for the latest offset.
 
+use std::time::Duration;
+
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
 use crate::base::ids::{NodeId, PartitionIndex};
-use crate::base::limits::METRIC_END_OFFSETS_TIMEOUT;
 use crate::broker::Broker;
 use crate::broker::transactions::peer_requests::PeerRequest;
 use crate::kafka_wire::messages::list_offsets::{
@@ -15,6 +16,9 @@ use crate::kafka_wire::messages::list_offsets::{
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::Isolation;
+
+/// How long a scrape waits for the end offsets of other brokers. Prometheus abandons a scrape after 10 s by default.
+const METRIC_END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timestamp that selects the latest offset.
 const LATEST: i64 = -1;

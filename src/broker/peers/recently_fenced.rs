@@ -10,10 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::base::ids::NodeId;
-use crate::base::limits::FENCED_ADVERTISE_MS;
 use crate::base::time::Millis;
 use crate::metadata::nodes::Node;
 use crate::metadata::{Delta, Image};
+
+/// How long a fenced broker is still advertised, so that its clients can learn the new leaders and coordinators. Kafka
+/// takes this long to detect a dead broker, and clients rely on that.
+const FENCED_ADVERTISE_MS: u64 = 9_000;
 
 /// The time for which librdkafka caches a coordinator.
 const COORDINATOR_CACHE_MS: u64 = 15 * 60_000;

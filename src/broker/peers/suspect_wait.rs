@@ -7,14 +7,21 @@
 //! The wait is bounded, and ends once every suspect is fenced or reachable again. A single broker never waits.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::base::limits::{METADATA_ELECTION_WAIT, METADATA_SUSPICION_WAIT};
 use crate::base::time::Millis;
 use crate::metadata::Image;
 use crate::partition::Suspects;
+
+/// How long a Metadata request waits if a leader may be dead. This allows for an election on a busy machine.
+const METADATA_ELECTION_WAIT: Duration = Duration::from_millis(500);
+
+/// How long a Metadata request is delayed in case a partition leader has just died. A client may notice the failure
+/// slightly earlier than this broker does.
+const METADATA_SUSPICION_WAIT: Duration = Duration::from_millis(10);
 
 /// Waits, with a timeout, until no broker that the metadata lists as active is suspected to be dead.
 pub(crate) async fn wait_for_suspects(

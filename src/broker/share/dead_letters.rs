@@ -10,25 +10,27 @@
 
 use std::iter::Peekable;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 
 use super::config::DeadLetterConfig;
 use super::groups::{ShareGroup, SharePartition};
+use super::session::MAX_SHARE_READ_BYTES;
 use super::task;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
-use crate::base::limits::{
-    COORDINATOR_COMMIT_TIMEOUT, INTERNAL_TOPIC_TIMEOUT, MAX_DEAD_LETTER_BATCH_BYTES, MAX_DEAD_LETTER_BATCH_RECORDS,
-    MAX_SHARE_READ_BYTES, SHARE_LOAD_BACKOFF, SHARE_WARNING_INTERVAL, SHARE_WRITE_TIMEOUT,
-};
 use crate::broker::controller_client::link::broker_origin;
+use crate::broker::limits::{
+    COORDINATOR_COMMIT_TIMEOUT, INTERNAL_TOPIC_TIMEOUT, SHARE_LOAD_BACKOFF, SHARE_WRITE_TIMEOUT,
+};
 use crate::broker::transactions::peer_requests::PeerRequest;
 use crate::broker::{Broker, Confirmation};
 use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
 use crate::coordinator::share::PartitionKey;
 use crate::coordinator::share_window::{DeadLetter, DeliveryEvent};
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::kafka_wire::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
     TopicProduceResponse,
@@ -39,6 +41,13 @@ use crate::partition::{Partition, PartitionError, TopicSettings};
 use crate::record::check::{self, BatchRules, MAX_STORED_EXPANDED_BYTES, Validation};
 use crate::record::{Batch, BatchBuilder, Record};
 use crate::replication_rules::leader::Acks;
+
+/// The limits of one batch of dead letters. A record that does not fit gets a dead letter without its key and value.
+const MAX_DEAD_LETTER_BATCH_RECORDS: usize = 1_000;
+const MAX_DEAD_LETTER_BATCH_BYTES: usize = super::MAX_PEER_MESSAGE_BYTES / 2;
+
+/// The minimum interval between two log messages about the dead letters of one group.
+const SHARE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The values of the header `__dlq.errors.message`, which are the same as in Kafka.
 const REJECTED: &str = "Offset rejected by client.";

@@ -9,7 +9,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use super::config::ShareConfig;
 use crate::base::executor::{Task, Worker};
 use crate::base::ids::{LeaderEpoch, MetadataIndex};
-use crate::base::limits::MAX_SHARE_PARTITIONS;
 use crate::base::time::Millis;
 use crate::config::{ResolvedConfig, key};
 use crate::coordinator::share::PartitionKey;
@@ -17,6 +16,9 @@ use crate::coordinator::share_window::{DELIVERY_EVENTS, DeliveryEvent, DeliveryL
 use crate::kafka_wire::Text;
 use crate::partition::{Partition, Watch, WatchQueue, Watches};
 use crate::security::Principal;
+
+/// Maximum number of partitions in all share sessions of a broker, plus the number whose state it has loaded.
+const MAX_SHARE_PARTITIONS: usize = 200_000;
 
 /// The share groups that have a session or dead letters on this broker, or that had a session a moment ago.
 pub(in crate::broker) struct ShareGroups {

@@ -15,9 +15,9 @@ use super::config::ShareConfig;
 use super::groups::{GroupState, GroupTable, SessionPartition, SessionState, ShareGroup, SharePartition};
 use super::task;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{MAX_SHARE_READ_BYTES, MIN_SHARE_READ_BYTES, SHARE_WRITE_TIMEOUT};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
+use crate::broker::limits::SHARE_WRITE_TIMEOUT;
 use crate::coordinator::share::PartitionKey;
 use crate::coordinator::share_window::{BatchSpan, Demand, Lock, RENEW};
 use crate::kafka_wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRecords};
@@ -25,6 +25,10 @@ use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::{FetchSpec, NotLeaderReason, Partition, PartitionError, TrafficKind, Watch};
 use crate::record::{AbortedTransaction, BatchHeader};
 use crate::security::Principal;
+
+/// The range of the size of one log read. Within it, the size follows the size of recently delivered records.
+const MIN_SHARE_READ_BYTES: usize = 64 * 1024;
+pub(super) const MAX_SHARE_READ_BYTES: usize = 4 * 1024 * 1024;
 
 /// The number of groups that may be writing their last changes or their dead letters, in addition to those that have
 /// sessions.

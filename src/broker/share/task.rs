@@ -15,17 +15,27 @@ use super::dead_letters;
 use super::groups::{GroupState, ShareGroup, SharePartition};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{
-    MAX_SHARE_STATE_REQUEST_PARTITIONS, SHARE_LOAD_BACKOFF, SHARE_PARTITION_IDLE, SHARE_RETRY_BACKOFF,
-    SHARE_SWEEP_INTERVAL, SHARE_WRITE_TIMEOUT,
-};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
+use crate::broker::limits::{SHARE_LOAD_BACKOFF, SHARE_WRITE_TIMEOUT};
 use crate::config::OffsetReset;
 use crate::coordinator::share::{PartitionKey, StartPosition, StoredState};
 use crate::coordinator::share_window::ShareWindow;
 use crate::kafka_wire::ErrorCode;
 use crate::partition::{Isolation, Partition, PartitionError};
+
+/// Maximum number of partitions whose state one request loads or writes. With the largest windows, the message still
+/// fits in `MAX_PEER_MESSAGE_BYTES`.
+const MAX_SHARE_STATE_REQUEST_PARTITIONS: usize = 64;
+
+/// The delay before a request to an unavailable share coordinator is repeated.
+const SHARE_RETRY_BACKOFF: Duration = Duration::from_millis(20);
+
+/// How often expired locks are released. A lock can therefore last this much longer than its duration.
+const SHARE_SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a leader keeps the state of a partition that no consumer fetches from.
+const SHARE_PARTITION_IDLE: Duration = Duration::from_secs(60);
 
 /// How often a task that waits for a read checks whether the disk has stalled. The watchdog is no more precise.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);

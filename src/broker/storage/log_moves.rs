@@ -19,9 +19,12 @@ use super::copies::PartitionKey;
 use super::log_dirs::Relocation;
 use super::relocation_state::{LogMove, MoveError};
 use crate::base::ids::PartitionIndex;
-use crate::base::limits::{LOG_MOVE_ATTEMPTS, MAX_LOG_MOVE_STEP_BYTES};
 use crate::broker::Broker;
+use crate::log::copy::MAX_LOG_MOVE_STEP_BYTES;
 use crate::partition::PartitionError;
+
+/// A move is abandoned after this many of its steps have failed.
+const LOG_MOVE_ATTEMPTS: u32 = 5;
 
 /// The longest pause after a step. It limits how long a changed throttle goes unnoticed.
 const MAX_PAUSE: Duration = Duration::from_secs(5);

@@ -12,14 +12,19 @@ use tracing::{info, warn};
 use super::log_dirs::{DiskIndex, KeptSizes};
 use crate::base::disk::DiskSpace;
 use crate::base::ids::TopicId;
-use crate::base::limits::{
-    COMMAND_TIMEOUT, PURGE_CHECK_INTERVAL, PURGE_FREE_BYTES, PURGE_FREE_PERCENT, PURGE_LEAD_CHECKS,
-};
 use crate::broker::Broker;
 use crate::broker::controller_client::link::broker_origin;
+use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::controller::Command;
 use crate::metadata::Image;
+use crate::metadata::limits::PURGE_CHECK_INTERVAL;
 use crate::metadata::record::RecordOrigin;
+
+/// A broker has deleted topics purged when less than this percentage of a disk and less than `PURGE_FREE_BYTES` are
+/// free, or if the disk would fill within `PURGE_LEAD_CHECKS` checks. The margin lasts until their files are deleted.
+const PURGE_FREE_PERCENT: u64 = 10;
+const PURGE_FREE_BYTES: u64 = 5 * 1024 * 1024 * 1024;
+const PURGE_LEAD_CHECKS: u64 = 10;
 
 /// Purges deleted topics whenever `disk` holds their replicas and is low on space. Never returns.
 pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {

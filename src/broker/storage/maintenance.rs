@@ -18,12 +18,14 @@ use super::copies::PartitionKey;
 use super::log_dirs::DiskIndex;
 use crate::base::executor::Worker;
 use crate::base::ids::Offset;
-use crate::base::limits::MAINTENANCE_PAUSE;
 use crate::broker::Broker;
 use crate::broker::transactions::LocalTransaction;
 use crate::config::key;
 use crate::log::DeletedFiles;
 use crate::partition::{Partition, Recheck};
+
+/// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
+const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The schedule of partition checks and delayed file deletions.
 pub(crate) struct LogMaintenance {

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{join_all, pending};
@@ -20,9 +21,6 @@ use tracing::warn;
 use super::markers::build_request;
 use super::state_machine::{CompletionQueue, TxnCompletion};
 use crate::base::ids::NodeId;
-use crate::base::limits::{
-    MAX_COMPLETING_TRANSACTIONS, MAX_MARKER_BACKOFF, MAX_MARKERS_PER_REQUEST, MIN_MARKER_BACKOFF,
-};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::HostedCoordinator;
@@ -31,6 +29,16 @@ use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::write_txn_markers::WriteTxnMarkersResponse;
 use crate::metadata::Image;
 use crate::record::TransactionMarker;
+
+/// Maximum number of transactions whose markers are written concurrently. Further transactions are queued.
+const MAX_COMPLETING_TRANSACTIONS: usize = 256;
+
+/// Maximum number of partitions in one request to write transaction markers.
+const MAX_MARKERS_PER_REQUEST: usize = 1_000;
+
+/// Backoff before retrying failed transaction markers. It doubles from the minimum to the maximum.
+const MIN_MARKER_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The result of one attempt to write a marker to a set of partitions.
 #[derive(Default)]

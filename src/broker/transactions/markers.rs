@@ -9,10 +9,10 @@ use tokio::time::timeout;
 
 use super::peer_requests::PeerRequest;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
-use crate::base::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::{CONSUMER_OFFSETS, HostedCoordinator};
+use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::PartitionId;

@@ -8,8 +8,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::PEER_REQUEST_TIMEOUT;
 use crate::broker::Broker;
+use crate::broker::limits::PEER_REQUEST_TIMEOUT;
 use crate::grpc::peer::KafkaRequest;
 use crate::kafka_wire::header::ResponseHeader;
 use crate::kafka_wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;

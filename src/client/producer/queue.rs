@@ -23,10 +23,13 @@ use tokio::time::Instant;
 
 use super::{Completion, NewRecord, PendingRecord};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
-use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
 use crate::client::{ClientError, LeaderAndEpoch, backoff};
 use crate::kafka_wire::ErrorCode;
 use crate::record::BatchBuilder;
+
+/// Maximum in-flight Produce requests per connection of the built-in producer. A broker remembers only this many
+/// batches per producer and partition, so more requests could cause undetected duplicates.
+pub(super) const MAX_IN_FLIGHT_PRODUCE_REQUESTS: usize = 5;
 
 /// A producer id and epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,11 +12,10 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::queue::{BaseSequence, PartitionQueue, ProducerIdentity};
+use super::queue::{BaseSequence, MAX_IN_FLIGHT_PRODUCE_REQUESTS, PartitionQueue, ProducerIdentity};
 use super::{PendingRecord, ProducerOptions, WriteSettings};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
-use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
 use crate::client::metadata::is_same_topic;
 use crate::client::pool::ConnectionPool;
 use crate::client::{BrokerConnection, ClientError, KafkaCluster, TopicPartition};

@@ -11,9 +11,10 @@
 use super::script::Args;
 use super::world::World;
 use crate::base::ids::NodeId;
-use crate::base::limits::{MAX_ACL_COMPARISONS, MAX_ACLS, MAX_SECURITY_CHANGES, MAX_SECURITY_NAME_BYTES};
+use crate::controller::acls::{MAX_ACL_COMPARISONS, MAX_ACLS};
 use crate::controller::*;
 use crate::metadata::acls::{Acl, AclFilter, Effect, Operation, PatternFilter, PatternType, ResourceType};
+use crate::metadata::limits::{MAX_SECURITY_CHANGES, MAX_SECURITY_NAME_BYTES};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::security::SecurityStage;
 use crate::metadata::users::{ScramCredential, ScramMechanism};

@@ -3,8 +3,10 @@
 //! The snapshot names no topics, so it needs no permission other than DESCRIBE on the group.
 
 use super::events::{Cause, MemberLabel};
-use crate::base::limits::MAX_EXPLAINED_MEMBERS;
 use crate::base::time::Millis;
+
+/// Maximum number of members that `dohle explain group` lists. A large group may be waiting for thousands.
+pub(super) const MAX_EXPLAINED_MEMBERS: usize = 10;
 
 /// The state of a group's rebalance, as its coordinator has recorded it.
 #[derive(Default, Debug)]

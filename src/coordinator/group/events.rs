@@ -3,9 +3,12 @@
 //! Only an active coordinator emits events, because replay has no `Env`. An event describes a change that the
 //! coordinator has applied, although its record may not be committed yet. No decision depends on an event.
 
-use crate::base::limits::MAX_GROUP_EVENT_TEXT_BYTES;
 use crate::base::time::Millis;
 use crate::kafka_wire::Text;
+
+/// Maximum length of each string in a group event, such as a client's reason for leaving. Java clients truncate their
+/// reasons to about the same length.
+pub(crate) const MAX_GROUP_EVENT_TEXT_BYTES: usize = 255;
 
 /// A change to the members of a group, or a step of its rebalance.
 #[derive(Clone, PartialEq, Eq, Debug)]

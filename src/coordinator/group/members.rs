@@ -5,13 +5,19 @@ use super::env::{ClientInfo, DelayedGroupReply, Env, GroupResponse, GroupSetting
 use super::kind::{Group, GroupKind};
 use super::shard::GroupCoordinatorShard;
 use crate::base::ids::Offset;
-use crate::base::limits::{MAX_GROUP_MEMBER_BYTES, MAX_GROUP_PROTOCOLS};
 use crate::coordinator::{AppendError, Reply, RequestId};
 use crate::kafka_wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use crate::kafka_wire::messages::join_group::JoinGroupRequest;
 use crate::kafka_wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity};
 use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::kafka_wire::{ErrorCode, Text};
+
+/// Maximum number of protocols that a classic group member may offer. Selecting a common one takes quadratic time.
+pub(super) const MAX_GROUP_PROTOCOLS: usize = 64;
+
+/// Maximum size of a classic group member's metadata, which is kept until the member leaves. Much larger metadata would
+/// not fit in a record of the coordinator's log.
+const MAX_GROUP_MEMBER_BYTES: usize = 1024 * 1024;
 
 /// The first LeaveGroup version with a list of members. Older versions have one member and one top-level error.
 const MIN_BATCH_LEAVE_VERSION: i16 = 3;

@@ -10,8 +10,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::base::limits::MAX_SMALL_MEMBER_BYTES;
 use crate::coordinator::AppendError;
+
+/// A request that adds at most this many bytes to a group counts as small. This fits a subscription to hundreds of
+/// topics. Part of the `dohle.group.member.memory.bytes` budget is reserved for small requests.
+const MAX_SMALL_MEMBER_BYTES: usize = 64 * 1024;
 
 /// The estimated fixed memory cost of one member, excluding its strings and metadata.
 pub(crate) const MEMBER_OVERHEAD_BYTES: usize = 512;

@@ -5,7 +5,7 @@ mod classic;
 mod consumer;
 mod diagnosis;
 mod env;
-mod events;
+pub(crate) mod events;
 mod kind;
 mod members;
 mod memory;

@@ -8,11 +8,13 @@ use super::records::OffsetsRecord;
 use super::shard::GroupCoordinatorShard;
 use super::share::ShareGroup;
 use crate::base::ids::Offset;
-use crate::base::limits::MAX_SHARE_GROUPS;
 use crate::coordinator::Reply;
 use crate::kafka_wire::messages::share_group_describe::DescribedGroup;
 use crate::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use crate::kafka_wire::{ErrorCode, Text};
+
+/// Maximum number of share groups in one partition of `__consumer_offsets`. Share groups do not expire.
+const MAX_SHARE_GROUPS: usize = 1_000;
 
 impl GroupCoordinatorShard {
     /// Handles ShareGroupHeartbeat, with which a member joins, stays alive, gets its assignment, or leaves.

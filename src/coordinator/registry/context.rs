@@ -10,8 +10,11 @@ use super::outcome::{Response, code, fail};
 use super::records::Content;
 use super::request::{LATEST, Request};
 use super::state::{Registry, Version};
-use crate::base::limits::{MAX_SCHEMA_REFERENCES, SCHEMA_BYTES_PER_STEP};
+use crate::schema::limits::MAX_SCHEMA_REFERENCES;
 use crate::schema::{Budget, Dependency, Schema, SchemaError};
+
+/// Number of bytes of schema text whose parsing costs one of the [`MAX_SCHEMA_STEPS`] of a request.
+pub(super) const SCHEMA_BYTES_PER_STEP: usize = 16;
 
 /// An action that a request needs permission for. `subject` is `None` for the global configuration and mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::context::{Action, Context};
+use super::context::{Action, Context, SCHEMA_BYTES_PER_STEP};
 use super::messages::SchemaMessage;
 use super::outcome::{Response, code, fail, to_json};
 use super::request::{Route, strip_context};
 use super::state::Version;
-use crate::base::limits::{MAX_REGISTRY_LIST_BYTES, SCHEMA_BYTES_PER_STEP};
 use crate::schema::SchemaType;
+
+/// Maximum size of a list that the registry returns. Clients read longer lists with `offset` and `limit`.
+pub(super) const MAX_REGISTRY_LIST_BYTES: usize = 16 * 1024 * 1024;
 
 impl<'a> Context<'a> {
     pub(super) fn get_schema(&self) -> Result<Response, Response> {

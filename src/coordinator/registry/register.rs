@@ -8,10 +8,14 @@ use super::outcome::{Outcome, RegistryEvent, Response, code, fail};
 use super::records::{Content, schema_record};
 use super::request::{LATEST, parse_subject};
 use super::state::Version;
-use crate::base::limits::{
-    MAX_IMPORTED_NUMBER, MAX_INCOMPATIBILITIES, MAX_SCHEMA_METADATA_BYTES, MAX_SCHEMA_REFERENCES,
-};
+use crate::schema::limits::{MAX_INCOMPATIBILITIES, MAX_SCHEMA_REFERENCES};
 use crate::schema::{Schema, SchemaType};
+
+/// Maximum size of a new version's `metadata`, and of its `ruleSet`. Both are parsed whenever the version is read.
+pub(super) const MAX_SCHEMA_METADATA_BYTES: usize = 64 * 1024;
+
+/// Highest schema id or version that can be imported. New ones continue after the highest, so they need room.
+const MAX_IMPORTED_NUMBER: i32 = 2_000_000_000;
 
 /// The valid schema in a request.
 struct Candidate {

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::outcome::{Response, code, fail};
-use crate::base::limits::MAX_SUBJECT_BYTES;
+
+/// Maximum length of a subject's name in the schema registry.
+pub(super) const MAX_SUBJECT_BYTES: usize = 1024;
 
 /// The version number that means the latest version.
 pub(super) const LATEST: i32 = -1;

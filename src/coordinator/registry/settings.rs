@@ -5,9 +5,11 @@ use serde_json::{Value, json};
 use super::context::{Action, Context};
 use super::outcome::{Outcome, RegistryEvent, Response, code, fail};
 use super::records::{Key, KeyType};
-use super::state::Setting;
-use crate::base::limits::{MAX_REGISTRY_BYTES, MAX_REGISTRY_ENTRIES, MAX_REGISTRY_RECORD_BYTES};
+use super::state::{MAX_REGISTRY_BYTES, MAX_REGISTRY_ENTRIES, Setting};
 use crate::coordinator::LogRecord;
+
+/// Maximum size of a record in `_schemas`. A batch with one such record fits the default `max.message.bytes`.
+const MAX_REGISTRY_RECORD_BYTES: usize = 990_000;
 
 const LEVELS: [&str; 7] =
     ["NONE", "BACKWARD", "FORWARD", "FULL", "BACKWARD_TRANSITIVE", "FORWARD_TRANSITIVE", "FULL_TRANSITIVE"];

@@ -9,9 +9,17 @@ use serde_json::{Map, Value};
 
 use super::messages::SchemaMessage;
 use super::records::{Content, Key, KeyType, RESERVATION_PREFIX, Reservation, SubjectDeletion, find_id};
-use crate::base::limits::{MAX_REGISTRY_BYTES, MAX_REGISTRY_ENTRIES, MAX_REPAIRED_SCHEMA_KEYS};
 use crate::coordinator::LogRecord;
 use crate::schema::SchemaType;
+
+/// Maximum total size of the registry's schemas, names and reserved ids. Every replica holds them in memory.
+pub(super) const MAX_REGISTRY_BYTES: usize = 256 * 1024 * 1024;
+
+/// Maximum number of versions, configurations and modes in the registry, including soft-deleted versions.
+pub(super) const MAX_REGISTRY_ENTRIES: usize = 200_000;
+
+/// Maximum number of keys for which one request adds the tombstones that another registry left out.
+const MAX_REPAIRED_SCHEMA_KEYS: usize = 1000;
 
 /// The approximate memory of a small entry in one of the maps.
 const ENTRY_BYTES: usize = 64;

@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::context::Context;
 use super::outcome::Response;
 use super::records::KeyType;
-use crate::base::limits::SUBJECT_SUMMARIES_PER_PAGE;
 use crate::schema::SchemaType;
+
+/// Number of subjects in one page of summaries. With the longest names, a page has about 4 MiB.
+const SUBJECT_SUMMARIES_PER_PAGE: usize = 2_000;
 
 /// A subject's latest version without its text, and the compatibility level that applies to the subject.
 #[derive(Serialize, Deserialize)]

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use super::read::MAX_REGISTRY_LIST_BYTES;
+use super::register::MAX_SCHEMA_METADATA_BYTES;
+use super::request::MAX_SUBJECT_BYTES;
 use super::*;
-use crate::base::limits::{
-    MAX_REGISTRY_LIST_BYTES, MAX_SCHEMA_METADATA_BYTES, MAX_SCHEMA_REFERENCES, MAX_SUBJECT_BYTES,
-};
 use crate::base::rng::Rng;
 use crate::coordinator::LogRecord;
+use crate::schema::limits::MAX_SCHEMA_REFERENCES;
 
 /// Schemas that scripts name with `$`. `V2` adds a field with a default to `V1`, and `V3` removes the default.
 const SCHEMAS: [(&str, &str); 9] = [

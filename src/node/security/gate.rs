@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use tokio::time::{Instant, timeout_at};
 
 use crate::base::executor::BoxFuture;
-use crate::base::limits::MAX_STARTUP_HOLD;
 use crate::base::network::{Connection, Listener};
 use crate::node::ports::Port;
 use crate::quorum::SetOnce;
+use crate::server::limits::MAX_STARTUP_HOLD;
 
 /// Holds back Kafka connections at startup. It opens once the node knows the cluster's security stage.
 pub(in crate::node) struct Gate(pub(super) SetOnce<()>);

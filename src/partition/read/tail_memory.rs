@@ -8,8 +8,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::base::limits::MAX_TAIL_BYTES;
 use crate::log::Log;
+
+/// Total memory that a node uses to cache the newest records of its logs. Older records are read from the files.
+const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
 
 /// One log may cache at most `1 / SHARE_DIVISOR` of the unused memory budget.
 const SHARE_DIVISOR: usize = 64;

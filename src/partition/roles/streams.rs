@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
-use crate::base::limits::MAX_COMMITTED_TAIL_BYTES;
 use crate::log::{ColdRead, EpochStart, LogRead, LogSlice, ReadOutcome, ReadRequest};
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{FollowerState, LeaderStream, LogEpochs, Partition, PartitionInner, Role};
@@ -16,6 +15,10 @@ use crate::record::Batch;
 use crate::replication_rules::StreamId;
 use crate::replication_rules::effect::{Ack, FollowerEffect, FollowerId, LeaderEffect, OpenRequest, OpenResponse};
 use crate::replication_rules::follower::{DataAction, DataHeader, Watermarks};
+
+/// The size to which a leader's cache of recent records shrinks once they are committed. It is small so that appends
+/// keep reusing memory that is in the CPU cache. Consumers read older records from the page cache.
+const MAX_COMMITTED_TAIL_BYTES: usize = 64 * 1024;
 
 /// The next records and watermarks to send on a replication stream.
 pub(crate) struct OutgoingData {

@@ -11,8 +11,10 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::SUSPICION_MS;
 use crate::base::time::Millis;
+
+/// How long a broker is suspected to be dead after a connection to it broke, unless newer information arrives.
+const SUSPICION_MS: u64 = 1_000;
 
 /// The brokers whose connection dropped, each with the time of the most recent drop.
 #[derive(Default)]

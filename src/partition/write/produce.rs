@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 use super::appends::QueuedAppend;
 use super::transactions::batch_info;
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
-use crate::base::limits::MAX_PARKED_BYTES;
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::log::{AppendInfo, LogError};
@@ -20,6 +19,9 @@ use crate::record::Batch;
 use crate::replication_rules::follower::Watermarks;
 use crate::replication_rules::leader::{Acks, Leader};
 use crate::replication_rules::producers::{BatchCheck, BatchInfo};
+
+/// Bytes of batches that one partition holds while it waits for a leader. Further batches are rejected.
+const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
 
 impl Partition {
     /// Appends validated batches, or returns their original offsets if they are duplicates.

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use crate::base::limits::MAX_PRODUCERS_PER_PARTITION;
 use crate::base::mutants::Mutant;
 use crate::log::{ProducerEntry, ProducerVisitor};
 use crate::partition::effects::PostUnlock;
+use crate::partition::limits::MAX_PRODUCERS_PER_PARTITION;
 use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{Moment, PartitionError};
 use crate::record::{AbortedTransaction, Batch, BatchHeader, EndTxnMarker, NO_SEQUENCE, TransactionMarker};

@@ -24,10 +24,6 @@ use tracing::{info, warn};
 use super::{dynamic_config, min_isr};
 use crate::base::World;
 use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
-use crate::base::limits::{
-    ACTIVATION_RETRY, MAX_COMMAND_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_ENTRY_BYTES, MAX_VOTER_SILENCE,
-    VOTER_CHECK_INTERVAL,
-};
 use crate::config::ResolvedConfig;
 use crate::controller::{
     Command, CreateCluster, Defaults, Env, Rejection, RejectionCode, Reply, check_acl_version, decide,
@@ -35,10 +31,20 @@ use crate::controller::{
 use crate::metadata::record::{MetadataHeader, RecordOrigin};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, StateHash, codec};
 use crate::quorum::image::ImageReceiver;
+use crate::quorum::limits::{MAX_COMMAND_BYTES, MAX_VOTER_SILENCE, VOTER_CHECK_INTERVAL};
 use crate::quorum::liveness::stats::{ElectionTimes, LastContacts};
 use crate::quorum::membership::reconciler::VoterReconciler;
 use crate::quorum::raft::handle::{LeaderTerm, ProposeError, Quorum};
 use crate::quorum::raft::log::RaftLog;
+
+/// Maximum number of commands batched into one entry of the metadata log.
+const MAX_COMMANDS_PER_ENTRY: usize = 512;
+
+/// Once a metadata log entry has this size, no more commands are added to it. A single command may be larger.
+const MAX_ENTRY_BYTES: usize = 1024 * 1024;
+
+/// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
+const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
 
 /// The reply to a command, and the index of the metadata version that the reply reflects.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,11 +3,12 @@
 //! These topics are created on first use, possibly while there is only one broker. Without this task, losing that
 //! broker would permanently lose all consumer groups.
 
+use std::time::Duration;
+
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::decision_loop::internal_origin;
-use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL};
 use crate::config::ResolvedConfig;
 use crate::config::internal_topics::InternalTopic;
 use crate::controller::{AlterConfigs, AlterReassignments, Command, ConfigOperation, ConfigTarget, plan_replication};
@@ -16,6 +17,13 @@ use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::metadata::partitions::effective_min_isr;
 use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
+
+/// How often the active controller checks for partitions to return to their preferred leader, unless
+/// `leader.imbalance.check.interval.seconds` is set.
+pub(super) const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Number of partitions of an internal topic whose replication factor is raised at the same time.
+pub(super) const REASSIGNMENT_BATCH_SIZE: usize = 50;
 
 pub(crate) struct InternalTopicExpander {
     pub controller: Controller,

@@ -6,18 +6,21 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::decision_loop::internal_origin;
-use super::internal_topics::InternalTopicExpander;
+use super::internal_topics::{InternalTopicExpander, REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::NodeId;
-use crate::base::limits::{PURGE_CHECK_INTERVAL, REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL, REBALANCE_PAUSE};
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::controller::{AlterReassignments, Command, ElectLeaders, ElectionKind, Reassignment, find_imbalanced, plan};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
+use crate::metadata::limits::PURGE_CHECK_INTERVAL;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
+
+/// Pause between the steps of a preferred leader election.
+const REBALANCE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Spawns the maintenance tasks. They stay idle while this controller is a standby. Drop the handles to stop them.
 pub(crate) fn spawn_maintenance(world: &World, controller: &Controller, settings: &ResolvedConfig) -> Vec<Task> {

@@ -22,6 +22,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -35,11 +36,19 @@ use super::seeds::Seeds;
 use crate::base::World;
 use crate::base::data_format::DATA_FORMAT;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
-use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY, SEED_TIMEOUT, SOLE_SEED_WAIT};
+use crate::base::limits::MAX_INITIAL_VOTERS;
 use crate::base::mutants::Mutant;
 use crate::grpc::controller as proto;
+use crate::quorum::limits::SEED_TIMEOUT;
 use crate::quorum::raft::types::Member;
 use proto::probe_reply::State;
+
+/// How long a cluster's only seed node waits before bootstrapping a new cluster. The node may be a wiped member of an
+/// existing cluster. If so, that cluster contacts it during the wait, as Raft retries at least every 500 ms.
+const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
+
+/// Pause between two rounds of querying all seed nodes.
+pub(super) const SEED_RETRY: Duration = Duration::from_millis(50);
 
 /// The identity and configuration of this node, as needed for cluster discovery.
 #[derive(Clone, Debug)]

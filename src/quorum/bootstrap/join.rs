@@ -1,19 +1,24 @@
 //! The requests with which a joining node obtains a node id and membership in the controller quorum.
 
+use std::time::Duration;
+
 use proto::controller_client::ControllerClient;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use super::controller_roster::{Roster, encode_uuid};
-use super::discovery::Bootstrap;
+use super::discovery::{Bootstrap, SEED_RETRY};
 use super::seeds::{Seed, Seeds, call};
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId};
-use crate::base::limits::{REDISCOVERY_INTERVAL, SEED_RETRY, WAIT_LOG_INTERVAL};
 use crate::grpc::controller as proto;
 use crate::peer_transport::Peer;
+use crate::quorum::limits::REDISCOVERY_INTERVAL;
 use crate::quorum::raft::handle::Quorum;
 use crate::quorum::raft::types::Member;
+
+/// How often a node logs what it is still waiting for.
+const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Requests a node id from the cluster, retrying until it succeeds. Retries for one data directory get the same id.
 pub(crate) async fn allocate_node_id(world: &World, roster: &Roster, directory: DirectoryId) -> NodeId {

@@ -9,12 +9,12 @@ use tonic::transport::Channel;
 
 use crate::base::World;
 use crate::base::data_format::DATA_FORMAT;
-use crate::base::limits::SEED_TIMEOUT;
 use crate::base::network::Network;
 use crate::grpc::controller as proto;
 use crate::kafka_wire::messages::api_versions::ApiVersionsRequest;
 use crate::kafka_wire::{ApiKey, Frame, RequestHeader, Writer};
 use crate::peer_transport::{Lane, Peer, PeerError};
+use crate::quorum::limits::SEED_TIMEOUT;
 use proto::controller_client::ControllerClient;
 use proto::probe_reply::State;
 

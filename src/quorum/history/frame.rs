@@ -9,12 +9,13 @@ use bytes::{Buf, BytesMut};
 use prost::Message;
 
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_SNAPSHOT_FRAME_RECORDS};
 use crate::config::{ValueType, table};
 use crate::grpc::controller as proto;
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::{Image, MetadataRecord, StateHash, codec, snapshot};
 use crate::quorum::image::invalid_data;
+use crate::quorum::limits::MAX_SNAPSHOT_FRAME_RECORDS;
 pub(super) use proto::history_frame::Content;
 
 const PREFIX_BYTES: usize = 8;

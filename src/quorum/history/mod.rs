@@ -19,6 +19,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use openraft::entry::RaftEntry;
 use openraft::{EntryPayload, RaftLogReader};
@@ -33,13 +34,20 @@ use super::raft::log::RaftLog;
 use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::executor::{Task, Worker};
-use crate::base::limits::{
-    HISTORY_CHECK_INTERVAL, HISTORY_READ_BYTES, HISTORY_WAIT, MAX_FEED_ENTRIES, MAX_HISTORY_READS,
-};
 use crate::config::{ResolvedConfig, key};
 use crate::grpc::controller as proto;
+use crate::quorum::limits::{HISTORY_READ_BYTES, MAX_FEED_ENTRIES};
 pub use decoder::{Change, SegmentDecoder, Step};
 use segments::{Segments, Settings};
+
+/// The interval between checks of retention and free space, and between attempts after an error.
+const HISTORY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Reads that a controller serves at once. Each holds one buffer.
+const MAX_HISTORY_READS: usize = 128;
+
+/// How long a controller holds a call while it waits for new changes.
+const HISTORY_WAIT: Duration = Duration::from_millis(700);
 
 /// A cloneable handle that reads this controller's history.
 #[derive(Clone)]

@@ -14,12 +14,30 @@ use super::frame::{self, Content};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::ClusterIdentity;
-use crate::base::limits::{
-    HISTORY_CLOCK_TOLERANCE_MS, HISTORY_EXPIRY_SPEEDUP, HISTORY_MIN_FREE_BYTES, HISTORY_MIN_KEPT_BYTES,
-    HISTORY_READ_BYTES, HISTORY_SEGMENT_BYTES, HISTORY_SEGMENTS_PER_RETENTION,
-};
+use crate::base::limits::MIN_FREE_BYTES;
 use crate::grpc::controller as proto;
 use crate::metadata::Image;
+use crate::quorum::limits::HISTORY_READ_BYTES;
+
+/// A segment ends once its changes take this many bytes, or four times the size of its snapshot if that is more. Small
+/// segments make lookups fast, and the factor limits the space that snapshots take.
+const HISTORY_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
+
+/// A segment covers at most this fraction of each retention limit, because only whole segments are deleted.
+const HISTORY_SEGMENTS_PER_RETENTION: u64 = 8;
+
+/// Segments expire at most this many times faster than real time, so that a clock that jumps deletes them slowly.
+const HISTORY_EXPIRY_SPEEDUP: i64 = 24;
+
+/// A change that is this much older than the one before it shows that a clock has jumped, and ends the segment.
+const HISTORY_CLOCK_TOLERANCE_MS: i64 = 10_000;
+
+/// The history leaves this much of its disk free, or a tenth of a small disk. That is more than a log directory needs.
+const HISTORY_MIN_FREE_BYTES: u64 = 4 * super::MIN_FREE_BYTES;
+
+/// A full disk does not shrink the history below this size. Deleting more would free little space, and would let a
+/// producer erase the history.
+const HISTORY_MIN_KEPT_BYTES: u64 = 4 * HISTORY_SEGMENT_BYTES;
 
 /// Enough bytes to hold the first frame of a segment.
 const HEADER_READ_BYTES: u64 = 512;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use tokio::sync::watch;
@@ -12,9 +13,15 @@ use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::{MAX_PROBES, PORT_PROBE_PAUSE, PORT_PROBE_TIMEOUT};
 use crate::base::network::Network;
+use crate::peer_transport::limits::MAX_PROBES;
 use crate::peer_transport::{LivenessResult, Prober};
+
+/// Timeout for connecting to the port of a node that may be dead.
+const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Pause between two probes of a node's port, because a restarting process refuses connections for a moment.
+const PORT_PROBE_PAUSE: Duration = Duration::from_millis(10);
 
 /// A receiver for the list of nodes that have missed heartbeats. The controller forwards this list to the brokers.
 pub(crate) type SuspectsReceiver = watch::Receiver<Vec<NodeId>>;

@@ -22,7 +22,6 @@ use super::probes::{PROBE_ATTEMPTS, PortStatus, SuspectProber, SuspectsReceiver,
 use super::stats::{FailoverStats, LastContacts};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
-use crate::base::limits::PORT_PROBE_RETRY;
 use crate::base::network::Network;
 use crate::base::time::Millis;
 use crate::controller::liveness::{FailureDetectorConfig, FenceReason, FenceVerdict, Liveness};
@@ -34,6 +33,10 @@ use crate::quorum::active::decision_loop::{PendingCommand, internal_origin};
 use crate::quorum::image::ImageReceiver;
 use crate::quorum::raft::handle::{LeaderTerm, Quorum};
 use proto::session_request::Message;
+
+/// Delay before probing a node's port again, if the connection to the node broke but the port was still open. The node
+/// may have died anyway: the kernel can close a dead process's listening socket after its other sockets.
+const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
 
 /// The id of a session stream, which is the gRPC stream on which a node sends heartbeats to a controller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

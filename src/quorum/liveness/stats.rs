@@ -7,8 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId};
-use crate::base::limits::MAX_ELECTION_TIMES;
 use crate::controller::liveness::FenceReason;
+
+/// The number of recent failovers whose election time the active controller reports. The console shows fewer.
+const MAX_ELECTION_TIMES: usize = 16;
 
 /// The durations of failovers since this controller started, grouped by detection method. Clones share the data.
 #[derive(Clone, Default)]

@@ -13,12 +13,17 @@ use tokio::time::Instant;
 
 use super::voter_policy::MemberStatus;
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{MAX_LEARNER_LAG, MAX_TRANSFER_TARGET_SILENCE};
 use crate::controller::ControllerLevel;
 use crate::metadata::record::FeatureLevel;
 use crate::peer_transport::Peer;
 use crate::quorum::raft::handle::{ProposeError, Quorum};
 use crate::quorum::raft::types::{Member, RaftId};
+
+/// Leadership is not transferred to a voter that has not responded to the leader for this long.
+const MAX_TRANSFER_TARGET_SILENCE: Duration = Duration::from_millis(500);
+
+/// A learner may become a voter if it lags by at most this many Raft entries, which it can copy quickly.
+const MAX_LEARNER_LAG: u64 = 1_000;
 
 /// Another voter, and the connection to it.
 pub(crate) struct PeerVoter {

@@ -15,10 +15,10 @@ use tracing::{debug, info, warn};
 
 use super::voter_policy::{MemberStatus, VoterMode, VoterPolicy};
 use crate::base::ids::NodeId;
-use crate::base::limits::{MAX_VOTER_SILENCE, VOTER_REPLACEMENT_WAIT};
 use crate::config::{KeyName, ResolvedConfig, key};
 use crate::metadata::configs::{ConfigScope, QUORUM_MEMBER, QUORUM_VOTERS};
 use crate::quorum::image::ImageReceiver;
+use crate::quorum::limits::{MAX_VOTER_SILENCE, VOTER_REPLACEMENT_WAIT};
 use crate::quorum::raft::handle::{ProposeError, Quorum};
 use crate::quorum::raft::types::{Member, RaftId};
 

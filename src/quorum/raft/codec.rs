@@ -14,10 +14,10 @@ use openraft::{EntryPayload, LogId, Membership, Vote};
 
 use super::types::{EncodedRecords, Member, RaftId, Types};
 use crate::base::ids::{DirectoryId, NodeId, Uuid};
-use crate::base::limits::RAFT_SNAPSHOT_CHUNK_BYTES;
 use crate::base::mutants::Mutant;
 use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
+use crate::quorum::limits::RAFT_SNAPSHOT_CHUNK_BYTES;
 
 type RaftMembership = Membership<RaftId, Member>;
 

@@ -24,13 +24,21 @@ use super::{codec, timers};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
-use crate::base::limits::{
-    ELECTION_STAGGER, LEADER_TRANSFER_TIMEOUT, MAX_QUORUM_ACK_AGE, MAX_STALENESS, MAX_VOTER_SILENCE,
-};
+use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
 use crate::base::mutants::Mutant;
 use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
+use crate::quorum::limits::MAX_VOTER_SILENCE;
 use crate::quorum::membership::raft_members::{PeerVoter, transfer_target};
+
+/// When the Raft leader dies, voters start elections one after another, this far apart (a few round trips).
+const ELECTION_STAGGER: Duration = Duration::from_millis(25);
+
+/// A Raft leader stops telling brokers that it is the leader if no quorum has responded for this long.
+const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
+
+/// A controller warns brokers that its metadata may be stale after this long without proof that it is current.
+const MAX_STALENESS: Duration = Duration::from_secs(1);
 
 /// A cloneable handle to this node's Raft instance.
 #[derive(Clone)]

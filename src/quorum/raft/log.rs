@@ -29,10 +29,19 @@ use super::timeouts::MAX_LATENCY;
 use super::types::Types;
 use crate::base::executor::Worker;
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{MAX_RAFT_APPEND_BYTES, MAX_RAFT_READ_ENTRIES, MAX_RAFT_TAIL_BYTES};
 use crate::base::mutants::Mutant;
 use crate::base::store::{Store, StoreBatch, Table};
 use crate::grpc::raft as proto;
+
+/// Bytes of recent Raft entries cached in memory, so that replication does not read them from disk.
+const MAX_RAFT_TAIL_BYTES: usize = 16 * 1024 * 1024;
+
+/// Maximum number of entries that one read of the Raft log fetches from the store.
+const MAX_RAFT_READ_ENTRIES: usize = 1024;
+
+/// Maximum bytes of entries per Raft append or per metadata frame sent to a broker, unless one entry is larger. This is
+/// small enough to cross a slow link in time, and large enough to keep a fast link busy.
+const MAX_RAFT_APPEND_BYTES: usize = 256 * 1024;
 
 pub(crate) const VOTE_KEY: &[u8] = b"vote";
 const COMMITTED_KEY: &[u8] = b"committed";

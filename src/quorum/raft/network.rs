@@ -34,16 +34,25 @@ use super::counters::RaftCounters;
 use super::timeouts::SharedTimeouts;
 use super::types::{Member, RaftId, Types};
 use crate::base::ids::ClusterIdentity;
-use crate::base::limits::{
-    MAX_PEER_MESSAGE_BYTES, MIN_INSTALL_BYTES_PER_SECOND, MIN_RAFT_BULK_BYTES, MIN_RAFT_BYTES_PER_SECOND,
-    SNAPSHOT_STALL_TIMEOUT,
-};
 use crate::base::network::Network;
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
 use crate::peer_transport::{Lane, Peer};
 use proto::install_part::Part;
 use proto::raft_client::RaftClient;
+
+/// Raft appends of at least this size use a separate connection, so that they do not delay heartbeats.
+const MIN_RAFT_BULK_BYTES: usize = 32 * 1024;
+
+/// The lowest expected transfer rate between controllers, used to extend the timeout of large Raft requests.
+const MIN_RAFT_BYTES_PER_SECOND: u64 = 128 * 1024;
+
+/// How long a snapshot transfer to another controller may make no progress before it times out.
+const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The lowest expected rate at which a controller installs a snapshot, used to extend `SNAPSHOT_STALL_TIMEOUT`.
+const MIN_INSTALL_BYTES_PER_SECOND: u64 = 1024 * 1024;
 
 /// The connections to the other quorum members. Clones share them.
 #[derive(Clone)]

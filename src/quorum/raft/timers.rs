@@ -24,10 +24,15 @@ use crate::base::World;
 use crate::base::entropy::Entropy;
 use crate::base::executor::Task;
 use crate::base::ids::NodeId;
-use crate::base::limits::{VOTER_CONNECT_TIMEOUT, VOTER_RECONNECT};
 use crate::base::network::Network;
 use crate::quorum::liveness::probes::{PortStatus, probe_port};
 use crate::quorum::membership::raft_members::PeerVoter;
+
+/// Backoff before reconnecting to another voter.
+const VOTER_RECONNECT: Duration = Duration::from_millis(20);
+
+/// Timeout for connecting to another voter.
+const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a leader keeps its role without hearing from a quorum, as a multiple of the minimum election timeout. An
 /// allowance for recent disk and network latency is added to this time.

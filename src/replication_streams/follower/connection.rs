@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
@@ -12,7 +13,6 @@ use super::lane::{ConnectTarget, FollowerLane};
 use super::outbox::Outbox;
 use super::{PartitionKey, partition_key};
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_LINGER};
 use crate::grpc::replication as proto;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
 use crate::partition::{Partition, PartitionError};
@@ -23,6 +23,10 @@ use crate::replication_rules::effect::OpenResponse;
 use crate::replication_rules::follower::{DataHeader, Watermarks};
 use crate::replication_streams::codec::FrameDecoder;
 use crate::replication_streams::frames::{self, MalformedFrame, StreamHandle};
+use crate::replication_streams::limits::MAX_PENDING_STREAM_OPENS;
+
+/// How long a follower keeps a connection that has no open streams.
+pub(super) const REPLICATION_LINGER: Duration = Duration::from_secs(10);
 
 pub(super) struct LeaderConnection {
     /// The peer client, held only to keep its connection open.

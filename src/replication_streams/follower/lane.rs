@@ -8,20 +8,22 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
-use super::connection::LeaderConnection;
+use super::connection::{LeaderConnection, REPLICATION_LINGER};
 use super::outbox::Outbox;
 use super::{FollowerShared, LaneKey};
 use crate::base::entropy::Entropy;
 use crate::base::ids::{BrokerEpoch, ClusterId, NodeId};
-use crate::base::limits::{
-    MAX_REPLICATION_BACKOFF_MS, MIN_REPLICATION_BACKOFF_MS, REPLICATION_CREDIT_BYTES, REPLICATION_HELLO_TIMEOUT,
-    REPLICATION_LINGER,
-};
 use crate::grpc::replication as proto;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
 use crate::partition::Partition;
+use crate::peer_transport::limits::REPLICATION_CREDIT_BYTES;
 use crate::peer_transport::{self, Peer, PeerError};
+use crate::replication_streams::limits::REPLICATION_HELLO_TIMEOUT;
 use crate::replication_streams::{codec, frames};
+
+/// Backoff before a follower reconnects to a leader. It doubles from the minimum to the maximum.
+const MIN_REPLICATION_BACKOFF_MS: u64 = 20;
+const MAX_REPLICATION_BACKOFF_MS: u64 = 1_000;
 
 /// The state of the task that replicates from one leader.
 pub(super) struct FollowerLane {

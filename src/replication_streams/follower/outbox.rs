@@ -8,13 +8,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::base::limits::{MAX_PARTITIONS_PER_FRAME, REPLICATION_CREDIT_BYTES};
 use crate::grpc::replication as proto;
 use crate::grpc::replication::follower_frame::Frame as FollowerMessage;
 use crate::partition::AckSink;
+use crate::peer_transport::limits::REPLICATION_CREDIT_BYTES;
 use crate::replication_rules::effect::Ack;
 use crate::replication_rules::{LogOffsets, StreamId};
 use crate::replication_streams::frames::{self, StreamHandle};
+use crate::replication_streams::limits::MAX_PARTITIONS_PER_FRAME;
 
 /// The follower returns flow control credit to the leader only once it has at least this many bytes to return. The
 /// leader's flow control window is larger than this, so the delay cannot stall the leader.

@@ -10,6 +10,7 @@ use std::future::{pending, ready};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -21,10 +22,6 @@ use tracing::debug;
 use super::{FollowerConnection, ReplicationLeader, StreamRequest, lock};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{
-    MAX_PARTITIONS_PER_FRAME, MAX_THROTTLE_DELAY, REPLICATION_FRAME_BYTES, REPLICATION_THROTTLED_FRAME_BYTES,
-    WATERMARK_UPDATE_DELAY,
-};
 use crate::grpc::replication as proto;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
 use crate::log::{ColdRead, LogSlice, ReadOutcome};
@@ -34,6 +31,20 @@ use crate::replication_rules::effect::OpenResponse;
 use crate::replication_rules::follower::Watermarks;
 use crate::replication_streams::codec::OutgoingFrame;
 use crate::replication_streams::frames::{self, StreamHandle};
+use crate::replication_streams::limits::MAX_PARTITIONS_PER_FRAME;
+
+/// The longest time for which a throttled replication stream is postponed.
+const MAX_THROTTLE_DELAY: Duration = Duration::from_millis(100);
+
+/// Maximum bytes of records in one replication frame, unless a single batch is larger. This is large enough to make the
+/// overhead per frame negligible, and small enough for many partitions to share a connection fairly.
+const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
+
+/// Maximum bytes per message in throttled replication. Smaller messages hold up client requests for less time.
+const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
+
+/// How long a high watermark update may be delayed to batch it with other updates or with records.
+const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
 /// The maximum number of reads that one connection has in flight on one disk. Each of them fills a frame in memory.
 const MAX_READS_PER_DISK: usize = 4;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{AvroSchema, Enum, Field, Kind, Record, TypeId, abbreviate, descend, describe_path, spend_on_text};
-use crate::base::limits::MAX_INCOMPATIBILITIES;
+use crate::schema::limits::MAX_INCOMPATIBILITIES;
 use crate::schema::{Budget, Incompatibility, SchemaError};
 
 impl AvroSchema {

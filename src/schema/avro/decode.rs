@@ -2,7 +2,7 @@
 
 use super::print::{write_float, write_key, write_separator, write_string};
 use super::{AvroSchema, Kind, TypeId, descend, describe_path};
-use crate::base::limits::MAX_DECODED_RECORD_BYTES;
+use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 use crate::schema::{Budget, SchemaError};
 
 impl AvroSchema {

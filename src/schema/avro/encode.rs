@@ -4,8 +4,8 @@
 //! value is accepted too if it matches exactly one branch.
 
 use super::{AvroSchema, Kind, Record, TypeId, descend, describe_path, spend_on_text};
-use crate::base::limits::MAX_DECODED_RECORD_BYTES;
 use crate::schema::json::Json;
+use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 use crate::schema::{Budget, SchemaError};
 
 impl AvroSchema {

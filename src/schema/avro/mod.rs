@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use super::json::Json;
 use super::{Budget, SchemaError};
-use crate::base::limits::MAX_SCHEMA_DEPTH;
+use crate::schema::limits::MAX_SCHEMA_DEPTH;
 
 /// An index into [`AvroSchema::types`].
 type TypeId = usize;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::{Debug, LowerExp};
 
 use super::{AvroSchema, Field, Kind, NO_NAMESPACE, Name, NamespaceId, Properties, Type, TypeId, descend};
-use crate::base::limits::MAX_SCHEMA_BYTES;
 use crate::schema::SchemaError;
 use crate::schema::json::Json;
+use crate::schema::limits::MAX_SCHEMA_BYTES;
 
 impl AvroSchema {
     pub(in crate::schema) fn print(&self, normalize: bool) -> String {

@@ -1,8 +1,8 @@
 //! Tests of Avro schemas and records. `tests/it/schemas/avro_oracle.rs` also compares the results with Java's.
 
 use super::AvroSchema;
-use crate::base::limits::{MAX_INCOMPATIBILITIES, MAX_SCHEMA_DEPTH};
 use crate::base::rng::Rng;
+use crate::schema::limits::{MAX_INCOMPATIBILITIES, MAX_SCHEMA_DEPTH};
 use crate::schema::{Budget, Dependency, SchemaError};
 
 /// A recursive schema with every kind of type.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::model::{ALL_TYPES, ANYTHING, Argument, INTEGER, Kind, Model, NOTHING, Node, NodeId, TYPE_NAMES, Types};
 use super::value::{Segment, canonical, compare_numbers, format_path, shorten, type_of};
-use crate::base::limits::MAX_SCHEMA_DEPTH;
 use crate::schema::json::Json;
+use crate::schema::limits::MAX_SCHEMA_DEPTH;
 use crate::schema::{Budget, SchemaError};
 
 type Result<T> = std::result::Result<T, SchemaError>;

@@ -17,7 +17,7 @@ use serde::de::IgnoredAny;
 
 use super::json::Json;
 use super::{Budget, Dependency, Incompatibility, SchemaError};
-use crate::base::limits::MAX_DECODED_RECORD_BYTES;
+use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 use model::Model;
 use validate::Validator;
 

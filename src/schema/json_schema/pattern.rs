@@ -8,8 +8,11 @@ use std::collections::BTreeMap;
 use regex::{Regex, RegexBuilder};
 
 use super::value::text_cost;
-use crate::base::limits::SCHEMA_PATTERN_SIZE_CLASSES;
 use crate::schema::{Budget, SchemaError};
+
+/// The size limits in bytes with which a JSON Schema pattern is compiled, until one suffices. The `regex` crate does
+/// not report a pattern's size, so the limit that sufficed determines the steps that a match costs.
+const SCHEMA_PATTERN_SIZE_CLASSES: [usize; 4] = [4 << 10, 32 << 10, 256 << 10, 2 << 20];
 
 /// The characters that `\s` matches in ECMAScript.
 const SPACES: &str = r"\t-\r \xA0\u1680\u2000-\u200A\u2028\u2029\u202F\u205F\u3000\uFEFF";

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::JsonSchema;
-use crate::base::limits::MAX_INCOMPATIBILITIES;
 use crate::base::rng::Rng;
+use crate::schema::limits::MAX_INCOMPATIBILITIES;
 use crate::schema::{Budget, Dependency, SchemaError};
 
 fn parse(text: &str) -> Result<JsonSchema, SchemaError> {

@@ -7,8 +7,8 @@ use serde_json::Number;
 use super::model::{Argument, Kind, Subschema};
 use super::pattern::Patterns;
 use super::value::{Segment, canonical, compare_numbers, format_path, is_multiple, shorten, text_cost, type_of};
-use crate::base::limits::MAX_SCHEMA_DEPTH;
 use crate::schema::json::Json;
+use crate::schema::limits::MAX_SCHEMA_DEPTH;
 use crate::schema::{Budget, SchemaError};
 
 /// The reason why a validation stopped.

@@ -8,7 +8,10 @@ use prost_reflect::{Kind, MessageDescriptor};
 
 use super::descriptor::{Message, Node, Range};
 use super::{Budget, Result, ensure, invalid};
-use crate::base::limits::{MAX_PROTOBUF_NAME_BYTES, MAX_PROTOBUF_NESTING, MAX_PROTOBUF_RANGES, MAX_SCHEMA_DEPTH};
+use crate::schema::limits::{MAX_PROTOBUF_NAME_BYTES, MAX_PROTOBUF_NESTING, MAX_SCHEMA_DEPTH};
+
+/// Maximum number of reserved and extension ranges in a Protobuf message or enum. Each field is compared with all.
+const MAX_PROTOBUF_RANGES: usize = 1000;
 
 const TOKEN_COST: usize = 8;
 const DEFINITION_COST: usize = 48;

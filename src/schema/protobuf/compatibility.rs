@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use prost_reflect::{Cardinality, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, Syntax};
 
 use super::{Budget, Incompatibility, Result};
-use crate::base::limits::MAX_INCOMPATIBILITIES;
+use crate::schema::limits::MAX_INCOMPATIBILITIES;
 
 pub(super) fn check_reads(
     reader: &FileDescriptor,

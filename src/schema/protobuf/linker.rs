@@ -9,7 +9,7 @@ use prost_reflect::{DescriptorPool, FileDescriptor};
 
 use super::descriptor::{File, Node};
 use super::{Budget, Dependency, Result, bounds, builtin, ensure, invalid, options};
-use crate::base::limits::MAX_PROTOBUF_NAME_BYTES;
+use crate::schema::limits::MAX_PROTOBUF_NAME_BYTES;
 
 /// The file name of the schema itself, which appears in errors.
 const ROOT: &str = "<schema>";

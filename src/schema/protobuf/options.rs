@@ -9,7 +9,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, Val
 
 use super::descriptor::Options;
 use super::{Budget, Result, bounds, invalid};
-use crate::base::limits::{MAX_PROTOBUF_NAME_BYTES, MAX_PROTOBUF_NESTING};
+use crate::schema::limits::{MAX_PROTOBUF_NAME_BYTES, MAX_PROTOBUF_NESTING};
 
 /// The field that all kinds of options have in common.
 #[derive(prost::Message)]

@@ -12,7 +12,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor, MessageDescr
 
 use super::compatibility::local_name;
 use super::{Budget, Result, bounds, ensure, invalid};
-use crate::base::limits::MAX_DECODED_RECORD_BYTES;
+use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 
 pub(super) fn decode(file: &FileDescriptor, mut payload: &[u8]) -> Result<String> {
     let message = read_path(file, &mut payload).ok_or_else(|| invalid("the record's message index is invalid"))?;

@@ -5,15 +5,23 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::base::limits::{
-    DENIAL_LOG_INTERVAL, MAX_LOGGED_DENIALS, MAX_LOGGED_NAME_CHARS, MAX_MISSING_ACCESS_BYTES, MAX_MISSING_ACCESSES,
-};
 use crate::metadata::acls::{Operation, ResourceType};
+use crate::partition::limits::MAX_LOGGED_NAME_CHARS;
 use crate::security::Principal;
+
+/// A node logs at most this many denials per interval, and each access at most once, because denied clients retry.
+pub(super) const MAX_LOGGED_DENIALS: usize = 100;
+pub(super) const DENIAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Limits on the denied accesses that a node lists: their number, and the length of each one's principal and resource
+/// name. Clients choose the names, so these keep the list below 5 MiB.
+pub(super) const MAX_MISSING_ACCESSES: usize = 4_096;
+pub(super) const MAX_MISSING_ACCESS_BYTES: usize = 1_024;
 
 /// An operation of a principal on a resource.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -1,8 +1,8 @@
 //! Tests the modes of the authorizer, and the limits on what it logs and lists.
 
+use super::denials::{DENIAL_LOG_INTERVAL, MAX_LOGGED_DENIALS, MAX_MISSING_ACCESS_BYTES, MAX_MISSING_ACCESSES};
 use super::*;
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{DENIAL_LOG_INTERVAL, MAX_LOGGED_DENIALS, MAX_MISSING_ACCESS_BYTES, MAX_MISSING_ACCESSES};
 use crate::metadata::MetadataRecord;
 use crate::metadata::acls::PatternType;
 

@@ -15,6 +15,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use axum::Router;
 use futures_util::StreamExt;
@@ -31,15 +32,29 @@ use tower::ServiceExt;
 use tracing::{info, warn};
 
 use super::credentials::{ConnectionInfo, PortKind, Transport};
-use super::gate::AdminGate;
-use crate::base::limits::{
-    ACCEPT_RETRY, ADMIN_CONNECTION_WINDOW_BYTES, ADMIN_LOGIN_TIMEOUT, ADMIN_STALL_TIMEOUT, MAX_ADMIN_HEADER_BYTES,
-    MAX_ADMIN_STREAMS, MAX_REGISTRY_CONNECTIONS, MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS,
-};
+use super::gate::{AdminGate, MAX_REGISTRY_CONNECTIONS};
+use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, Listener, client_network};
+use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
 use crate::server::lazy_reactor::LazyReactor;
 use crate::tls;
 use crate::tls::token;
+
+/// Admin connections that are in their handshake, or have not authenticated to a locked port. Each holds less than
+/// 1 MiB. A further connection closes the oldest one from the address that has the most.
+const MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS: usize = 128;
+
+/// How long such a connection may stay open. A health probe needs a few milliseconds.
+const ADMIN_LOGIN_TIMEOUT: Duration = Duration::from_secs(9);
+
+/// The size of an admin request's headers. It leaves room for a large OAuth token.
+const MAX_ADMIN_HEADER_BYTES: u32 = 16 * 1024;
+
+/// Request bytes that an admin connection may send before a handler reads them, for example during a login.
+const ADMIN_CONNECTION_WINDOW_BYTES: u32 = 128 * 1024;
+
+/// Concurrent requests on one admin connection. It exceeds `MAX_EVENT_READERS`, whose error is clearer than a wait.
+const MAX_ADMIN_STREAMS: u32 = 100;
 
 struct Server {
     gate: Arc<AdminGate>,

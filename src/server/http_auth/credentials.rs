@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use aws_lc_rs::hmac;
 use base64::Engine;
@@ -16,9 +17,17 @@ use tokio::time::Instant;
 use super::limiter::Permit;
 use super::unread::UnwrittenFrames;
 use crate::base::entropy::Entropy;
-use crate::base::limits::{ADMIN_PASSWORD_CACHE_TIME, MAX_CACHED_ADMIN_PASSWORDS, MAX_WAITING_ADMIN_LOGINS};
 use crate::metadata::users::{ScramCredential, Users};
 use crate::security::Principal;
+
+/// Requests on one admin connection that wait for a password or token check. The checks run one after another.
+const MAX_WAITING_ADMIN_LOGINS: usize = 8;
+
+/// How long the admin port remembers a correct password, so that it need not hash it for every request.
+const ADMIN_PASSWORD_CACHE_TIME: Duration = Duration::from_secs(60);
+
+/// Passwords in that cache. Only correct ones are stored, so an attacker cannot fill it.
+const MAX_CACHED_ADMIN_PASSWORDS: usize = 1_024;
 
 /// One of the ports whose callers the gate authenticates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

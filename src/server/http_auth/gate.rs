@@ -25,10 +25,6 @@ use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
 use super::unread::ResponseBudget;
 use crate::base::World;
-use crate::base::limits::{
-    ADMIN_FAILURE_LOG_INTERVAL, MAX_ADMIN_BODIES_PER_USER, MAX_ADMIN_CONNECTIONS, MAX_ADMIN_CONNECTIONS_PER_USER,
-    MAX_CONCURRENT_ADMIN_TOKEN_CHECKS, MAX_REGISTRY_CONNECTIONS, MAX_REGISTRY_CONNECTIONS_PER_USER,
-};
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
@@ -40,6 +36,23 @@ use crate::telemetry::Exposition;
 use crate::tls::token::{self, TOKEN_FILE};
 use crate::tls::{ServerTls, TlsError};
 use crate::web_console::AllowedHosts;
+
+/// Authenticated connections to a locked admin port, in total and for one user. Those with `admin.token` do not count.
+const MAX_ADMIN_CONNECTIONS: usize = 1_024;
+const MAX_ADMIN_CONNECTIONS_PER_USER: usize = 64;
+
+/// Token checks of the admin port that run at once, so that Kafka clients can still log in.
+const MAX_CONCURRENT_ADMIN_TOKEN_CHECKS: usize = 2;
+
+/// Request bodies that one user may send to a locked admin port at once. Further ones wait.
+const MAX_ADMIN_BODIES_PER_USER: usize = 4;
+
+/// The minimum time between two log lines about failed admin logins, so that an attacker cannot flood the log.
+const ADMIN_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Connections to a registry port, in total and for one user. The instances of an application often share a user.
+pub(super) const MAX_REGISTRY_CONNECTIONS: usize = 2_048;
+const MAX_REGISTRY_CONNECTIONS_PER_USER: usize = 1_024;
 
 /// The credentials and certificates with which the admin port and the schema registry's port check their callers.
 pub struct AdminGate {

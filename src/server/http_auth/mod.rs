@@ -26,6 +26,7 @@ mod unread;
 mod stall_tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
@@ -49,9 +50,15 @@ use credentials::{Claim, ConnectionInfo};
 use permissions::Access;
 use recheck::Recheck;
 
-use crate::base::limits::{
-    ADMIN_REAUTHORIZATION_TIMEOUT, ADMIN_REQUEST_TIMEOUT, CONTROLLER_RETRY, MAX_ADMIN_REQUEST_BYTES,
-};
+use crate::broker::limits::CONTROLLER_RETRY;
+use crate::grpc::limits::ADMIN_REQUEST_TIMEOUT;
+
+/// How long the admin port keeps authorizing a request again because the ACLs change before the controller receives it.
+/// It is well below `ADMIN_REQUEST_TIMEOUT`, so that the caller learns the reason for a failure.
+const ADMIN_REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The size of an admin request that is kept in memory for such a retry. tonic has the same limit for each message.
+const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
 
 /// Authenticates and authorizes a request before its handler runs. Every request to the admin port passes through this
 /// middleware.

@@ -7,6 +7,7 @@ use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
@@ -22,9 +23,12 @@ use super::credentials::Claim;
 use super::gate::AdminGate;
 use super::permissions::Access;
 use crate::base::executor::BoxFuture;
-use crate::base::limits::ADMIN_STREAM_RECHECK;
 use crate::metadata::Image;
 use crate::metadata::acls::Operation;
+
+/// How often an open admin stream is authenticated again, which ends it once its token has expired. A change to the
+/// metadata triggers a check immediately.
+const ADMIN_STREAM_RECHECK: Duration = Duration::from_secs(1);
 
 /// The state needed to authenticate and authorize an admin request again while it is running.
 #[derive(Clone)]

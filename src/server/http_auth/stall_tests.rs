@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use super::accept::serve_requests;
 use super::credentials::{ConnectionInfo, PortKind};
 use super::unread::ResponseBudget;
-use crate::base::limits::ADMIN_STALL_TIMEOUT;
+use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
 use crate::security::Principal;
 
 const LONG_TIME: Duration = Duration::from_secs(3_600);

@@ -20,12 +20,26 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::limiter::{Limiter, Permit};
-use crate::base::limits::{
-    ADMIN_FRAME_OVERHEAD_BYTES, ADMIN_STALL_TIMEOUT, LARGE_ADMIN_FRAME_BYTES, MAX_UNREAD_ADMIN_BYTES,
-    MAX_UNREAD_ADMIN_BYTES_PER_USER, MAX_UNREAD_LARGE_RESPONSES, MAX_UNREAD_LARGE_RESPONSES_PER_USER,
-    SMALL_ADMIN_RESPONSE_BYTES,
-};
+use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
 use crate::security::Principal;
+
+/// Response bytes that an admin port has not written yet, in total and for one user. A share fits two large records.
+const MAX_UNREAD_ADMIN_BYTES: usize = 256 * 1024 * 1024;
+const MAX_UNREAD_ADMIN_BYTES_PER_USER: usize = 64 * 1024 * 1024;
+
+/// The memory that an unwritten frame takes in addition to its data, so that tiny frames cannot evade that limit.
+const ADMIN_FRAME_OVERHEAD_BYTES: usize = 512;
+
+/// The size up to which a response's first frame is exempt from that limit, so that a caller learns the result of a
+/// change. The limits on connections and streams bound the number of such frames.
+const SMALL_ADMIN_RESPONSE_BYTES: usize = 4 * 1024;
+
+/// The size from which a frame may be the start of a long list. tonic ends a frame of streamed items at this size.
+const LARGE_ADMIN_FRAME_BYTES: usize = 32 * 1024;
+
+/// Responses with such a frame that is not written yet, in total and for one user. Each may hold the rest of its list.
+const MAX_UNREAD_LARGE_RESPONSES: usize = 128;
+const MAX_UNREAD_LARGE_RESPONSES_PER_USER: usize = 16;
 
 /// The limits on response data that has not been written yet. Clones use the same counts.
 #[derive(Clone)]

@@ -13,10 +13,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use crate::base::limits::{CLOSED_CLIENT_RETENTION, MAX_TRACKED_CLIENT_ID_BYTES, MAX_TRACKED_CLIENTS};
 use crate::grpc::admin::ClientRates;
 use crate::kafka_wire::RequestHeader;
 use crate::security::Principal;
+
+/// Clients whose traffic a broker counts separately, and the part of a client id that it keeps.
+const MAX_TRACKED_CLIENTS: usize = 10_000;
+const MAX_TRACKED_CLIENT_ID_BYTES: usize = 255;
+
+/// How long a broker keeps the counters of a client without connections. It exceeds the longest measurement.
+const CLOSED_CLIENT_RETENTION: Duration = Duration::from_secs(15);
 
 /// The size of the length prefix, which request frames no longer have when they are counted.
 const LENGTH_PREFIX_BYTES: usize = 4;

@@ -12,11 +12,11 @@ use tokio::time::timeout;
 use super::listener_context::ListenerContext;
 use super::sasl::{self, session::SaslSession};
 use super::transport::disconnect::DisconnectReason;
-use crate::base::limits::MAX_STARTUP_HOLD;
 use crate::base::network::Connection;
 use crate::config::listener::Protocol;
 use crate::metadata::security::SecurityStage;
 use crate::security::Principal;
+use crate::server::limits::MAX_STARTUP_HOLD;
 use crate::tls::{self, ServerTls};
 
 /// A client's identity, as established by the TLS or SASL handshake of its connection.

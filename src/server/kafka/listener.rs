@@ -27,7 +27,7 @@ use super::configs::lookup::ConfigLookup;
 use super::dispatch::Dispatcher;
 use super::handshake::{Identity, current_stage, negotiate, wait_for_metadata};
 use super::handshake_counts::HandshakeCounts;
-use super::listener_context::ListenerContext;
+use super::listener_context::{ListenerContext, MAX_REQUEST_MEMORY_BYTES};
 use super::metrics::{PortMetrics, ReactorTimes, RequestErrors, RequestTimes};
 use super::peer_requests::PeerRequestHandler;
 use super::plaintext::PlaintextClients;
@@ -40,9 +40,7 @@ use super::transport::connection_quotas::{
 use super::transport::disconnect::DisconnectReason;
 use super::transport::handshake_slots::{HandshakeSlot, HandshakeSlots};
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Task};
-use crate::base::limits::{
-    ACCEPT_RETRY, CLIENT_HANDSHAKE_TIMEOUT, MAX_CLIENT_HANDSHAKES, MAX_REQUEST_MEMORY_BYTES, SHUTDOWN_DRAIN_TIMEOUT,
-};
+use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
@@ -53,6 +51,15 @@ use crate::security::Principal;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 use crate::tls::ServerTls;
+
+/// How long a stopping broker waits for in-flight responses. Long-polling consumers always have a request open.
+const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long a Kafka client has to finish TLS and SASL. It leaves a margin, so that connections close within 10 s.
+const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(9_500);
+
+/// Kafka clients that may be in a TLS or SASL handshake at once. Each can occupy about 50 KiB, so 100 MiB in total.
+const MAX_CLIENT_HANDSHAKES: usize = 2048;
 
 /// The broker's open Kafka listeners. Dropping this closes them and their connections.
 pub struct KafkaPort {

@@ -11,7 +11,6 @@ use super::transport::memory::MemoryBudget;
 use crate::base::World;
 use crate::base::executor::{Executor, Worker};
 use crate::base::ids::NodeId;
-use crate::base::limits::{DECOMPRESSION_THREADS, MAX_FETCH_SESSION_PARTITIONS, MAX_REQUEST_MEMORY_BYTES};
 use crate::broker::Broker;
 use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
 use crate::kafka_wire::Text;
@@ -19,6 +18,16 @@ use crate::record::check::{DeferredBatch, SchemaIds};
 use crate::record::{Batch, RecordError};
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
+
+/// Threads that decompress large batches. Each thread may hold one decompressed batch in memory.
+const DECOMPRESSION_THREADS: usize = 4;
+
+/// Size of the memory pool for requests. A Kafka connection draws on it once the connection buffers more than
+/// `REQUEST_ALLOWANCE_BYTES`, and waits if the pool is empty.
+pub(super) const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
+
+/// Total partitions in all fetch sessions, at about 500 bytes each. Further clients are served without a session.
+const MAX_FETCH_SESSION_PARTITIONS: usize = 1_000_000;
 
 /// The broker and settings for the handlers of one listener. Clones share all mutable state.
 #[derive(Clone)]

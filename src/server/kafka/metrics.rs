@@ -14,10 +14,12 @@ use super::quotas::ClientQuotas;
 use super::transport::connection_quotas::ConnectionQuotas;
 use super::transport::handshake_slots::HandshakeSlots;
 use super::transport::response_queue::CompletedRequest;
-use crate::base::limits::MAX_LOGIN_FAILURE_LOGS_PER_SECOND;
 use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::telemetry::Latencies;
 use crate::tls::ServerTls;
+
+/// Failed logins that are logged per second, so that an attacker cannot flood the log. The metrics count all of them.
+const MAX_LOGIN_FAILURE_LOGS_PER_SECOND: u64 = 10;
 
 /// The metrics of all listeners combined. Clones share the same counters.
 ///

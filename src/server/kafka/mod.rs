@@ -20,6 +20,7 @@ mod configs;
 mod coordinator;
 mod handshake;
 mod handshake_counts;
+mod limits;
 pub mod listener;
 pub mod metrics;
 mod plaintext;

@@ -11,8 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::base::limits::{MAX_PLAINTEXT_CLIENT_ID_CHARS, MAX_PLAINTEXT_CLIENTS};
 use crate::kafka_wire::RequestHeader;
+
+/// Combinations of client id and address that a broker remembers for plaintext clients, and the length of each id.
+const MAX_PLAINTEXT_CLIENTS: usize = 1000;
+const MAX_PLAINTEXT_CLIENT_ID_CHARS: usize = 100;
 
 /// How long a client is still listed after it has disconnected. Some clients connect only briefly.
 const RETENTION: Duration = Duration::from_secs(60);

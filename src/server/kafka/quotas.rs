@@ -30,15 +30,21 @@ use tracing::info;
 
 use super::request::api_error::ApiError;
 use super::transport::disconnect::DisconnectReason;
-use crate::base::limits::{MAX_PARTITIONS_PER_REQUEST, MAX_QUOTA_HOLD, THROTTLE_LOG_INTERVAL};
 use crate::config::{ResolvedConfig, key};
 use crate::kafka_wire::{ApiKey, ErrorCode, RequestHeader, Text};
+use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::quotas::QuotaKind::{
     ConsumerByteRate, ControllerMutationRate, ProducerByteRate, RequestPercentage,
 };
 use crate::metadata::quotas::{QuotaKind, Quotas};
 use crate::security::Principal;
 use crate::security::quota::{self, Buckets, Limit, TokenBucket, Windows};
+
+/// How long a connection's first request may be held in memory because of a quota. Most clients give up after 30 s.
+const MAX_QUOTA_HOLD: Duration = Duration::from_secs(30);
+
+/// Minimum time between two log lines about the same kind of quota. The metrics count every throttled request.
+const THROTTLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The shortest time for which a client is throttled. `throttle_time_ms` cannot express a shorter delay, so such a
 /// delay is carried over to the next request.

@@ -7,6 +7,7 @@ use std::error::Error;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use http::header::{ACCEPT, HOST};
@@ -21,10 +22,19 @@ use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::executor::{Task, Worker};
-use crate::base::limits::{KEY_SET_TIMEOUT, MAX_KEY_SET_BYTES, MIN_KEY_SET_INTERVAL, UNKNOWN_KEY_RELOAD_INTERVAL};
 use crate::config::sasl::{KeyLocation, KeySource, TokenRules};
 use crate::security::oauth::{KeySet, TokenError, VerifiedToken};
 use crate::tls;
+
+/// The size and the download time of an OAuth key set. A real one has a few KiB.
+const MAX_KEY_SET_BYTES: usize = 1 << 20;
+pub(crate) const KEY_SET_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The shortest wait between two scheduled loads of a key set, so that a setting of 0 does not cause a busy loop.
+const MIN_KEY_SET_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How often a token with an unknown key id may cause a reload, so that clients cannot flood the token issuer.
+const UNKNOWN_KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 type LoadError = Box<dyn Error + Send + Sync>;
 

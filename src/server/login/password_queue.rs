@@ -9,8 +9,13 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::base::limits::{MAX_PASSWORD_CHECKS_PER_ADDRESS, MAX_QUEUED_PASSWORD_CHECKS};
 use crate::base::network::client_network;
+
+/// Password checks that are handed to the worker at once. A queued check runs even if its client has gone.
+const MAX_QUEUED_PASSWORD_CHECKS: usize = 4;
+
+/// Password checks of one client address that may be ahead of another address's check. Two keep the worker busy.
+const MAX_PASSWORD_CHECKS_PER_ADDRESS: usize = 2;
 
 /// The password checks that wait for the worker.
 pub(super) struct PasswordQueue {

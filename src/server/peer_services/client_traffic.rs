@@ -6,12 +6,11 @@ use std::time::Duration;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use crate::base::limits::{
-    CLIENT_MEASUREMENT_TIME, LOG_STATS_PARTITIONS_PER_YIELD, MAX_REPORTED_CLIENTS, PRODUCE_LATENCY_BOUNDS_SECONDS,
-};
+use super::log_stats::LOG_STATS_PARTITIONS_PER_YIELD;
 use crate::grpc::admin::{BrokerTraffic, BusiestClients, ClientRates};
 use crate::grpc::controller::client_traffic_server::{ClientTraffic, ClientTrafficServer};
 use crate::grpc::controller::{BrokerTrafficRequest, MeasureTrafficRequest};
+use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, MAX_REPORTED_CLIENTS, PRODUCE_LATENCY_BOUNDS_SECONDS};
 use crate::partition::TrafficKind;
 use crate::quorum::SetOnce;
 use crate::server::kafka::PeerRequestHandler;

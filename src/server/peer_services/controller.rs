@@ -5,8 +5,8 @@ use futures_util::StreamExt;
 use tonic::{Request, Response, Status};
 
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::controller::codec;
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::{ResponseStream, Streaming, controller as proto};
 use crate::metadata::codec::decode_origin;
 use crate::quorum::{Bootstrap, CommittedReply, Controller, DecisionError, Member, SetOnce};

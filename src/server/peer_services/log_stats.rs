@@ -9,12 +9,15 @@ use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
-use crate::base::limits::{LOG_STATS_PARTITIONS_PER_YIELD, MAX_PEER_MESSAGE_BYTES};
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::leader_logs_server::{LeaderLogs, LeaderLogsServer};
 use crate::grpc::peer::{FollowersReply, FollowersRequest, LeaderLog, LeaderLogsReply, LeaderLogsRequest};
 use crate::partition::{Isolation, Partition, TrafficKind};
 use crate::quorum::SetOnce;
 use crate::server::kafka::PeerRequestHandler;
+
+/// Partitions that a leader measures before it lets other tasks run, which takes about a millisecond.
+pub(super) const LOG_STATS_PARTITIONS_PER_YIELD: usize = 1_024;
 
 struct LeaderLogsService(SetOnce<PeerRequestHandler>);
 

@@ -10,8 +10,8 @@ use tonic::{Request, Response, Status};
 use tower::Service;
 
 use crate::base::executor::BoxFuture;
-use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::Streaming;
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::peer_server::{Peer, PeerServer};
 use crate::grpc::peer::registry_leader_server::{RegistryLeader, RegistryLeaderServer};
 use crate::grpc::peer::{

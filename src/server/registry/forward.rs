@@ -5,6 +5,7 @@
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{sleep, timeout};
@@ -12,21 +13,27 @@ use tonic::Status;
 
 use super::codes;
 use super::leader::{Failure, Leader, Operation};
+use super::limits::REGISTRY_REQUEST_TIMEOUT;
 use crate::base::ids::{ClusterIdentity, LeaderEpoch, NodeId, PartitionIndex};
-use crate::base::limits::{
-    MAX_FORWARDED_REGISTRY_LISTS, MAX_FORWARDED_REGISTRY_READS, MAX_PEER_MESSAGE_BYTES, REGISTRY_REQUEST_TIMEOUT,
-    REGISTRY_RETRY_DELAY,
-};
 use crate::base::network::Network;
 use crate::broker::check_schemas_topic;
 use crate::config::internal_topics::SCHEMAS;
 use crate::coordinator::registry::{Request, RequestKind, Response};
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::registry_leader_client::RegistryLeaderClient;
 use crate::grpc::peer::registry_request::Operation as OperationMessage;
 use crate::grpc::peer::{RegistryReply, RegistryRequest, SubjectId};
 use crate::metadata::Image;
 use crate::peer_transport::{Lane, Peer, PeerError};
 use crate::server::http_auth::Caller;
+
+/// The lists, and the other reads of one kind, that a node forwards to the leader at once. Further ones wait. The
+/// replies to each group take about 64 MiB at most, on that node and on the leader.
+const MAX_FORWARDED_REGISTRY_LISTS: usize = 4;
+const MAX_FORWARDED_REGISTRY_READS: usize = 64;
+
+/// The first and the longest delay between two attempts to reach the same leader. A new leader is tried at once.
+const REGISTRY_RETRY_DELAY: std::ops::RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_millis(200);
 
 pub(super) struct Forwarder {
     network: Arc<dyn Network>,

@@ -11,9 +11,9 @@ use serde::Deserialize;
 use tokio::sync::{Mutex, oneshot};
 use tracing::{info, warn};
 
+use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER, REGISTRY_REQUEST_OVERHEAD_BYTES};
 use super::{access, catch_panic, codes, too_many_requests};
 use crate::base::ids::LeaderEpoch;
-use crate::base::limits::{MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER, REGISTRY_REQUEST_OVERHEAD_BYTES};
 use crate::broker::{Broker, RegistryAppendError, RegistrySnapshot, Shard, SubmitError};
 use crate::config::internal_topics::SCHEMAS;
 use crate::controller::RejectionCode;

@@ -14,6 +14,7 @@
 mod access;
 mod forward;
 mod leader;
+mod limits;
 mod media_types;
 mod port;
 

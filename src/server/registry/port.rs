@@ -14,19 +14,23 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use super::limits::{
+    MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER, REGISTRY_REQUEST_OVERHEAD_BYTES, REGISTRY_REQUEST_TIMEOUT,
+};
 use super::media_types::{JSON_TYPES, is_supported, negotiate};
 use super::{SchemaRegistry, UNROUTED, codes, too_many_requests};
-use crate::base::limits::{
-    MAX_REGISTRY_BODY_BYTES, MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER, MAX_STARTUP_HOLD,
-    REGISTRY_REQUEST_OVERHEAD_BYTES, REGISTRY_REQUEST_TIMEOUT,
-};
 use crate::base::network::Listener;
 use crate::broker::Broker;
 use crate::coordinator::registry::Response;
 use crate::grpc::peer::RestRequest;
 use crate::metadata::Image;
+use crate::schema::limits::MAX_SCHEMA_BYTES;
 use crate::security::Principal;
 use crate::server::http_auth::{self, AdminGate, Limiter, Permit, PortKind, RegistryLogin, has_loaded_metadata};
+use crate::server::limits::MAX_STARTUP_HOLD;
+
+/// Maximum size of a request's body on the registry port. Escaping can make a schema much longer than its text.
+const MAX_REGISTRY_BODY_BYTES: usize = 4 * MAX_SCHEMA_BYTES;
 
 /// The open registry port. Dropping it closes the port and its connections.
 pub struct RegistryPort {

@@ -1,6 +1,5 @@
 //! Small requests that repeat an entry must not cause large responses or repeated work.
 
-use dohle::base::limits::MAX_DESCRIBED_GROUP_CONFIGS;
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
 use dohle::kafka_wire::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -12,6 +11,7 @@ use dohle::kafka_wire::messages::list_offsets::{ListOffsetsPartition, ListOffset
 use dohle::kafka_wire::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
 };
+use dohle::server::limits::MAX_DESCRIBED_GROUP_CONFIGS;
 
 use super::admin::TOPIC;
 use super::{WireClient, create, topic_on};

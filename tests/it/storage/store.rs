@@ -3,8 +3,8 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use dohle::base::limits::STORE_RESERVE_BYTES;
 use dohle::base::store::{Store, StoreBatch, Table};
+use dohle::host::limits::STORE_RESERVE_BYTES;
 
 use super::{machine, on_each_store};
 use crate::mounts;

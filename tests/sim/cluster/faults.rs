@@ -20,16 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{BrokerEpoch, NodeId, PartitionIndex};
-use dohle::base::limits::VOTER_REPLACEMENT_WAIT;
 use dohle::metadata::Image;
 use dohle::metadata::configs::{ConfigScope, QUORUM_MEMBER};
 use dohle::metadata::partitions::Partition;
+use dohle::quorum::limits::VOTER_REPLACEMENT_WAIT;
 use turmoil::Sim;
 
-use super::fault_scripts;
 use super::monitor::{Loss, Monitor, host_of};
 use super::node::{AdminOp, NAMES};
-use super::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, Workload};
+use super::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, Workload, fault_scripts};
 use crate::hosts::node_at;
 use crate::world::disk::DiskOp;
 use crate::world::rng::SharedRng;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dohle::base::clock::{WallClock, WallMillis};
 use dohle::base::entropy::Entropy;
 use dohle::base::executor::{BoxFuture, Executor, FailureSignal, Job, LocalTaskFactory, Reactor, Task, Worker};
-use dohle::base::limits::MAX_QUEUED_REACTOR_TASKS;
+use dohle::host::limits::MAX_QUEUED_REACTOR_TASKS;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;

@@ -11,8 +11,8 @@ use tracing::warn;
 use super::LogDirs;
 use super::catalog::{CopyId, DiskIndex, Entry, SavedOffsets, User};
 use crate::base::ids::LogState;
-use crate::base::limits::MAX_LOG_MOVE_STEP_BYTES;
 use crate::broker::storage::relocation_state::MoveError;
+use crate::log::copy::MAX_LOG_MOVE_STEP_BYTES;
 use crate::log::{LogCopy, LogError};
 use crate::partition::{Partition, PartitionError};
 

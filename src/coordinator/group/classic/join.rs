@@ -7,12 +7,15 @@ use bytes::Bytes;
 use super::member::{ClassicMember, ParkedRequest, identity_bytes, join_error, protocol_bytes};
 use super::rebalance::because;
 use super::{ClassicGroup, ClassicState, select_protocol};
-use crate::base::limits::{MAX_KAFKA_STRING_BYTES, MAX_PENDING_GROUP_MEMBERS};
 use crate::coordinator::group::env::{ClientInfo, DelayedGroupReply, Env, GroupResponse};
 use crate::coordinator::group::events::{Cause, GroupEventKind, Reason};
 use crate::coordinator::{AppendError, RequestId};
+use crate::kafka_wire::limits::MAX_KAFKA_STRING_BYTES;
 use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use crate::kafka_wire::{ErrorCode, Text};
+
+/// Maximum number of member ids per group that have been assigned but not yet used to join.
+const MAX_PENDING_GROUP_MEMBERS: usize = 10_000;
 
 /// The first JoinGroup version in which a client must obtain a member id before joining, so that an abandoned join
 /// leaves no member behind (KIP-394).

@@ -12,13 +12,17 @@ use super::change::{Change, GroupEpoch, ResolvedRegex};
 use super::member::Subscription;
 use super::validation::GroupError;
 use crate::base::ids::TopicId;
-use crate::base::limits::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::events::Reason;
 use crate::coordinator::group::{Env, TopicFilter};
 use crate::coordinator::pattern::compile;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
+
+/// Maximum number and total length of a consumer group's distinct subscription patterns. When topics change, the
+/// coordinator compiles and matches every pattern while holding its lock. Most groups have at most two.
+pub(super) const MAX_GROUP_PATTERNS: usize = 16;
+pub(super) const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
 
 /// Throttles regex matching to about 1% of a core: between scans, a group waits 1 ms per this many topics.
 const TOPICS_MATCHED_PER_MS: usize = 10;

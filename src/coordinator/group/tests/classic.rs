@@ -1,9 +1,10 @@
 //! Tests of classic groups: joining, rebalancing, leaving and the removal of unresponsive members.
 
 use super::harness::*;
-use crate::base::limits::{MAX_GROUP_PROTOCOLS, MAX_KAFKA_STRING_BYTES};
 use crate::coordinator::AppendError;
+use crate::coordinator::group::members::MAX_GROUP_PROTOCOLS;
 use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::limits::MAX_KAFKA_STRING_BYTES;
 use crate::kafka_wire::messages::join_group::JoinGroupResponse;
 
 #[test]

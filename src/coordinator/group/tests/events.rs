@@ -1,9 +1,9 @@
 //! Tests of the events that groups emit, and of the diagnosis of groups that are stuck.
 
 use super::harness::*;
-use crate::base::limits::{MAX_EXPLAINED_MEMBERS, MAX_GROUP_EVENT_TEXT_BYTES};
 use crate::base::time::Millis;
-use crate::coordinator::group::diagnosis::AwaitedAction;
+use crate::coordinator::group::diagnosis::{AwaitedAction, MAX_EXPLAINED_MEMBERS};
+use crate::coordinator::group::events::MAX_GROUP_EVENT_TEXT_BYTES;
 use crate::coordinator::group::{Diagnosis, GroupEvent};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, TopicPartitions};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::harness::*;
-use crate::base::limits::MAX_GROUP_PROTOCOLS;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::kind::GroupKind;
+use crate::coordinator::group::members::MAX_GROUP_PROTOCOLS;
 use crate::coordinator::group::{GroupResponse, MigrationPolicy};
 use crate::kafka_wire::consumer_protocol::ConsumerAssignment;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;

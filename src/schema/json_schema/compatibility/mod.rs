@@ -14,7 +14,7 @@ use std::fmt;
 use super::model::{ALL_TYPES, ANYTHING, Kind, Model, NodeId, OBJECT, Subschema, Types};
 use super::validate::Validator;
 use super::value::{Segment, format_path};
-use crate::base::limits::{MAX_INCOMPATIBILITIES, MAX_SCHEMA_DEPTH};
+use crate::schema::limits::{MAX_INCOMPATIBILITIES, MAX_SCHEMA_DEPTH};
 use crate::schema::{Budget, Incompatibility, SchemaError};
 use equality::{Equality, size};
 

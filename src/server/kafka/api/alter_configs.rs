@@ -17,7 +17,6 @@
 use std::rc::Rc;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
 use crate::kafka_wire::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
@@ -29,6 +28,7 @@ use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::configs::loggers;
 use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
+use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::server::kafka::request::api_error;
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::base::limits::MAX_SECURITY_CHANGES;
 use crate::controller::{AlterUsers, Command, UserAlteration};
 use crate::kafka_wire::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
@@ -16,6 +15,7 @@ use crate::kafka_wire::messages::alter_user_scram_credentials::{
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::Operation;
+use crate::metadata::limits::MAX_SECURITY_CHANGES;
 use crate::metadata::users::ScramMechanism;
 use crate::security::scram;
 use crate::server::kafka::auth::{Permission, Resource};

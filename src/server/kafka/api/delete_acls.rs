@@ -5,13 +5,13 @@
 
 use std::rc::Rc;
 
-use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::controller::{Command, DeleteAcls, Reply};
 use crate::kafka_wire::messages::delete_acls::{
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
 };
 use crate::metadata::acls::{Acl, Operation};
 use crate::server::kafka::auth::Permission;
+use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::server::kafka::request::api_error::{ApiError, merge_results};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::security::parse_filter;

@@ -14,7 +14,6 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use crate::base::ids::TopicId;
-use crate::base::limits::MAX_DESCRIBED_GROUP_CONFIGS;
 use crate::config::key::{Key, Value, ValueType};
 use crate::config::{ignore_reason, table, unsupported_reason};
 use crate::kafka_wire::messages::describe_configs::{
@@ -32,6 +31,7 @@ use crate::server::kafka::configs::lookup::{
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
+use crate::server::limits::MAX_DESCRIBED_GROUP_CONFIGS;
 
 /// The prefix of per-listener settings.
 const LISTENER_PREFIX: &str = "listener.name.";

@@ -13,13 +13,13 @@ use std::rc::Rc;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
-use crate::base::limits::KAFKA_QUORUM_TIMEOUT;
 use crate::grpc::controller::{MemberState, QuorumState};
 use crate::kafka_wire::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionResult, ReplicaState, TopicResult,
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::limits::KAFKA_QUORUM_TIMEOUT;
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 

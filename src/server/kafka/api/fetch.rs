@@ -32,7 +32,6 @@ use bytes::BytesMut;
 use tokio::time::{Instant, sleep_until};
 
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::MAX_PARKED;
 use crate::base::read_origin::ReadOrigin;
 use crate::kafka_wire::messages::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
@@ -43,6 +42,7 @@ use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::fetch::{FetchParams, FetchPass, FetchSession, PartitionKey, ReplicaChoice, SessionLease};
+use crate::server::kafka::limits::MAX_PARKED;
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::partitions::LeaderHints;
 use crate::server::kafka::request::{fields, partitions};

@@ -18,7 +18,6 @@ use std::rc::Rc;
 
 use super::create_topics::partitions_to_create;
 use crate::base::ids::PartitionIndex;
-use crate::base::limits::KAFKA_AUTO_CREATE_TIMEOUT_MS;
 use crate::config::internal_topics::InternalTopic;
 use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
 use crate::kafka_wire::messages::metadata::{
@@ -32,6 +31,9 @@ use crate::server::kafka::auth::{Authorized, MetadataView, NOT_REQUESTED, Operat
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::fields::dedup;
 use crate::server::kafka::request::partitions;
+
+/// How long a request waits for a missing topic to be created automatically.
+const KAFKA_AUTO_CREATE_TIMEOUT_MS: i32 = 2_000;
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 

@@ -29,7 +29,6 @@ use bytes::Bytes;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::MAX_KAFKA_RECORD_ERRORS;
 use crate::kafka_wire::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
@@ -52,6 +51,10 @@ use crate::server::kafka::request::partitions;
 use crate::server::kafka::request::partitions::LeaderHints;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::server::kafka::transport::response_queue::{ApiResponse, ResponseQueue};
+
+/// Maximum number of per-record errors in a Produce response. A compressed record may take only a byte or two, but its
+/// error takes hundreds.
+const MAX_KAFKA_RECORD_ERRORS: usize = 50_000;
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Write);
 

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use tokio::time::Instant;
 
 use crate::base::ids::{PartitionIndex, TopicId};
-use crate::base::limits::SHARE_WRITE_TIMEOUT;
+use crate::broker::limits::SHARE_WRITE_TIMEOUT;
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::share_acknowledge::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest, ShareAcknowledgeResponse,

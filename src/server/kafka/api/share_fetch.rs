@@ -19,7 +19,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use crate::base::ids::{PartitionIndex, TopicId};
-use crate::base::limits::{MAX_UNREADABLE_SHARE_PARTITIONS, SHARE_WRITE_TIMEOUT};
+use crate::broker::limits::SHARE_WRITE_TIMEOUT;
 use crate::broker::{Acquisition, ShareSession};
 use crate::coordinator::share::PartitionKey;
 use crate::coordinator::share_window::Demand;
@@ -32,6 +32,10 @@ use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::partitions::{self, LeaderHints};
 use crate::server::kafka::share::{CLOSE_EPOCH, OPEN_EPOCH, READ_TOPIC};
+
+/// Maximum number of partitions in one share session that do not exist, or that its client may not read. Without it, a
+/// client that may read no topic could use up `MAX_SHARE_PARTITIONS`.
+const MAX_UNREADABLE_SHARE_PARTITIONS: usize = 50;
 
 /// The acquire mode in which `max_records` is a strict limit.
 const RECORD_LIMIT_MODE: i8 = 1;

@@ -10,10 +10,10 @@
 use std::rc::Rc;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::controller::Command;
 use crate::kafka_wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::server::kafka::request::api_error::error_fields;
 use crate::server::kafka::request::context::RequestContext;
 

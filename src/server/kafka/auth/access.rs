@@ -10,13 +10,16 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::watch;
 
-use crate::base::limits::MAX_DECISION_CACHE_BYTES;
 use crate::coordinator::group::TopicFilter;
 use crate::metadata::Image;
 use crate::metadata::acls::{Acls, CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::security::SecurityStage;
 use crate::security::Principal;
 use crate::server::authorizer::{AuthorizerMode, NodeAuthorizer};
+
+/// Maximum size of one connection's cache of authorization decisions, which holds about 200 topics. A decision that is
+/// not cached takes a few microseconds.
+const MAX_DECISION_CACHE_BYTES: usize = 16 << 10;
 
 /// The approximate memory that a cached authorization decision needs in addition to the resource's name.
 const CACHE_ENTRY_BYTES: usize = 64;

@@ -15,14 +15,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::session::FetchSession;
-use crate::base::limits::FETCH_SESSION_EVICTION;
 use crate::base::mutants::Mutant;
 use crate::kafka_wire::ErrorCode;
 use crate::security::Principal;
+
+/// A fetch session that was used within this time is not evicted. Kafka uses the same value.
+const FETCH_SESSION_EVICTION: Duration = Duration::from_secs(120);
 
 /// The broker's cache of fetch sessions. Clones share the same cache.
 #[derive(Clone)]

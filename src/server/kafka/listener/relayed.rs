@@ -18,9 +18,9 @@ use tokio::time::timeout;
 
 use super::{catch_panic, serve_client};
 use crate::base::executor::{LocalFuture, Reactor};
-use crate::base::limits::{LANE_HANDSHAKE_TIMEOUT, MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_ADDRESS};
 use crate::base::network::Connection;
 use crate::grpc::peer::{RelayAccess, RelayHeader};
+use crate::peer_transport::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::security::Principal;
 use crate::server::authorizer::Enforcement;
 use crate::server::kafka::handshake::Identity;
@@ -30,6 +30,11 @@ use crate::server::kafka::transport::connection_quotas::{
     ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota,
 };
 use crate::server::relay;
+
+/// Kafka connections that a broker serves for admin callers, in total and for one caller address. A request uses a few
+/// per broker. They do not count against `max.connections`, so an operator can still inspect a broker that is full.
+const MAX_RELAYED_CONNECTIONS: usize = 1_024;
+const MAX_RELAYED_CONNECTIONS_PER_ADDRESS: usize = 256;
 
 /// The listener name under which relayed connections are counted.
 const LISTENER: &str = "RELAY";

@@ -13,16 +13,19 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::base::limits::{MAX_BATCHED_APPENDS, MAX_PARKED};
 use crate::kafka_wire::ErrorCode;
 use crate::partition::{AppendResult, NotLeaderReason, ParkedAppend, Partition, PartitionError};
 use crate::record::check::{DeferredBatch, SchemaIds, Validation};
 use crate::record::{Batch, BatchHeader, RecordError};
 use crate::replication_rules::leader::Acks;
 use crate::server::kafka::auth::TopicRef;
+use crate::server::kafka::limits::MAX_PARKED;
 use crate::server::kafka::listener_context::{DecompressionPool, ListenerContext};
 use crate::server::kafka::produce::schema_validation::SchemaValidator;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
+
+/// Maximum number of appends batched under one partition lock. This exceeds what clients usually have in flight.
+const MAX_BATCHED_APPENDS: usize = 64;
 
 /// Batches to be appended to partitions.
 pub(crate) struct Appends {

@@ -9,17 +9,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
 use crate::base::ids::TopicId;
-use crate::base::limits::{
-    MAX_CACHED_SCHEMA_IDS, MAX_SCHEMA_ID_LOOKUPS, SCHEMA_ID_CACHE_EXPIRY, SCHEMA_ID_LOOKUP_TIMEOUT,
-};
 use crate::partition::{Partition, PartitionError};
 use crate::record::check::{RecordField, SchemaIds};
+use crate::record::error::MAX_BATCH_SCHEMA_IDS;
 use crate::record::{RecordError, RejectReason, RejectedRecord, SchemaViolation};
 use crate::server::kafka::listener_context::ListenerContext;
+
+/// Maximum number of schema ids that the registry's leader is queried for, per group of pipelined produce requests.
+/// The remaining batches get a retriable error. It allows one batch to be validated completely.
+const MAX_SCHEMA_ID_LOOKUPS: usize = MAX_BATCH_SCHEMA_IDS;
+
+/// Maximum time that a group of produce requests waits for the registry's leader. The connection's later requests wait
+/// too, so it is well below the clients' request timeouts.
+const SCHEMA_ID_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of valid schema ids that a broker caches for validation on produce.
+const MAX_CACHED_SCHEMA_IDS: usize = 10_000;
+
+/// How long a valid schema id is cached. A broker can accept a deleted version's id for this long.
+const SCHEMA_ID_CACHE_EXPIRY: Duration = Duration::from_secs(10);
 
 /// A schema id, with the topic and field that identify its subject.
 type SubjectId = (TopicId, RecordField, i32);

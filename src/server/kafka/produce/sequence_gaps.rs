@@ -18,12 +18,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, Uuid};
-use crate::base::limits::{MAX_SEQUENCE_GAPS, PRODUCER_RETRY_WINDOW_MS};
 use crate::metadata::topics::check_name;
+use crate::partition::limits::PRODUCER_RETRY_WINDOW_MS;
 use crate::partition::{Partition, PartitionError};
 use crate::record::{Batch, BatchHeader};
 use crate::replication_rules::producers::Sequence;
 use crate::server::kafka::auth::TopicRef;
+
+/// Maximum number of rejected batches that a connection remembers in order to stop later batches overtaking them.
+const MAX_SEQUENCE_GAPS: usize = 4_096;
 
 /// The sequence numbers that are missing on one connection because batches were rejected or delayed.
 #[derive(Default)]

@@ -16,12 +16,15 @@ use tokio::time::Instant;
 
 use super::api_error::ApiError;
 use super::context::{AclCheck, RequestContext};
-use crate::base::limits::{MAX_COMMAND_TIMEOUT, REAUTHORIZATION_TIMEOUT};
 use crate::base::mutants::Mutant;
 use crate::broker::SubmitError;
 use crate::controller::{Command, RejectionCode, Reply};
 use crate::metadata::record::RecordOrigin;
 use crate::server::kafka::auth::Authorized;
+use crate::server::kafka::limits::MAX_COMMAND_TIMEOUT;
+
+/// How long a node keeps authorizing a request again because the ACLs change before the controller receives it.
+const REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RequestContext {
     /// Runs a request handler that sends a metadata change to the controller, and runs it again if the ACLs changed in

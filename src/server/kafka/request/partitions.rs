@@ -7,13 +7,15 @@ use std::sync::Arc;
 
 use super::context::{Endpoint, RequestContext};
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::MAX_LOGGED_REJECTIONS;
 use crate::kafka_wire::ErrorCode;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition as PartitionMetadata;
 use crate::metadata::topics::{Topic, check_name};
 use crate::partition::{NotLeaderReason, Partition, PartitionError};
 use crate::server::kafka::auth::{MetadataView, TopicRef};
+
+/// Limits on logging: the number of rejected partitions per request, and the length of a client-supplied name.
+const MAX_LOGGED_REJECTIONS: u8 = 10;
 
 /// Returns this broker's replica of the topic's partition.
 pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<Arc<Partition>, PartitionError> {

@@ -7,12 +7,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::api_error::ApiError;
 use super::context::RequestContext;
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::base::limits::{KAFKA_QUORUM_TIMEOUT, MAX_COMMAND_TIMEOUT, VOTER_CHECK_INTERVAL};
 use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, Reply};
 use crate::grpc::controller::Member;
 use crate::kafka_wire::ErrorCode;
 use crate::metadata::configs::QUORUM_MEMBER;
+use crate::quorum::limits::VOTER_CHECK_INTERVAL;
 use crate::server::kafka::auth::Authorized;
+use crate::server::kafka::limits::{KAFKA_QUORUM_TIMEOUT, MAX_COMMAND_TIMEOUT};
 
 /// Rejects a request that was meant for another cluster. The cluster id is optional.
 pub(crate) fn check_cluster_id(context: &RequestContext, requested: Option<&str>) -> Result<(), ApiError> {

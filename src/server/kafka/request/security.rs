@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use super::api_error::{ApiError, merge_results};
 use super::context::RequestContext;
-use crate::base::limits::{ALTER_CONFIGS_TIMEOUT_MS, MAX_SECURITY_NAME_BYTES};
 use crate::controller::{Command, Reply};
 use crate::kafka_wire::messages::delete_acls::DeleteAclsFilter;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::{AclFilter, Acls, Effect, Operation, PatternFilter, ResourceType};
+use crate::metadata::limits::MAX_SECURITY_NAME_BYTES;
 use crate::metadata::quotas::Quotas;
 use crate::metadata::users::Users;
 use crate::server::kafka::auth::{Authorized, Resource};
+use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT_MS;
 
 /// The code with which a filter matches every resource type, operation or permission type.
 const ANY: i8 = 1;

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
-use crate::base::limits::{MAX_SASL_FRAME_BYTES, MAX_SASL_TOKEN_FRAME_BYTES};
 use crate::config::key;
 use crate::config::sasl::SaslMechanism;
 use crate::kafka_wire::ErrorCode;
@@ -25,6 +24,12 @@ use crate::security::{Principal, plain};
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::metrics::LoginEvent;
 use crate::server::login::ListenerLogins;
+
+/// The size of a frame from a client that has not logged in. SCRAM and PLAIN messages have a few hundred bytes.
+const MAX_SASL_FRAME_BYTES: usize = 4 * 1024;
+
+/// The size of such a frame once the client has chosen OAUTHBEARER. Tokens that list many groups reach 16 KiB.
+const MAX_SASL_TOKEN_FRAME_BYTES: usize = 32 * 1024;
 
 /// The reason why a login failed. It is logged, but never sent to the client.
 #[derive(Debug, thiserror::Error)]

@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,7 +15,6 @@ use tokio::time::{Instant, timeout};
 
 use super::exchange::{Exchange, LoginError, Step};
 use super::session::SaslSession;
-use crate::base::limits::{FAILED_LOGIN_LINGER, MAX_API_VERSIONS_BEFORE_LOGIN};
 use crate::base::network::Connection;
 use crate::kafka_wire::frame::{FrameError, peek_length};
 use crate::kafka_wire::header::HeaderError;
@@ -27,6 +27,12 @@ use crate::server::kafka::api::api_versions;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::request::context::{Client, RequestContext};
 use crate::server::kafka::transport::disconnect::DisconnectReason;
+
+/// How long a connection stays open after a rejected login, unless the client closes it first.
+const FAILED_LOGIN_LINGER: Duration = Duration::from_millis(100);
+
+/// ApiVersions requests before a login. A client needs a second one if its first version is not supported.
+const MAX_API_VERSIONS_BEFORE_LOGIN: usize = 4;
 
 /// Runs a connection's first login. The caller must wait for current metadata first, and limit how long this takes.
 pub(crate) async fn authenticate(

@@ -10,11 +10,11 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::exchange::{Exchange, Login, Step};
-use crate::base::limits::MIN_REAUTHENTICATION_INTERVAL;
 use crate::base::mutants::Mutant;
 use crate::kafka_wire::ApiKey;
 use crate::kafka_wire::messages::sasl_authenticate::SaslAuthenticateResponse;
@@ -24,6 +24,9 @@ use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::metrics::LoginEvent;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::server::kafka::transport::response_queue::ResponseQueue;
+
+/// The minimum time between two re-authentications of a connection, as in Kafka. It bounds the work that they cause.
+const MIN_REAUTHENTICATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The SASL state of one connection.
 ///

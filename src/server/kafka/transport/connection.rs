@@ -32,11 +32,17 @@ use super::read_buffer::ReadBuffer;
 use super::response_queue::{CompletedRequest, ResponseQueue};
 use super::timeouts::{ConnectionState, ConnectionTimeouts, LastUse};
 use super::write_buffer::WriteBuffer;
-use crate::base::limits::{MAX_IN_FLIGHT_BYTES, MAX_IN_FLIGHT_REQUESTS};
 use crate::base::network::Connection;
 
 #[cfg(test)]
 pub mod tests;
+
+/// In-flight requests per Kafka connection. The broker stops reading from a connection at this limit.
+const MAX_IN_FLIGHT_REQUESTS: usize = 64;
+
+/// Bytes of in-flight requests and responses per Kafka connection. The broker stops reading at this limit, but a single
+/// request or response may exceed it.
+const MAX_IN_FLIGHT_BYTES: usize = 32 * 1024 * 1024;
 
 /// The size of an ordinary socket read. It fits the five 16 KiB requests that a Kafka producer may have in flight, so
 /// they can be appended together. The buffer is on the stack, so idle connections hold no read buffer.

@@ -15,9 +15,17 @@ use std::task::{Context, Poll, ready};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::base::limits::{
-    MAX_KAFKA_MESSAGE_BYTES, MAX_RESPONSE_MEMORY_BYTES, REQUEST_ALLOWANCE_BYTES, RESPONSE_ALLOWANCE_BYTES,
-};
+use crate::kafka_wire::limits::MAX_KAFKA_MESSAGE_BYTES;
+
+/// Bytes of requests that each Kafka connection may always buffer: one socket read plus a few queued requests.
+pub(super) const REQUEST_ALLOWANCE_BYTES: usize = 192 * 1024;
+
+/// Response memory shared by all Kafka connections. When it is used up, each connection gets one response at a time and
+/// reads are kept small.
+pub(super) const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
+
+/// Bytes of unsent responses that each Kafka connection may hold even if shared response memory is exhausted.
+pub(super) const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 
 /// The request and response memory budgets that all connections share.
 #[derive(Clone)]

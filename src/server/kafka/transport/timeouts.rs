@@ -11,9 +11,19 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::disconnect::DisconnectReason;
-use crate::base::limits::{
-    CONNECTION_CHECK_INTERVAL, KAFKA_FRAME_TIMEOUT, MIN_REQUEST_BYTES_PER_SECOND, REQUEST_MEMORY_TIMEOUT,
-};
+
+/// How long a Kafka connection may wait for memory in the middle of a request. Waiting connections already hold memory,
+/// so they could deadlock without this timeout.
+pub(super) const REQUEST_MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The base timeout for receiving a request, regardless of its size.
+pub(super) const KAFKA_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The lowest rate at which a large request must arrive.
+const MIN_REQUEST_BYTES_PER_SECOND: usize = 1024;
+
+/// How often the broker checks whether a Kafka connection is idle or slow.
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The event that a connection is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! Tests consumer group membership, subscriptions and offset commit validation.
 
 use super::*;
-use crate::base::limits::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
+use crate::coordinator::group::consumer::topics::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
 use crate::kafka_wire::messages::consumer_group_describe::Assignment;
 
 #[test]

@@ -10,15 +10,15 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, advance, timeout};
 
 use super::*;
-use crate::base::limits::{
-    KAFKA_FRAME_TIMEOUT, MAX_KAFKA_MESSAGE_BYTES, MAX_RESPONSE_MEMORY_BYTES, REQUEST_ALLOWANCE_BYTES,
-    REQUEST_MEMORY_TIMEOUT, RESPONSE_ALLOWANCE_BYTES,
-};
 use crate::base::network::{ByteStream, DetachedStream};
+use crate::kafka_wire::limits::MAX_KAFKA_MESSAGE_BYTES;
 use crate::kafka_wire::messages::api_versions::ApiVersionsResponse;
 use crate::kafka_wire::{ApiKey, Frame, RequestHeader, Writer};
-use crate::server::kafka::transport::memory::MemoryBudget;
+use crate::server::kafka::transport::memory::{
+    MAX_RESPONSE_MEMORY_BYTES, MemoryBudget, REQUEST_ALLOWANCE_BYTES, RESPONSE_ALLOWANCE_BYTES,
+};
 use crate::server::kafka::transport::response_queue::ApiResponse;
+use crate::server::kafka::transport::timeouts::{KAFKA_FRAME_TIMEOUT, REQUEST_MEMORY_TIMEOUT};
 
 const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 const CONFIG: ConnectionConfig = ConnectionConfig { max_request_bytes: 1 << 20, max_idle: None };

@@ -5,9 +5,11 @@ use std::net::IpAddr;
 
 use tracing::warn;
 
-use crate::base::limits::MAX_KAFKA_CONNECTIONS;
 use crate::config::{KeyName, Value, key, table};
 use crate::server::kafka::configs::lookup::{ConfigLookup, SourcedValue};
+
+/// Hard limit on Kafka connections per broker, regardless of `max.connections`.
+const MAX_KAFKA_CONNECTIONS: usize = 1_000_000;
 
 pub(crate) const MAX_CONNECTIONS: KeyName<i64> = key!("max.connections");
 pub(crate) const MAX_PER_IP: KeyName<i64> = key!("max.connections.per.ip");

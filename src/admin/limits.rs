@@ -1,0 +1,18 @@
+//! The limits and timeouts that several parts of `admin` and its users share.
+
+use std::time::Duration;
+
+/// How often a node rereads its secret file. File notifications would miss the symlink swaps of Kubernetes.
+pub(crate) const SECRET_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often cluster health is checked for clients that watch it.
+pub(crate) const HEALTH_POLL: Duration = Duration::from_secs(1);
+
+/// The size of a gRPC health or reflection request, which names one service or symbol. Health checks need no login.
+pub(super) const MAX_ADMIN_LOOKUP_BYTES: usize = 1024;
+
+/// How long it retries a step while coordinators or partition leaders are changing.
+pub(super) const RELAY_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The causes of unhealthy partitions, and the unhealthy nodes, that an explanation lists.
+pub(super) const MAX_EXPLAINED_CAUSES: usize = 20;

@@ -1,0 +1,45 @@
+//! The limits and timeouts that several parts of `grpc` and its users share.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// Maximum size of a message between nodes. Metadata entries are far smaller, so no valid peer exceeds it.
+pub(crate) const MAX_PEER_MESSAGE_BYTES: usize = 32 * 1024 * 1024;
+
+/// A rebalance plan considers the sizes of only the largest partitions, up to this many.
+pub(crate) const MAX_REBALANCE_SIZES: usize = 10_000;
+
+/// The size of one `Records/Produce` call. It leaves room for a record of twice the default `max.message.bytes`.
+pub(crate) const MAX_ADMIN_PRODUCE_BYTES: usize = 2 * 1024 * 1024;
+pub(crate) const MAX_ADMIN_PRODUCE_RECORDS: usize = 4_000;
+
+/// Record headers in one such call. An empty header has 2 bytes in the request, but takes 56 bytes of memory.
+pub(crate) const MAX_ADMIN_PRODUCE_HEADERS: usize = 64 * 1024;
+
+/// How long `dohle metadata log` and `dohle events` wait for the history before they show a change without its origin.
+pub(crate) const MAX_LOG_FOLLOW_DELAY: Duration = Duration::from_secs(5);
+
+/// The period that `dohle events` shows by default.
+pub(crate) const DEFAULT_EVENTS_AGE_MS: i64 = 60 * 60 * 1_000;
+pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a node waits for a leader's log sizes. A frozen broker delays `dohle topic list` by this much.
+pub(crate) const LOG_STATS_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The durations for which brokers measure their clients. The longest fits in `ADMIN_REQUEST_TIMEOUT`.
+pub(crate) const CLIENT_MEASUREMENT_TIME: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(10);
+
+/// The clients in one report, from a broker or an admin port. Reports are merged on the thread that also runs Raft.
+pub(crate) const MAX_REPORTED_CLIENTS: usize = 200;
+
+/// The upper bounds of the buckets in which brokers report produce latencies. All releases must use the same ones.
+pub(crate) const PRODUCE_LATENCY_BOUNDS_SECONDS: [f64; 31] = [
+    0.0001, 0.00015, 0.0002, 0.0003, 0.0005, 0.0007, 0.001, 0.0015, 0.002, 0.003, 0.005, 0.007, 0.01, 0.015, 0.02,
+    0.03, 0.05, 0.07, 0.1, 0.15, 0.2, 0.3, 0.5, 0.7, 1.0, 1.5, 2.0, 3.0, 5.0, 7.0, 10.0,
+];
+
+/// How long an admin caller may leave a response unread, a ping unanswered, or records uncommitted. It allows for a
+/// person who reads in a pager, and is the default of a Kafka consumer's `max.poll.interval.ms`.
+pub(crate) const ADMIN_STALL_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const EXPLAIN_HISTORY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,18 @@
+//! The limits and timeouts that several parts of `metadata` and its users share.
+
+use std::time::Duration;
+
+/// How often the active controller looks for expired deleted topics, and a broker that keeps some checks its disks.
+pub(crate) const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum number of partitions created per request, as in Kafka. Huge metadata entries delay all other entries.
+pub(crate) const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
+
+/// Maximum length of a stored principal, resource name, host, client id or salt. It fits long certificate subjects.
+pub(crate) const MAX_SECURITY_NAME_BYTES: usize = 1024;
+
+/// Maximum number of ACLs, users or quota entities that one request may change. Kafka has the same limit.
+pub(crate) const MAX_SECURITY_CHANGES: usize = 10_000;
+
+/// The permitted iteration counts of a SCRAM credential, as in Kafka. The maximum bounds the cost of a password check.
+pub(crate) const SCRAM_ITERATIONS_RANGE: std::ops::RangeInclusive<u32> = 4096..=16_384;
