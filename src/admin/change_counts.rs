@@ -1,10 +1,11 @@
 //! Counts metadata changes for metrics.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use crate::base::ids::NodeId;
+use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Delta, Image};
@@ -24,7 +25,7 @@ impl ChangeCounter {
             let new = Arc::clone(&images.borrow_and_update());
             if self.broker.as_ref().is_none_or(|broker| has_caught_up(broker, &old)) {
                 let delta = Delta::between(&old, &new);
-                self.changes.lock().unwrap_or_else(PoisonError::into_inner).record(self.node, &old, &new, &delta);
+                self.changes.lock().record(self.node, &old, &new, &delta);
             }
             old = new;
         }

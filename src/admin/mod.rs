@@ -60,7 +60,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
 use tonic::Status;
@@ -70,6 +70,7 @@ use crate::base::clock::WallClock;
 use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::{ClusterIdentity, NodeId};
 use crate::base::network::Network;
+use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::grpc::admin as proto;
 use crate::grpc::controller::QuorumState;
@@ -234,7 +235,7 @@ impl AdminServices {
     /// Returns the sources of the node's metrics, or `None` until the node has joined its cluster.
     pub(crate) fn metric_sources(&self) -> Option<(&NodeServices, ChangeCounts)> {
         let state = self.0.get()?;
-        Some((&state.services, *state.changes.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some((&state.services, *state.changes.lock()))
     }
 
     fn state(&self) -> Result<&AdminState, Status> {

@@ -10,7 +10,7 @@
 //! shares its thread with Raft. The reactor starts with the first request.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::task::Context;
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use super::topics::find_topic;
 use crate::base::clock::WallMillis;
 use crate::base::entropy::Entropy;
 use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::sync::Mutex;
 use crate::client::limits::{MAX_READER_BATCH_BYTES, MAX_READER_CHUNK_BYTES};
 use crate::client::{
     ClientError, ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions, RecordChunk,
@@ -192,7 +193,7 @@ impl AdminServices {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Returns the caller's writer, and whether this call has added it to the cache.

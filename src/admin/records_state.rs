@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::base::World;
+use crate::base::sync::Mutex;
 use crate::client::{KafkaCluster, RecordWriter};
 use crate::security::Principal;
 use crate::server::http_auth::Limiter;

@@ -11,6 +11,7 @@ pub mod ids;
 pub mod limits;
 pub mod rng;
 pub mod spelling;
+pub mod sync;
 pub mod time;
 
 pub mod mutants;

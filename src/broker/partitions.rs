@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, MutexGuard, RwLockWriteGuard};
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
@@ -21,6 +21,7 @@ use super::storage::directory_queue::{DirectoryQueue, DirectoryWork};
 use super::storage::log_dirs::{DiskIndex, LogDirs, OpenError, OpenOutcome, OpenRequest};
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
+use crate::base::sync::{Mutex, RwLock};
 use crate::config::{ResolvedConfig, key};
 use crate::controller::ReplicaHealth;
 use crate::log::LogError;
@@ -101,11 +102,11 @@ impl Partitions {
     }
 
     pub fn get(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<Partition>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).get(&(topic, index)).cloned()
+        self.table.read().get(&(topic, index)).cloned()
     }
 
     pub(crate) fn traffic_of_deleted(&self) -> TrafficCounts {
-        *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.traffic_of_deleted.lock()
     }
 
     /// Returns the replicas that are assigned to this broker but cannot be used.
@@ -142,7 +143,7 @@ impl Partitions {
     }
 
     pub fn all(&self) -> Vec<Arc<Partition>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.table.read().values().cloned().collect()
     }
 
     pub fn queue(&self, disk: DiskIndex) -> &DirectoryQueue {
@@ -244,7 +245,7 @@ impl Partitions {
     }
 
     fn watched(&self) -> MutexGuard<'_, Watched> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watched.lock()
     }
 
     /// Gives a replica its role, and returns whether it has become the leader.
@@ -334,7 +335,7 @@ impl Partitions {
     fn close_later(&self, partition: &Arc<Partition>) {
         // Clients get a not-leader error, so that they look for the new leader.
         drop(partition.apply_role(&TargetRole::Wait));
-        *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner) += partition.traffic.counts();
+        *self.traffic_of_deleted.lock() += partition.traffic.counts();
         self.queues[self.log_dirs.disk_of(partition)].push_closing(Arc::clone(partition));
     }
 
@@ -560,7 +561,7 @@ impl Partitions {
     }
 
     fn table(&self) -> RwLockWriteGuard<'_, BTreeMap<PartitionKey, Arc<Partition>>> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.table.write()
     }
 
     /// Removes replicas from the table. Unless they `may_return`, their logs stop writing at once.

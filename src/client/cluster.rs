@@ -1,12 +1,13 @@
 //! The client's handle to a cluster. Caches metadata, and sends requests that do not need a specific broker.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use super::metadata::{LeaderAndEpoch, MetadataCache, TopicPartition, TopicView};
 use super::{BrokerConnection, ClientError, ClientRuntime};
 use crate::base::ids::{LeaderEpoch, NodeId, Uuid};
+use crate::base::sync::Mutex;
 use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use crate::kafka_wire::{Request, Text};
 
@@ -144,7 +145,7 @@ impl KafkaCluster {
     }
 
     fn lock_current(&self) -> MutexGuard<'_, CurrentBroker> {
-        self.0.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.current.lock()
     }
 
     /// Switches to the next broker, unless a concurrent call has already done so.
@@ -175,6 +176,6 @@ impl KafkaCluster {
     }
 
     fn cache(&self) -> MutexGuard<'_, MetadataCache> {
-        self.0.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.cache.lock()
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicI32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -19,6 +19,7 @@ use super::limits::MAX_CLIENT_RESPONSE_BYTES;
 use super::{ClientError, ClientRuntime, SecuredStream};
 use crate::base::executor::Task;
 use crate::base::network;
+use crate::base::sync::Mutex;
 use crate::kafka_wire::api::Versions;
 use crate::kafka_wire::frame::next_frame;
 use crate::kafka_wire::header::ResponseHeader;
@@ -129,7 +130,7 @@ impl BrokerConnection {
 
     /// Closes the connection, which fails all in-flight requests.
     pub fn close(&self) {
-        *self.0.task.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.task.lock() = None;
     }
 
     /// Queues a request, using the highest API version that both sides support.
@@ -169,7 +170,7 @@ impl BrokerConnection {
             client_id: Some(self.0.client_id.clone()),
             tagged_fields: Default::default(),
         };
-        let mut writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.0.writer.lock();
         let frame = Frame::request(&mut writer, &header, request);
         drop(writer);
         let frame = frame.map_err(|error| ClientError::Encode(error.to_string()))?;
@@ -237,7 +238,7 @@ async fn run(stream: network::Connection, queue: mpsc::Receiver<UnsentRequest>, 
         cause = transmit(writer, queue, &in_flight) => cause,
     };
     let error = ClientError::Disconnected { address, cause };
-    for request in in_flight.into_inner().unwrap_or_else(PoisonError::into_inner) {
+    for request in in_flight.into_inner() {
         let _ = request.sender.send(Err(error.clone())); // the caller may have stopped waiting
     }
 }
@@ -268,7 +269,7 @@ async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<VecDeque<
 
 /// Passes a response to the oldest in-flight request.
 fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<SentRequest>>) -> Result<(), String> {
-    let oldest = in_flight.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+    let oldest = in_flight.lock().pop_front();
     let request = oldest.ok_or("received a response with no request in flight")?;
     let decoded = ResponseHeader::decode(request.api, request.version, frame);
     let result = match decoded {
@@ -286,7 +287,7 @@ fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<SentRequest>>) -> Result<()
         }
         Err(cause) => {
             // Requeue the request, so that `run` fails it with the same error as the other in-flight requests.
-            in_flight.lock().unwrap_or_else(PoisonError::into_inner).push_front(request);
+            in_flight.lock().push_front(request);
             Err(cause)
         }
     }
@@ -299,7 +300,7 @@ async fn transmit(
     in_flight: &Mutex<VecDeque<SentRequest>>,
 ) -> String {
     while let Some(UnsentRequest { frame, in_flight: request }) = queue.recv().await {
-        in_flight.lock().unwrap_or_else(PoisonError::into_inner).push_back(request);
+        in_flight.lock().push_back(request);
         for segment in frame.segments() {
             if let Err(error) = writer.write_all(segment.bytes()).await {
                 return error.to_string();

@@ -3,7 +3,6 @@
 //! A record with a key goes to the partition that the key's murmur2 hash selects. Records without a key stay on one
 //! partition until they fill a batch, and then move to the next one (KIP-794).
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,6 +11,7 @@ use tokio::time::Instant;
 use super::cluster::QUERY_TIMEOUT;
 use super::{ClientError, KafkaCluster, NewRecord, Producer, ProducerOptions, TopicView, WriteSettings};
 use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::sync::Mutex;
 use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use crate::kafka_wire::{ErrorCode, Text};
 
@@ -33,7 +33,7 @@ impl RecordWriter {
 
     /// Chooses the partition of a record.
     pub(crate) fn choose_partition(&self, topic: &TopicView, record: &NewRecord) -> PartitionIndex {
-        self.partitioner.lock().unwrap_or_else(PoisonError::into_inner).choose(topic, record)
+        self.partitioner.lock().choose(topic, record)
     }
 
     /// Writes the records, and returns the offset or the error of each.

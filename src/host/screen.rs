@@ -1,7 +1,7 @@
 //! Switches the terminal to a full-screen mode in which single keys are read at once, and restores it.
 
 use std::io::{self, Stdout, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::{panic, thread};
 
 use ratatui::termion::event::Key;
@@ -12,6 +12,7 @@ use ratatui::termion::{clear, cursor, style};
 use tokio::sync::mpsc;
 
 use super::limits::MAX_LAB_QUEUED_INPUTS;
+use crate::base::sync::Mutex;
 
 /// The terminal in raw mode, or `None` once it has been restored.
 #[derive(Clone)]
@@ -19,7 +20,7 @@ struct SharedTerminal(Arc<Mutex<Option<RawTerminal<Stdout>>>>);
 
 impl SharedTerminal {
     fn lock(&self) -> MutexGuard<'_, Option<RawTerminal<Stdout>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn restore(&self) {

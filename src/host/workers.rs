@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 use std::{io, mem};
@@ -25,6 +25,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
 
 use crate::base::executor::{BoxFuture, FailureSignal, Job, Worker};
+use crate::base::sync::Mutex;
 
 /// Capacity of a worker's job queue. A longer queue would only hide that the disk cannot keep up.
 const MAX_QUEUED_JOBS: usize = 1024;
@@ -344,7 +345,7 @@ fn spawn_thread(name: &str, run: Job) -> io::Result<()> {
 
 /// No job runs under these locks, so a panic cannot leave their data half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ use super::processes::unready_reason;
 use crate::base::World;
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::NodeId;
+use crate::base::sync::Mutex;
 
 /// The interval between the readiness probes of a linked node.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -52,7 +53,7 @@ struct Link {
 
 impl Gateway {
     fn lock(&self) -> MutexGuard<'_, Links> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Opens a link to the admin port of a node.

@@ -3,7 +3,7 @@
 //! The producers are open-loop: they send at a fixed rate, without waiting for earlier acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::report::{LabEvent, Timeline};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{NodeId, Offset, PartitionIndex};
+use crate::base::sync::Mutex;
 use crate::client::{
     ClientError, Consumer, KafkaCluster, OffsetSpec, Producer, ProducerOptions, TopicPartition, TopicSpec, TopicView,
 };
@@ -89,7 +90,7 @@ impl Recorder {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Observations> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the time since the lab's clients started.

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 
 use clap::Args;
@@ -18,6 +18,7 @@ use crate::base::World;
 use crate::base::disk::FileRange;
 use crate::base::executor::BoxFuture;
 use crate::base::network::{ByteStream, Connection, DetachedStream, Listener, Network};
+use crate::base::sync::Mutex;
 use crate::cli_core::console::{Console, Exit, Output};
 use crate::cli_core::server::{self, ServerArgs};
 use crate::host;
@@ -60,7 +61,7 @@ struct Stalled {
 
 impl Switch {
     fn lock(&self) -> MutexGuard<'_, Option<Stalled>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn set_cut_off(&self, is_cut_off: bool) {

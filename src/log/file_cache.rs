@@ -8,9 +8,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use crate::base::disk::{File, KeptFile};
+use crate::base::sync::Mutex;
 
 pub(super) struct FileCache {
     /// The open files, by ids that increase with each insertion. No file is closed while this lock is held, because
@@ -59,7 +60,7 @@ impl FileCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<dyn File>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 }
 

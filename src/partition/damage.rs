@@ -10,7 +10,7 @@
 use std::fmt::Display;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use super::state::Damage;
@@ -71,7 +71,7 @@ impl Partition {
     }
 
     fn damage(&self) -> MutexGuard<'_, Option<Damage>> {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.damage.lock()
     }
 
     /// Returns whether this replica is damaged. Does not take the partition lock.

@@ -5,7 +5,7 @@
 //! one flush, one open request, and so on), so the queue size is bounded by the partition count.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use tokio::sync::{Notify, oneshot};
 
@@ -14,6 +14,7 @@ use super::state::{LeaderStream, SendQueue};
 use super::write::appends::AppendResult;
 use super::{Partition, PartitionError};
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::log::LogError;
 use crate::replication_rules::StreamId;
@@ -86,14 +87,14 @@ impl PartitionEffects {
     }
 
     pub(super) fn push(&self, effects: impl IntoIterator<Item = PartitionEffect>) {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).extend(effects);
+        self.queue.lock().extend(effects);
         self.notify.notify_one();
     }
 
     /// Waits until at least one effect is queued, then returns all queued effects.
     pub async fn next(&self) -> VecDeque<PartitionEffect> {
         loop {
-            let pending = std::mem::take(&mut *self.queue.lock().unwrap_or_else(PoisonError::into_inner));
+            let pending = std::mem::take(&mut *self.queue.lock());
             if !pending.is_empty() {
                 return pending;
             }

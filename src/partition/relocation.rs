@@ -2,7 +2,7 @@
 //!
 //! A replica that moves keeps its role, so no other broker notices.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use super::state::Partition;
 use crate::base::ids::Offset;
@@ -36,7 +36,7 @@ impl Partition {
         let is_switched = self.with_state(|state, _| {
             let is_switched = state.log.log_start() == log_start && state.log.switch_to(copy, recovery_point)?;
             if is_switched {
-                *self.log_dir.lock().unwrap_or_else(PoisonError::into_inner) = state.log.log_dir().into();
+                *self.log_dir.lock() = state.log.log_dir().into();
             }
             Ok::<_, LogError>(is_switched)
         })?;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 
 use tokio::sync::oneshot;
 
@@ -14,6 +14,7 @@ use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::log::{Log, TxnIndexCount};
 use crate::replication_rules::follower::{Follower, FollowerEffects, Watermarks};
@@ -35,7 +36,7 @@ pub struct Partition {
     pub(super) log_dir: Mutex<Arc<Path>>,
     pub traffic: Arc<Traffic>,
     pub(super) context: Arc<BrokerContext>,
-    pub(super) state: Mutex<PartitionInner>,
+    pub(super) state: std::sync::Mutex<PartitionInner>,
     /// Set while this replica is damaged. It has its own lock, so that reading it never waits for a disk.
     pub(super) damage: Mutex<Option<Damage>>,
     /// A reference to this partition, for the reads that continue after the call that started them.
@@ -242,7 +243,7 @@ impl Partition {
             leader_hint: None,
         };
         let traffic = Arc::default();
-        let state = Mutex::new(state);
+        let state = std::sync::Mutex::new(state);
         Arc::new_cyclic(|this| Self {
             topic,
             name,
@@ -275,12 +276,12 @@ impl Partition {
 
     /// Waits for a running flush to finish, and prevents others until the guard is dropped.
     pub(super) fn lock_flush(&self) -> MutexGuard<'_, ()> {
-        self.flush_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.flush_lock.lock()
     }
 
     /// Returns the log directory that contains this partition's directory.
     pub fn log_dir(&self) -> Arc<Path> {
-        Arc::clone(&self.log_dir.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.log_dir.lock())
     }
 
     /// Returns the directory that holds the partition's log.

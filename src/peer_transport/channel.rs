@@ -7,7 +7,7 @@
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tower::service_fn;
 
 use super::Lane;
 use crate::base::network::{Connection, Network};
+use crate::base::sync::Mutex;
 
 /// After a call times out, a peer that responded within this period is considered slow rather than dead.
 const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
@@ -145,7 +146,7 @@ impl Peer {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<PeerConnection>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     async fn dial(&self) -> io::Result<Connection> {

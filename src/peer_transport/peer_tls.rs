@@ -22,7 +22,7 @@ mod revocable;
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use rustls::pki_types::ServerName;
@@ -36,6 +36,7 @@ use super::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::base::World;
 use crate::base::executor::BoxFuture;
 use crate::base::network::{Connection, Listener, Network};
+use crate::base::sync::Mutex;
 use crate::security::secret::{Fingerprint, MAX_PEER_SECRETS, PeerSecret};
 use crate::tls;
 use keys::PeerKey;
@@ -267,7 +268,7 @@ impl PeerTls {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -17,7 +17,7 @@ mod lane;
 mod outbox;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::BrokerView;
 use crate::base::executor::{BoxFuture, Reactor, Task};
 use crate::base::ids::{IncarnationId, NodeId, PartitionIndex, TopicId};
+use crate::base::sync::Mutex;
 use crate::partition::{BrokerContext, Partition};
 use crate::peer_transport;
 use lane::FollowerLane;
@@ -91,7 +92,7 @@ impl Drop for ReplicationFollower {
 
 impl FollowerShared {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<LaneKey, LaneHandle>> {
-        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lanes.lock()
     }
 
     /// Chooses the connection to the partition's leader, or returns `None` if there is no leader. A replica that a

@@ -16,7 +16,7 @@ mod sender;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 
 use futures_util::{Stream, StreamExt};
 use http::{Request, Response};
@@ -31,6 +31,7 @@ use super::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_HELLO_TIMEOUT};
 use super::{BrokerView, codec};
 use crate::base::ids::{BrokerEpoch, NodeId};
 use crate::base::mutants::Mutant;
+use crate::base::sync::Mutex;
 use crate::grpc::replication as proto;
 use crate::grpc::replication::follower_frame::Frame as FollowerMessage;
 use crate::partition::{BrokerContext, Partition};
@@ -235,5 +236,5 @@ impl StreamTable {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -6,9 +6,10 @@
 //! Times are durations since an arbitrary origin. `server/kafka/quotas.rs` supplies them, and does the throttling.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::sync::Mutex;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, Quotas};
 
 /// Number of client quota buckets, of up to 500 bytes each, above which new client ids share their user's bucket.
@@ -126,7 +127,7 @@ impl TokenBucket {
     /// is how long a negative balance needs to refill to zero. If `limit` has changed, the balance is kept and refills
     /// at the new rate.
     pub fn charge(&self, limit: Limit, amount: f64, now: Duration) -> Duration {
-        let mut balance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut balance = self.0.lock();
         balance.refill(now);
         balance.limit = limit;
         balance.tokens = balance.tokens.min(limit.capacity) - amount;
@@ -139,7 +140,7 @@ impl TokenBucket {
     /// Returns whether the bucket holds at least as many tokens as a new one. Discarding it then gives its clients no
     /// extra quota.
     fn is_replaceable(&self, now: Duration) -> bool {
-        let mut balance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut balance = self.0.lock();
         balance.refill(now);
         balance.tokens >= balance.limit.initial
     }

@@ -12,7 +12,7 @@
 mod denials;
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -20,6 +20,7 @@ use tracing::warn;
 
 use self::denials::Denials;
 pub use self::denials::{Access, MissingAccess};
+use crate::base::sync::Mutex;
 use crate::config::{ResolvedConfig, key};
 use crate::metadata::Image;
 use crate::metadata::acls::{Acl, Acls, CLUSTER_NAME, Effect, Operation, ResourceType};
@@ -243,7 +244,7 @@ impl NodeAuthorizer {
     }
 
     fn denials(&self) -> MutexGuard<'_, Denials> {
-        self.0.denials.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.denials.lock()
     }
 }
 

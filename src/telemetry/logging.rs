@@ -4,13 +4,14 @@
 //! state being investigated. This adds no cost to disabled events.
 
 use std::io;
-use std::sync::{PoisonError, RwLock};
 
 use tracing::subscriber::Interest;
 use tracing::{Metadata, Subscriber, callsite, dispatcher};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::{fmt, registry};
+
+use crate::base::sync::RwLock;
 
 /// The output format of log events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +40,7 @@ impl LogLevel {
     pub fn set_current(self) {
         dispatcher::get_default(|log| {
             if let Some(Threshold(level)) = log.downcast_ref() {
-                *level.write().unwrap_or_else(PoisonError::into_inner) = self;
+                *level.write() = self;
             }
         });
         callsite::rebuild_interest_cache();
@@ -72,7 +73,7 @@ struct Threshold(RwLock<LogLevel>);
 
 impl Threshold {
     fn level(&self) -> LogLevel {
-        *self.0.read().unwrap_or_else(PoisonError::into_inner)
+        *self.0.read()
     }
 
     fn is_enabled(&self, event: &Metadata<'_>) -> bool {

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -20,6 +20,7 @@ use tonic::{Code, Response, Status};
 
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
+use crate::base::sync::Mutex;
 use crate::broker::limits::CONTROLLER_RETRY;
 use crate::controller::codec::{decode_reply, encode_command};
 use crate::controller::{Command, DeleteTopics, Rejection, RejectionCode, Reply, TopicNameOrId};
@@ -356,7 +357,7 @@ impl ControllerLink {
     }
 
     fn state(&self) -> MutexGuard<'_, LinkState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,11 +1,12 @@
 //! Allocates producer ids from blocks that the controller assigns to this broker.
 
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use tokio::sync::Notify;
 
 use crate::base::ids::ProducerId;
+use crate::base::sync::Mutex;
 use crate::controller::ProducerIdBlock;
 
 /// The unused producer ids of this broker's current block.
@@ -57,6 +58,6 @@ impl ProducerIds {
     }
 
     fn block(&self) -> MutexGuard<'_, ProducerIdBlock> {
-        self.block.lock().unwrap_or_else(PoisonError::into_inner)
+        self.block.lock()
     }
 }

@@ -1,10 +1,11 @@
 //! Tracks when the coordinators' background task must wake up: at the next deadline, or after a topic change.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::Notify;
 
 use crate::base::ids::TopicId;
+use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 
 /// The earliest deadline of any group or transaction coordinator on this broker.
@@ -16,7 +17,7 @@ pub(super) struct Alarm {
 
 impl Alarm {
     pub fn schedule(&self, at: Millis) {
-        let mut next = locked(&self.at);
+        let mut next = self.at.lock();
         if next.is_none_or(|next| at < next) {
             *next = Some(at);
             self.rescheduled.notify_one();
@@ -24,12 +25,12 @@ impl Alarm {
     }
 
     pub fn next(&self) -> Option<Millis> {
-        *locked(&self.at)
+        *self.at.lock()
     }
 
     /// Cancels the next wake-up of the coordinators' timer task. Each coordinator must then set its deadline again.
     pub fn reset(&self) {
-        *locked(&self.at) = None;
+        *self.at.lock() = None;
     }
 }
 
@@ -39,9 +40,4 @@ pub struct ChangedTopics {
     /// Whether any topic was created, deleted or given more partitions, which may change group assignments.
     pub any: bool,
     pub deleted: Vec<(TopicId, Arc<str>)>,
-}
-
-/// Locks `mutex` and ignores poisoning. These locks guard single reads and writes, which a panic cannot corrupt.
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

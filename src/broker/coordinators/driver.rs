@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::alarm::locked;
 use super::{Coordinators, Shard, ShardStateMachine};
 use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
@@ -53,7 +52,7 @@ impl<C: ShardStateMachine> Driver<'_, C> {
 
     /// Updates the coordinators after a metadata change, such as a new partition leader or a deleted topic.
     async fn on_metadata(&self) {
-        let topics = Arc::new(std::mem::take(&mut *locked(&self.coordinators.topics)));
+        let topics = Arc::new(std::mem::take(&mut *self.coordinators.topics.lock()));
         // Use a worker, because a shard may stay locked for a while and this thread also runs the controller sessions.
         for shard in self.coordinators.all().iter().filter(|shard| !shard.is_leader()) {
             self.run_job(shard, Shard::fail_waiting_requests).await;

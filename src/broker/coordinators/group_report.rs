@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::alarm::locked;
 use super::group_events::GroupEventCounts;
 use crate::base::clock::WallMillis;
 use crate::base::time::Millis;
@@ -33,13 +32,13 @@ impl Broker {
                 now: env.now,
                 diagnosis: response,
                 is_committed: after.is_none_or(|last| last < partition.replay_range(None).high_watermark),
-                events: locked(&context.events).recent(&id),
+                events: context.events.lock().recent(&id),
             }))
         });
         report.await
     }
 
     pub(crate) fn group_event_counts(&self) -> GroupEventCounts {
-        locked(&self.0.groups.shared.events).counts.clone()
+        self.0.groups.shared.events.lock().counts.clone()
     }
 }

@@ -27,15 +27,16 @@ mod shard;
 mod state_machine;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::{Notify, watch};
 
 use super::Partitions;
 use crate::base::ids::PartitionIndex;
+use crate::base::sync::Mutex;
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Partition, Watch, WatchQueue};
-use alarm::{Alarm, locked};
+use alarm::Alarm;
 
 pub use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 pub(super) use alarm::ChangedTopics;
@@ -100,7 +101,7 @@ impl<C: ShardStateMachine> Coordinators<C> {
 
     /// Records which topics a metadata update changed, and wakes the coordinators' background task.
     pub(super) fn on_metadata(&self, topics: &ChangedTopics) {
-        let mut pending = locked(&self.topics);
+        let mut pending = self.topics.lock();
         pending.any |= topics.any;
         pending.deleted.extend_from_slice(&topics.deleted);
         drop(pending);
@@ -108,6 +109,6 @@ impl<C: ShardStateMachine> Coordinators<C> {
     }
 
     fn shards(&self) -> MutexGuard<'_, Shards<C>> {
-        locked(&self.shards)
+        self.shards.lock()
     }
 }

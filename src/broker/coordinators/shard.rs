@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::sync::{Arc, MutexGuard, TryLockError};
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tracing::{debug, warn};
 
-use super::alarm::{Alarm, ChangedTopics, locked};
+use super::alarm::{Alarm, ChangedTopics};
 use super::requests::{PendingResponse, QueuedRequest};
 use super::state_machine::{ShardStateMachine, StepContext};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
+use crate::base::sync::Mutex;
 use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT_MS;
 use crate::coordinator::{AppendError, CoordinatorLog, DelayedReply, LogRecord, RequestId};
 use crate::metadata::Image;
@@ -43,7 +44,7 @@ pub struct Shard<C: ShardStateMachine> {
     pub(super) is_advance_queued: AtomicBool,
     /// Keeps replays from overlapping when the log moves to another disk, which has other workers.
     replay_lock: Mutex<()>,
-    state: Mutex<ShardState<C>>,
+    state: std::sync::Mutex<ShardState<C>>,
     /// A snapshot of the committed state and the offset after its last record, if the state machine has snapshots.
     committed: Mutex<Option<(Offset, C)>>,
 }
@@ -111,7 +112,7 @@ impl<C: ShardStateMachine> Shard<C> {
         watch: Arc<Watch>,
         alarm: Arc<Alarm>,
     ) -> Self {
-        let (state, committed) = (Mutex::new(ShardState::new()), Mutex::default());
+        let (state, committed) = (std::sync::Mutex::new(ShardState::new()), Mutex::default());
         let is_advance_queued = AtomicBool::new(false);
         let replay_lock = Mutex::default();
         Self { partition, context, shared, image, watch, alarm, is_advance_queued, replay_lock, state, committed }
@@ -130,7 +131,7 @@ impl<C: ShardStateMachine> Shard<C> {
 
     /// Replays the log. Activates the coordinator if this broker leads its partition, else deactivates it. Blocks.
     pub(super) fn advance(&self) {
-        let _replay_guard = locked(&self.replay_lock);
+        let _replay_guard = self.replay_lock.lock();
         loop {
             let led_epoch = self.partition.epoch_if_leader();
             let watch = led_epoch.is_none().then_some(&self.watch);
@@ -275,7 +276,7 @@ impl<C: ShardStateMachine> Shard<C> {
 
     /// Runs `read` on the last published snapshot, which has only committed records. It never waits for a replay.
     pub(crate) fn read_committed<T>(&self, read: impl FnOnce(&C) -> T) -> Option<T> {
-        locked(&self.committed).as_ref().map(|(_, machine)| read(machine))
+        self.committed.lock().as_ref().map(|(_, machine)| read(machine))
     }
 
     /// Publishes the replayed state if it ends at `end`, below which all records must be committed. It replaces even a
@@ -285,13 +286,13 @@ impl<C: ShardStateMachine> Shard<C> {
         if state.replayed == end
             && let Some(snapshot) = state.machine.snapshot()
         {
-            let _previous = locked(&self.committed).replace((end, snapshot)); // dropped without the lock
+            let _previous = self.committed.lock().replace((end, snapshot)); // dropped without the lock
         }
     }
 
     /// Publishes a committed state that ends at `end`, unless a later one has been published.
     pub(super) fn publish_if_newer(&self, end: Offset, machine: &C) {
-        let mut committed = locked(&self.committed);
+        let mut committed = self.committed.lock();
         if committed.as_ref().is_none_or(|(published, _)| *published < end) {
             *committed = machine.snapshot().map(|snapshot| (end, snapshot));
         }

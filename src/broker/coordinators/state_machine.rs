@@ -1,15 +1,15 @@
 //! Defines the state machine trait for group and transaction coordinators, and implements it for groups.
 
 use std::fmt::Display;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
-use super::alarm::{ChangedTopics, locked};
+use super::alarm::ChangedTopics;
 use super::group_events::{GroupEventLog, log_event};
 use super::{CONSUMER_OFFSETS, InternalTopic};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
+use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::coordinator::group::{
@@ -149,7 +149,7 @@ impl ShardStateMachine for GroupCoordinatorShard {
         let outcome = action(self, &mut env);
         step.context.log_rejections(step.moment.now);
         for event in &events {
-            let suppressed = locked(&step.context.events).record(event, step.moment.now, step.moment.wall);
+            let suppressed = step.context.events.lock().record(event, step.moment.now, step.moment.wall);
             if let Some(suppressed) = suppressed {
                 log_event(event, suppressed);
             }

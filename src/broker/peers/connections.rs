@@ -1,7 +1,7 @@
 //! Sends requests to other brokers over cached peer connections.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tonic::transport::Channel;
@@ -9,6 +9,7 @@ use tonic::{Response, Status};
 
 use crate::base::World;
 use crate::base::ids::{NodeId, TopicId, Uuid};
+use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::broker::limits::PEER_REQUEST_TIMEOUT;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
@@ -22,7 +23,7 @@ pub(crate) struct Peers(Mutex<BTreeMap<String, Arc<Peer>>>);
 impl Peers {
     pub(crate) fn get(&self, address: &str, world: &World) -> Arc<Peer> {
         let new = || Arc::new(Peer::new(Arc::clone(&world.network), address, Lane::Live));
-        let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.0.lock();
         Arc::clone(peers.entry(address.to_owned()).or_insert_with(new))
     }
 }

@@ -7,9 +7,10 @@
 //! There is at most one entry per broker, and entries expire automatically.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use crate::base::ids::NodeId;
+use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::metadata::nodes::Node;
 use crate::metadata::{Delta, Image};
@@ -46,7 +47,7 @@ impl RecentlyFenced {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Millis>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::config::ShareConfig;
 use crate::base::executor::{Task, Worker};
 use crate::base::ids::{LeaderEpoch, MetadataIndex};
+use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::config::{ResolvedConfig, key};
 use crate::coordinator::share::PartitionKey;
@@ -46,7 +47,7 @@ pub(crate) struct ShareStats {
 
 pub(super) struct ShareGroup {
     pub id: Text,
-    state: Mutex<GroupState>,
+    state: std::sync::Mutex<GroupState>,
     pub needs_load: Notify,
     pub needs_write: Notify,
     pub has_dead_letters: Notify,
@@ -135,7 +136,7 @@ impl ShareGroups {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, GroupTable> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock()
     }
 
     pub(super) fn session_count(&self) -> usize {
@@ -155,7 +156,8 @@ impl ShareGroups {
 impl ShareGroup {
     pub fn new(id: Text, config: ShareConfig, config_index: MetadataIndex, events: Arc<EventCounts>) -> Self {
         let (sessions, partitions, dirty) = Default::default();
-        let state = Mutex::new(GroupState { config, config_index, sessions, partitions, dirty, outage: None });
+        let state =
+            std::sync::Mutex::new(GroupState { config, config_index, sessions, partitions, dirty, outage: None });
         let (needs_load, needs_write, has_dead_letters) = Default::default();
         Self { id, state, needs_load, needs_write, has_dead_letters, events }
     }

@@ -5,7 +5,7 @@
 //! Reminders need no retries, and a leader that is too busy can ignore them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::{join_all, pending};
 use tokio::sync::Notify;
@@ -13,6 +13,7 @@ use tonic::Status;
 
 use super::session::CLOSING_GROUPS;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::broker::peers::connections::parse_topic_id;
 use crate::coordinator::share::PartitionKey;
@@ -34,14 +35,14 @@ pub struct ReminderQueue {
 impl ReminderQueue {
     pub(super) fn push(&self, reminders: Vec<(Text, PartitionKey)>) {
         if !reminders.is_empty() {
-            self.queued.lock().unwrap_or_else(PoisonError::into_inner).extend(reminders);
+            self.queued.lock().extend(reminders);
             self.pushed.notify_one();
         }
     }
 
     async fn take(&self) -> BTreeSet<(Text, PartitionKey)> {
         self.pushed.notified().await;
-        std::mem::take(&mut *self.queued.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.queued.lock())
     }
 }
 

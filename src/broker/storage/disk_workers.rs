@@ -3,11 +3,12 @@
 //! A worker is only a queue. It borrows a thread while it has a job, so idle workers cost almost nothing.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::Notify;
 
 use crate::base::executor::{Executor, Worker};
+use crate::base::sync::Mutex;
 use crate::partition::Partition;
 
 /// The number of flushes that can run on one disk at once. With `durability=fsync`, producers wait for them, and
@@ -51,13 +52,13 @@ impl DiskWorkers {
     }
 
     pub fn request_maintenance(&self, partition: Arc<Partition>) {
-        self.maintenance.lock().unwrap_or_else(PoisonError::into_inner).push(partition);
+        self.maintenance.lock().push(partition);
         self.maintenance_requested.notify_one();
     }
 
     /// Waits until a partition may have requested maintenance, and returns all that have.
     pub async fn next_maintenance(&self) -> Vec<Arc<Partition>> {
         self.maintenance_requested.notified().await;
-        std::mem::take(&mut self.maintenance.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.maintenance.lock())
     }
 }

@@ -20,7 +20,7 @@ mod settle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::watch;
 use tracing::warn;
@@ -29,6 +29,7 @@ use super::copies::{self, Access, Assignment, CopyInfo, Disposition, PartitionKe
 use super::relocation_state::LogMove;
 use crate::base::disk::DiskSpace;
 use crate::base::ids::{BootstrapId, ClusterIdentity, DirectoryId, LogState, NodeId, Offset, RecoveryId, TopicId};
+use crate::base::sync::Mutex;
 use crate::base::world::World;
 use crate::log::{DirMeta, DiskStats, LastShutdown, LogError};
 use crate::metadata::nodes::Strays;
@@ -184,7 +185,7 @@ impl LogDirs {
     }
 
     fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+        self.catalog.lock()
     }
 
     /// Returns the disposition of each copy of a partition, and lowers the state of the live one accordingly.

@@ -1,10 +1,11 @@
 //! Implements `ShardStateMachine` for the transaction coordinator, and queues the transactions that need markers.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::Notify;
 
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
+use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::broker::controller_client::producer_ids::ProducerIds;
 use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE};
@@ -98,13 +99,13 @@ pub struct TxnCompletion {
 
 impl CompletionQueue {
     pub fn push(&self, completions: impl Iterator<Item = TxnCompletion>) {
-        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queued = self.queued.lock();
         queued.extend(completions);
         self.pushed.notify_one();
     }
 
     /// Removes and returns all queued transactions.
     pub fn take(&self) -> Vec<TxnCompletion> {
-        std::mem::take(&mut *self.queued.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.queued.lock())
     }
 }

@@ -5,10 +5,11 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, RwLock};
 
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, KeptFile, OpenMode};
+use crate::base::sync::RwLock;
 
 /// A disk on which every call fails with `NotFound` after revocation. Files that are already open stay usable.
 pub(crate) struct RevocableDisk {

@@ -11,9 +11,11 @@
 
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::Notify;
+
+use crate::base::sync::Mutex;
 
 /// The length that a list of subscriptions must reach before the cancelled ones are removed from it.
 const MIN_PRUNE_LEN: usize = 16;
@@ -42,7 +44,7 @@ impl WatchQueue {
     }
 
     fn tags(&self) -> MutexGuard<'_, Vec<u32>> {
-        self.tags.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tags.lock()
     }
 }
 

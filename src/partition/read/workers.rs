@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use crate::base::executor::{Executor, Worker};
+use crate::base::sync::Mutex;
 
 /// The purpose of a read. Each has its own worker, so that consumers with a backlog delay neither commits nor failover.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +30,7 @@ impl ReadWorkers {
             ReadKind::Replication => "replication.read",
             ReadKind::Replay(_) => "coordinator-load",
         };
-        let mut dirs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut dirs = self.0.lock();
         let workers = dirs.entry(Arc::clone(dir)).or_default();
         let worker = workers.entry(kind).or_insert_with(|| executor.disk_worker(name, dir));
         Arc::clone(worker)

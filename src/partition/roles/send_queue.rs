@@ -1,10 +1,11 @@
 //! The queues through which partitions notify a follower's connection that they have something to send.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use tokio::sync::Notify;
 
+use crate::base::sync::Mutex;
 use crate::replication_rules::StreamId;
 
 /// The streams with something to send on one follower connection. `P` is a handle to a stream's partition.
@@ -58,6 +59,6 @@ impl<P> StreamQueue<P> {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(StreamId, P)>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }

@@ -6,13 +6,14 @@
 //! Replicas that commits wait for are not throttled: a low rate delays a reassignment but never shrinks the ISR.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::base::ids::NodeId;
+use crate::base::sync::Mutex;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 
@@ -84,7 +85,7 @@ impl ReassignmentThrottle {
     }
 
     fn limits(&self) -> MutexGuard<'_, BTreeMap<LimitScope, RateLimit>> {
-        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
+        self.limits.lock()
     }
 }
 

@@ -21,7 +21,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -38,6 +38,7 @@ use crate::base::data_format::DATA_FORMAT;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
 use crate::base::limits::MAX_INITIAL_VOTERS;
 use crate::base::mutants::Mutant;
+use crate::base::sync::Mutex;
 use crate::grpc::controller as proto;
 use crate::quorum::limits::SEED_TIMEOUT;
 use crate::quorum::raft::types::Member;
@@ -142,7 +143,7 @@ impl Bootstrap {
         }
         match &*self.state.borrow() {
             BootstrapState::Empty => {
-                let mut caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut caller = self.early_caller.lock();
                 if caller.as_ref().is_none_or(String::is_empty) {
                     *caller = Some(address.to_owned());
                 }
@@ -315,7 +316,7 @@ impl Bootstrap {
     /// Waits briefly to see if an existing cluster contacts this node, the only seed. If so, the node lost its data.
     async fn look_for_former_cluster(&self, world: &World) -> Option<RoundOutcome> {
         sleep(SOLE_SEED_WAIT).await;
-        let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let caller = self.early_caller.lock().take()?;
         if let Some(Ok(State::Initialized(remote))) = Seeds::new(world, &[caller]).probe().await.pop()
             && let Some(roster) = Roster::from_message(&remote.cluster_id, &remote.controllers)
         {

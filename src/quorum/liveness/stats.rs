@@ -1,12 +1,13 @@
 //! Records each node's last heartbeat, and the time from a node's failure until its partitions have new leaders.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId};
+use crate::base::sync::Mutex;
 use crate::controller::liveness::FenceReason;
 
 /// The number of recent failovers whose election time the active controller reports. The console shows fewer.
@@ -25,14 +26,14 @@ pub(crate) struct FailoverTimes {
 
 impl FailoverStats {
     pub(crate) fn record(&self, reason: FenceReason, duration: Duration) {
-        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.0.lock();
         let times = times.entry(reason).or_default();
         times.count += 1;
         times.total += duration;
     }
 
     pub fn times(&self) -> BTreeMap<FenceReason, FailoverTimes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 
@@ -43,7 +44,7 @@ pub(crate) struct ElectionTimes(Arc<Mutex<BTreeMap<u64, u64>>>);
 
 impl ElectionTimes {
     pub fn record(&self, index: MetadataIndex, duration: Duration) {
-        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.0.lock();
         times.insert(index.0, duration.as_micros().try_into().unwrap_or(u64::MAX));
         if times.len() > MAX_ELECTION_TIMES {
             times.pop_first();
@@ -51,7 +52,7 @@ impl ElectionTimes {
     }
 
     pub fn get(&self) -> BTreeMap<u64, u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 
@@ -75,6 +76,6 @@ impl LastContacts {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (BrokerEpoch, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

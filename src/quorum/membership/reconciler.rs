@@ -7,7 +7,7 @@
 //! that is losing its vote transfers leadership first.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -15,6 +15,7 @@ use tracing::{debug, info, warn};
 
 use super::voter_policy::{MemberStatus, VoterMode, VoterPolicy};
 use crate::base::ids::NodeId;
+use crate::base::sync::Mutex;
 use crate::config::{KeyName, ResolvedConfig, key};
 use crate::metadata::configs::{ConfigScope, QUORUM_MEMBER, QUORUM_VOTERS};
 use crate::quorum::image::ImageReceiver;
@@ -76,7 +77,7 @@ impl VoterReconciler {
     }
 
     fn state(&self) -> MutexGuard<'_, ReconcilerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn with_policy<T>(&self, f: impl FnOnce(VoterPolicy<'_>) -> T) -> T {

@@ -1,7 +1,9 @@
 //! Counts the Raft traffic of a controller, for metrics.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use crate::base::sync::Mutex;
 
 /// Totals since the controller started.
 #[derive(Clone, Copy, Default)]
@@ -26,10 +28,10 @@ pub(crate) struct RaftCounters(Arc<Mutex<RaftCounts>>);
 
 impl RaftCounters {
     pub fn get(&self) -> RaftCounts {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     pub fn update(&self, change: impl FnOnce(&mut RaftCounts)) {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.0.lock());
     }
 }

@@ -1,7 +1,7 @@
 //! The handle to this node's Raft instance: proposes records, reports the leader, and handles Raft RPCs.
 
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
 use crate::base::mutants::Mutant;
+use crate::base::sync::Mutex;
 use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::limits::MAX_VOTER_SILENCE;
@@ -307,7 +308,7 @@ impl Quorum {
     }
 
     fn freshness(&self) -> MutexGuard<'_, Freshness> {
-        self.freshness.lock().unwrap_or_else(PoisonError::into_inner)
+        self.freshness.lock()
     }
 
     /// Returns this node's Raft id.

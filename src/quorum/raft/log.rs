@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
@@ -31,6 +31,7 @@ use crate::base::executor::Worker;
 use crate::base::ids::MetadataIndex;
 use crate::base::mutants::Mutant;
 use crate::base::store::{Store, StoreBatch, Table};
+use crate::base::sync::Mutex;
 use crate::grpc::raft as proto;
 
 /// Bytes of recent Raft entries cached in memory, so that replication does not read them from disk.
@@ -132,7 +133,7 @@ impl RaftLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, LogInner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Applies `change` and schedules a flush. `change` runs under the lock, so changes keep their order.
@@ -200,7 +201,7 @@ impl RaftLog {
         acked: AckedState,
         truncation: Option<Option<LogIdOf<Types>>>,
     ) -> io::Result<()> {
-        let mut hard_state = self.hard_state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hard_state = self.hard_state.lock();
         if let Some(last) = truncation {
             hard_state.rewind(last)?;
         }

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -35,6 +35,7 @@ use super::timeouts::SharedTimeouts;
 use super::types::{Member, RaftId, Types};
 use crate::base::ids::ClusterIdentity;
 use crate::base::network::Network;
+use crate::base::sync::Mutex;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
@@ -163,7 +164,7 @@ impl RaftConnections {
     }
 
     fn get_or_connect(&self, peers: &Mutex<PeerMap>, to: RaftId, address: &str) -> Arc<Peer> {
-        let mut peers = peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = peers.lock();
         let new = || Arc::new(Peer::new(Arc::clone(&self.network), address, Lane::Control));
         Arc::clone(peers.entry((to, address.to_owned())).or_insert_with(new))
     }

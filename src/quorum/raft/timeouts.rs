@@ -6,12 +6,13 @@
 //!
 //! Timeouts only affect liveness. Raft is safe whatever values they have.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::base::mutants::Mutant;
+use crate::base::sync::Mutex;
 
 /// How long a latency spike extends the timeouts. Its effect fades linearly over this period.
 const LATENCY_MEMORY: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ impl SharedTimeouts {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Timeouts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,10 +4,11 @@
 //! credit is summed, so the queue size is bounded by the number of open streams.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use tokio::sync::Notify;
 
+use crate::base::sync::Mutex;
 use crate::grpc::replication as proto;
 use crate::grpc::replication::follower_frame::Frame as FollowerMessage;
 use crate::partition::AckSink;
@@ -92,7 +93,7 @@ impl Outbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, PendingFrames> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

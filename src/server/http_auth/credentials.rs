@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::limiter::Permit;
 use super::unread::UnwrittenFrames;
 use crate::base::entropy::Entropy;
+use crate::base::sync::Mutex;
 use crate::metadata::users::{ScramCredential, Users};
 use crate::security::Principal;
 
@@ -157,7 +158,7 @@ impl PasswordCache {
     }
 
     pub fn contains(&self, users: &Users, user: &str, password: &str) -> bool {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner).get(user).is_some_and(|entry| {
+        self.entries.lock().get(user).is_some_and(|entry| {
             Instant::now() < entry.expires_at
                 && users.credentials(user).map(|(_, credential)| credential).eq(&entry.credentials)
                 && hmac::verify(&self.key, password.as_bytes(), entry.hash.as_ref()).is_ok()
@@ -171,7 +172,7 @@ impl PasswordCache {
             credentials: users.credentials(user).map(|(_, credential)| credential.clone()).collect(),
             expires_at: Instant::now() + ADMIN_PASSWORD_CACHE_TIME,
         };
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         if entries.len() >= MAX_CACHED_ADMIN_PASSWORDS {
             entries.clear();
         }
@@ -228,7 +229,7 @@ mod tests {
         cache.insert(&users, "alice", "secret");
         assert!(cache.contains(&users, "alice", "secret"));
         assert!(!cache.contains(&users, "alice", "other") && !cache.contains(&users, "bob", "secret"));
-        cache.entries.lock().unwrap().get_mut("alice").unwrap().expires_at -= ADMIN_PASSWORD_CACHE_TIME;
+        cache.entries.lock().get_mut("alice").unwrap().expires_at -= ADMIN_PASSWORD_CACHE_TIME;
         assert!(!cache.contains(&users, "alice", "secret"));
     }
 }

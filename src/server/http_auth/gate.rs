@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -25,6 +25,7 @@ use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
 use super::unread::ResponseBudget;
 use crate::base::World;
+use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
@@ -191,7 +192,7 @@ impl AdminGate {
 
     /// Returns the semaphore that limits how many request bodies `principal` may send at once.
     pub(super) fn body_slots(&self, principal: &Principal) -> Arc<Semaphore> {
-        let mut all = self.body_slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.body_slots.lock();
         all.retain(|_, slots| slots.strong_count() > 0);
         let slots = all.get(principal).and_then(Weak::upgrade);
         let slots = slots.unwrap_or_else(|| Arc::new(Semaphore::new(MAX_ADMIN_BODIES_PER_USER)));
@@ -311,7 +312,7 @@ impl AdminGate {
     }
 
     fn may_log_failure(&self) -> bool {
-        let (now, mut next) = (Instant::now(), self.next_failure_log.lock().unwrap_or_else(PoisonError::into_inner));
+        let (now, mut next) = (Instant::now(), self.next_failure_log.lock());
         let is_due = now >= *next;
         if is_due {
             *next = now + ADMIN_FAILURE_LOG_INTERVAL;

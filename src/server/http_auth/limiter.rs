@@ -1,10 +1,11 @@
 //! Limits a resource of the admin port, both in total and for each principal.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tonic::Status;
 
+use crate::base::sync::Mutex;
 use crate::metadata::security::LOCAL_OPERATOR;
 use crate::security::Principal;
 
@@ -48,7 +49,7 @@ impl Limiter {
     /// no amount is too large ever to be granted.
     pub fn try_acquire_many(&self, principal: &Principal, amount: usize) -> Result<Permit, Status> {
         let Self { resource, total, share, .. } = self;
-        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = self.usage.lock();
         let has_share = *principal != Principal::anonymous() && principal.name() != LOCAL_OPERATOR;
         if has_share && usage.by_principal.get(principal).is_some_and(|used| used >= share) {
             return Err(Status::resource_exhausted(format!(
@@ -69,7 +70,7 @@ impl Limiter {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = self.usage.lock();
         usage.total -= self.amount;
         if let Some(used) = usage.by_principal.get_mut(&self.principal) {
             *used -= self.amount;
@@ -94,7 +95,7 @@ mod tests {
         let held = ["alice", "bob", "carol"].map(|name| take_all(&limiter, &Principal::user(name)));
         assert_eq!(held.each_ref().map(Vec::len), [2, 2, 1]);
         drop(held);
-        assert!(limiter.usage.lock().unwrap().by_principal.is_empty());
+        assert!(limiter.usage.lock().by_principal.is_empty());
         assert_eq!(take_all(&limiter, &Principal::user("carol")).len(), 2);
     }
 

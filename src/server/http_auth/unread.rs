@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::limiter::{Limiter, Permit};
+use crate::base::sync::Mutex;
 use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
 use crate::security::Principal;
 
@@ -92,7 +93,7 @@ impl UnwrittenFrames {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Instant, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

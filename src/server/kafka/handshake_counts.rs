@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::transport::disconnect::DisconnectReason;
+use crate::base::sync::Mutex;
 
 /// The minimum time between two warnings about failed handshakes, because anyone can cause them.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,7 +35,7 @@ impl HandshakeCounts {
             Some(DisconnectReason::Io(_) | DisconnectReason::ClosedByClient | DisconnectReason::NoMetadata) => "closed",
             Some(_) => "sasl_failed",
         };
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         *counts.by_outcome.entry((listener.to_owned(), outcome)).or_default() += 1;
         let Some(reason) = failure else { return };
         let is_logged_by_sasl = matches!(reason, DisconnectReason::LoginFailed);
@@ -50,6 +51,6 @@ impl HandshakeCounts {
     }
 
     pub(crate) fn by_outcome(&self) -> BTreeMap<(String, &'static str), u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).by_outcome.clone()
+        self.0.lock().by_outcome.clone()
     }
 }

@@ -1,8 +1,8 @@
 //! Counts the requests, errors and connections of the Kafka port.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,6 +14,7 @@ use super::quotas::ClientQuotas;
 use super::transport::connection_quotas::ConnectionQuotas;
 use super::transport::handshake_slots::HandshakeSlots;
 use super::transport::response_queue::CompletedRequest;
+use crate::base::sync::Mutex;
 use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::telemetry::Latencies;
 use crate::tls::ServerTls;
@@ -67,14 +68,14 @@ impl RequestErrors {
         if errors.is_empty() {
             return;
         }
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         for (error, count) in errors {
             *counts.entry((api, error)).or_default() += count;
         }
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<(ApiKey, ErrorCode), u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 
@@ -102,18 +103,18 @@ struct LoginState {
 
 impl LoginCounts {
     pub(crate) fn record(&self, event: LoginEvent, listener: &str) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         *state.counts.entry((event, listener.to_owned())).or_default() += 1;
     }
 
     pub(crate) fn get(&self, event: LoginEvent, listener: &str) -> u64 {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         state.counts.get(&(event, listener.to_owned())).copied().unwrap_or(0)
     }
 
     /// Returns whether another failure may be logged in the current second.
     pub(crate) fn may_log_failure(&self) -> bool {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.recent_failures.take_if(|(start, _)| start.elapsed() >= Duration::from_secs(1));
         let (_, count) = state.recent_failures.get_or_insert_with(|| (Instant::now(), 0));
         *count += 1;
@@ -179,7 +180,7 @@ impl RequestTimes {
         let now = Instant::now();
         let mut sums: BTreeMap<ApiKey, ApiTimes> = BTreeMap::new();
         for reactor in &*self.0 {
-            let mut apis = reactor.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut apis = reactor.lock();
             for (api, times) in &mut *apis {
                 let Some(api) = ApiKey::from_number(*api) else { continue };
                 times.rotate_window(now);
@@ -193,7 +194,7 @@ impl RequestTimes {
     pub(crate) fn count_produce_latencies(&self, bounds_seconds: &[f64]) -> Vec<u64> {
         let mut all = Latencies::default();
         for reactor in &*self.0 {
-            if let Some(times) = reactor.lock().unwrap_or_else(PoisonError::into_inner).get(&ApiKey::Produce.number()) {
+            if let Some(times) = reactor.lock().get(&ApiKey::Produce.number()) {
                 all.merge(&times.earlier);
                 all.merge(&times.current[Phase::Total as usize]);
             }
@@ -209,7 +210,7 @@ impl ReactorTimes {
         if requests.peek().is_none() {
             return;
         }
-        let mut apis = self.all.0[self.reactor].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut apis = self.all.0[self.reactor].lock();
         for request in requests {
             apis.entry(request.api).or_default().record(&request, now);
         }

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::base::sync::Mutex;
 use crate::kafka_wire::RequestHeader;
 
 /// Combinations of client id and address that a broker remembers for plaintext clients, and the length of each id.
@@ -84,7 +85,7 @@ impl PlaintextClients {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ClientKey, Usage>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -18,7 +18,7 @@
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::Context;
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use tracing::info;
 
 use super::request::api_error::ApiError;
 use super::transport::disconnect::DisconnectReason;
+use crate::base::sync::Mutex;
 use crate::config::{ResolvedConfig, key};
 use crate::kafka_wire::{ApiKey, ErrorCode, RequestHeader, Text};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -149,7 +150,7 @@ impl ClientQuotas {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// The quota enforcement of one connection.

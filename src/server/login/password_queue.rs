@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::base::network::client_network;
+use crate::base::sync::Mutex;
 
 /// Password checks that are handed to the worker at once. A queued check runs even if its client has gone.
 const MAX_QUEUED_PASSWORD_CHECKS: usize = 4;
@@ -36,7 +37,7 @@ impl PasswordQueue {
     }
 
     fn slots_of(&self, address: IpAddr) -> Arc<Semaphore> {
-        let mut all = self.address_slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.address_slots.lock();
         all.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| {
             let slots = Arc::new(Semaphore::new(MAX_PASSWORD_CHECKS_PER_ADDRESS));
             all.retain(|_, slots| slots.strong_count() > 0);
@@ -69,6 +70,6 @@ mod tests {
         let position = served.iter().position(|from| *from == user).unwrap();
         assert!(position < 20, "the user waited for {position} checks");
         queue.slots_of(user);
-        assert_eq!(queue.address_slots.lock().unwrap().len(), 1, "idle addresses should be forgotten");
+        assert_eq!(queue.address_slots.lock().len(), 1, "idle addresses should be forgotten");
     }
 }

@@ -4,7 +4,7 @@
 //! whose outcome is unknown is sent again, unless it is a `DELETE`: deleting the latest version twice deletes two.
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
@@ -16,6 +16,7 @@ use super::leader::{Failure, Leader, Operation};
 use super::limits::REGISTRY_REQUEST_TIMEOUT;
 use crate::base::ids::{ClusterIdentity, LeaderEpoch, NodeId, PartitionIndex};
 use crate::base::network::Network;
+use crate::base::sync::Mutex;
 use crate::broker::check_schemas_topic;
 use crate::config::internal_topics::SCHEMAS;
 use crate::coordinator::registry::{Request, RequestKind, Response};
@@ -174,7 +175,7 @@ impl Forwarder {
     }
 
     fn peer(&self, address: &str) -> Arc<Peer> {
-        let mut cached = self.peer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.peer.lock();
         cached.take_if(|(known, _)| known != address);
         let new = || (address.to_owned(), Arc::new(Peer::new(Arc::clone(&self.network), address, Lane::Live)));
         Arc::clone(&cached.get_or_insert_with(new).1)

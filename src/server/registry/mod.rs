@@ -20,7 +20,7 @@ mod port;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -36,6 +36,7 @@ use super::security::NodeSecurity;
 use crate::base::World;
 use crate::base::ids::ClusterIdentity;
 use crate::base::mutants::Mutant;
+use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::coordinator::registry::{Registry, Request, RequestKind, Response};
 use crate::grpc::peer::{RegistryReply, RegistryRequest, RestRequest};
@@ -132,7 +133,7 @@ impl SchemaRegistry {
     }
 
     pub(crate) fn request_counts(&self) -> RequestCounts {
-        self.0.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.counts.lock().clone()
     }
 
     /// Runs a future on the registry's thread. Dropping the returned future cancels it.
@@ -184,7 +185,7 @@ impl SchemaRegistry {
     }
 
     fn count(&self, name: &'static str, response: &Response) {
-        let mut counts = self.0.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.counts.lock();
         *counts.entry((name, response.status / 100)).or_default() += 1;
     }
 }

@@ -5,13 +5,14 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use tokio::sync::Notify;
 
 use crate::base::disk::{Disk, DiskSpace, OpenMode};
 use crate::base::ids::DirectoryId;
 use crate::base::limits::{MIN_FREE_BYTES, MIN_FREE_PERCENT};
+use crate::base::sync::Mutex;
 use crate::base::world::World;
 use crate::log::{DiskGate, LogDir, LogError};
 
@@ -81,7 +82,7 @@ impl Dir {
     }
 
     pub(super) fn lock_checkpoint(&self) -> MutexGuard<'_, ()> {
-        self.checkpoint_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checkpoint_lock.lock()
     }
 
     /// Fails if the path no longer leads to this directory, for example because its volume was unmounted.
@@ -98,13 +99,13 @@ impl Dir {
     /// Reads the disk's free space again. Blocks on disk I/O.
     pub fn measure_space(&self) -> Option<DiskSpace> {
         let space = self.gate.space(&self.path).ok();
-        *self.space.lock().unwrap_or_else(PoisonError::into_inner) = space;
+        *self.space.lock() = space;
         space
     }
 
     /// Returns the disk's space as last measured, or `None` if the directory has failed or its space is unknown.
     pub fn space(&self) -> Option<DiskSpace> {
-        self.space.lock().unwrap_or_else(PoisonError::into_inner).filter(|_| self.is_usable())
+        self.space.lock().filter(|_| self.is_usable())
     }
 
     /// Returns the space that the directory can take without becoming full.

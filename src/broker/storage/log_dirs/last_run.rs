@@ -9,7 +9,7 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
@@ -216,7 +216,7 @@ impl LogDirs {
     /// Writes the record of this run, if it has begun. Blocks on disk I/O.
     pub fn write_session(&self) {
         // The record is built under the lock, so that a later write never lacks a failure that an earlier one had.
-        let _guard = self.session_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.session_lock.lock();
         let RunStamp { epoch, has_stopped, .. } = *self.stamp();
         if epoch == BrokerEpoch(0) {
             return;
@@ -270,7 +270,7 @@ impl LogDirs {
     }
 
     pub(super) fn stamp(&self) -> MutexGuard<'_, RunStamp> {
-        self.stamp.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stamp.lock()
     }
 }
 

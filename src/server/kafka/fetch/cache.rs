@@ -14,13 +14,14 @@
 //! exist or not. That limit only evicts sessions that have been unused for two minutes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::session::FetchSession;
 use crate::base::mutants::Mutant;
+use crate::base::sync::Mutex;
 use crate::kafka_wire::ErrorCode;
 use crate::security::Principal;
 
@@ -135,7 +136,7 @@ impl SessionCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheState> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 }
 

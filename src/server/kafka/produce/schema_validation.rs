@@ -8,12 +8,13 @@
 //! unavailable, the batch gets a retriable error, and `sequence_gaps.rs` keeps later batches from overtaking it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
 use crate::base::ids::TopicId;
+use crate::base::sync::Mutex;
 use crate::partition::{Partition, PartitionError};
 use crate::record::check::{RecordField, SchemaIds};
 use crate::record::error::MAX_BATCH_SCHEMA_IDS;
@@ -55,7 +56,7 @@ impl SchemaIdCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SubjectId, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
 use super::timeouts::LastUse;
+use crate::base::sync::Mutex;
 
 pub use limits::ConnectionLimits;
 pub(crate) use limits::{MAX_CONNECTIONS, MAX_PER_IP};
@@ -128,7 +129,7 @@ impl ConnectionQuotas {
     }
 
     fn state(&self) -> MutexGuard<'_, QuotaState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

@@ -6,11 +6,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::oneshot;
 
 use crate::base::network::client_network;
+use crate::base::sync::Mutex;
 
 /// The handshakes in progress on all listeners. Clones share their state.
 #[derive(Clone, Default)]
@@ -57,7 +58,7 @@ impl HandshakeSlots {
     }
 
     fn lock(&self) -> MutexGuard<'_, Slots> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
