@@ -31,7 +31,8 @@ impl Acls for AdminServices {
     async fn create(&self, request: Request<AclList>) -> Result<Response<AclList>, Status> {
         let acls = request.get_ref().acls.iter().map(parse_acl).collect::<Result<_, _>>()?;
         let command = Command::CreateAcls(CreateAcls { acls });
-        let (origin, validate_only) = (origin(&request, "Acls/Create"), request.get_ref().validate_only);
+        let origin = origin(&request, "Acls/Create");
+        let validate_only = request.get_ref().validate_only;
         check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
         Ok(Response::new(request.into_inner()))
     }
@@ -39,7 +40,8 @@ impl Acls for AdminServices {
     async fn delete(&self, request: Request<AclList>) -> Result<Response<AclList>, Status> {
         let filters = request.get_ref().acls.iter().map(|acl| Ok(AclFilter::from(&parse_acl(acl)?)));
         let command = Command::DeleteAcls(DeleteAcls { filters: filters.collect::<Result<_, Status>>()? });
-        let (origin, validate_only) = (origin(&request, "Acls/Delete"), request.get_ref().validate_only);
+        let origin = origin(&request, "Acls/Delete");
+        let validate_only = request.get_ref().validate_only;
         let reply = self.submit_or_validate(command, &origin, validate_only).await?;
         let Reply::DeletedAcls(outcomes) = reply else { return Err(unexpected_reply()) };
         let deleted: Vec<_> = outcomes.into_iter().collect::<Result<_, _>>().map_err(|it| to_status(&it))?;
@@ -51,14 +53,16 @@ impl Acls for AdminServices {
         let user = principal.strip_prefix("User:");
         let user = user.ok_or_else(|| Status::invalid_argument("the principal must start with `User:`"))?;
         let address = host.parse().map_err(|_| Status::invalid_argument("the host must be an IP address"))?;
-        let (operation, kind) = (parse(Operation::VALUES, &operation)?, parse(ResourceType::VALUES, &resource_type)?);
+        let operation = parse(Operation::VALUES, &operation)?;
+        let kind = parse(ResourceType::VALUES, &resource_type)?;
         let authorizer = &self.security()?.authorizer;
         let decision = authorizer.explain(&*self.image()?, &Principal::user(user), address, operation, kind, &name);
         let (reason, rule) = match &decision {
             Decision::Acl(acl) => ("this ACL matches".to_owned(), Some(convert::acl(acl))),
             other => (other.to_string(), None),
         };
-        let (is_allowed, is_enforced) = (decision.is_allowed(), authorizer.is_enforced());
+        let is_allowed = decision.is_allowed();
+        let is_enforced = authorizer.is_enforced();
         Ok(Response::new(AccessDecision { is_allowed, reason, rule, is_enforced }))
     }
 

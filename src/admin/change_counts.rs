@@ -62,7 +62,8 @@ impl ChangeCounts {
 
     fn record_partition(&mut self, node_id: NodeId, is_active: bool, before: &Partition, after: &Partition) {
         // An ISR is a set of positions in the replica list. Map the old ISR to the new list, in case it was reassigned.
-        let (old_isr, new_isr) = (before.with_replicas(&after.replicas).state.isr, after.state.isr);
+        let old_isr = before.with_replicas(&after.replicas).state.isr;
+        let new_isr = after.state.isr;
         if after.state.leader == Some(node_id) {
             self.isr_shrinks += old_isr.without(new_isr).len() as u64;
             self.isr_expands += new_isr.without(old_isr).len() as u64;

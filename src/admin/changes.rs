@@ -41,11 +41,14 @@ fn security_events<'a>(old: &'a Image, new: &'a Image) -> impl Iterator<Item = K
         .map(|(acl, is_new)| Kind::AclChanged(proto::AclChanged { acl: Some(convert::acl(acl)), is_deleted: !is_new }));
     let users = new.users().changes_since(old.users()).map(|name| user_event(old, new, name));
     let quotas = new.quotas().changes_since(old.quotas()).map(|(entity, kind)| {
-        let (before, after) = (old.quotas().get(entity, *kind), new.quotas().get(entity, *kind));
-        let (entity, key) = (entity.to_string(), kind.to_string());
+        let before = old.quotas().get(entity, *kind);
+        let after = new.quotas().get(entity, *kind);
+        let entity = entity.to_string();
+        let key = kind.to_string();
         Kind::QuotaChanged(proto::QuotaChanged { entity, key, is_removed: after.is_none(), before, after })
     });
-    let (before, after) = (old.security_stage(), new.security_stage());
+    let before = old.security_stage();
+    let after = new.security_stage();
     let stage = (before != after).then(|| {
         Kind::SecurityStageChanged(proto::SecurityStageChanged { before: before.to_string(), after: after.to_string() })
     });
@@ -53,7 +56,8 @@ fn security_events<'a>(old: &'a Image, new: &'a Image) -> impl Iterator<Item = K
 }
 
 fn controller_event(old: &Image, new: &Image) -> Option<Kind> {
-    let (before, after) = (old.cluster().controller, new.cluster().controller?);
+    let before = old.cluster().controller;
+    let after = new.cluster().controller?;
     let has_changed = before.is_none_or(|before| before.epoch != after.epoch);
     has_changed.then(|| {
         let before = before.map(|before| before.node.0);
@@ -62,7 +66,8 @@ fn controller_event(old: &Image, new: &Image) -> Option<Kind> {
 }
 
 fn node_event(old: &Image, new: &Image, id: NodeId) -> Option<Kind> {
-    let (before, after) = (old.nodes().get(id), new.nodes().get(id));
+    let before = old.nodes().get(id);
+    let after = new.nodes().get(id);
     let latest = after.or(before)?; // skip an id that was allocated but has not registered
     if before.map(|node| (node.state, node.epoch)) == after.map(|node| (node.state, node.epoch)) {
         return None;
@@ -84,7 +89,8 @@ fn topic_events<'a>(
     id: TopicId,
     delta: &'a TopicDelta,
 ) -> impl Iterator<Item = Kind> + 'a {
-    let (before, after) = (old.topics().get(id), new.topics().get(id));
+    let before = old.topics().get(id);
+    let after = new.topics().get(id);
     let count = |topic: Option<&Topic>| topic.map_or(0, Topic::partition_count);
     let change = match (before, after) {
         (None, Some(_)) if old.restorable().get(id).is_some() => Some(proto::Change::Restored),
@@ -94,10 +100,11 @@ fn topic_events<'a>(
         _ => None,
     };
     let topic_event = after.or(before).zip(change).map(|(topic, change)| {
-        let (topic_id, partitions) = (id.to_string(), topic.partition_count() as u32);
+        let topic_id = id.to_string();
+        let partitions = topic.partition_count() as u32;
         let topic = topic.name.to_string();
-        let (change, restorable_until_ms) =
-            (change.into(), new.restorable().get(id).map(|it| it.deletion.expires_at.0));
+        let change = change.into();
+        let restorable_until_ms = new.restorable().get(id).map(|it| it.deletion.expires_at.0);
         Kind::TopicChanged(proto::TopicChanged { topic, topic_id, change, partitions, restorable_until_ms })
     });
     let both = before.zip(after);
@@ -125,7 +132,8 @@ fn leader_event(topic: &Topic, partition: i32, before: &Partition, after: &Parti
 }
 
 fn isr_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {
-    let (old_isr, new_isr) = (to_ids(before.isr()), to_ids(after.isr()));
+    let old_isr = to_ids(before.isr());
+    let new_isr = to_ids(after.isr());
     (old_isr != new_isr).then(|| {
         Kind::IsrChanged(proto::IsrChanged {
             topic: topic.name.to_string(),
@@ -145,7 +153,8 @@ fn to_ids(nodes: impl Iterator<Item = NodeId>) -> Vec<i32> {
 fn replicas_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {
     let moving = |it: &Partition| (to_ids(it.members(it.state.adding)), to_ids(it.members(it.state.removing)));
     (before.replicas != after.replicas || moving(before) != moving(after)).then(|| {
-        let (topic, (adding, removing)) = (topic.name.to_string(), moving(after));
+        let topic = topic.name.to_string();
+        let (adding, removing) = moving(after);
         let [before, after] = [before, after].map(|it| to_ids(it.replicas.iter().copied()));
         Kind::ReplicasChanged(proto::ReplicasChanged { topic, partition, before, after, adding, removing })
     })
@@ -189,14 +198,16 @@ fn node_properties(old: &Image, new: &Image, id: NodeId) -> Vec<Kind> {
 fn offline_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {
     let offline = [before, after].map(|it| to_ids(it.members(it.state.offline)));
     let changed = property("offline_replicas", offline.map(|nodes| format!("{nodes:?}")), false)?;
-    let (topic, partition) = (Some(topic.name.to_string()), Some(partition));
+    let topic = Some(topic.name.to_string());
+    let partition = Some(partition);
     Some(Kind::PropertyChanged(proto::PropertyChanged { topic, partition, ..changed }))
 }
 
 fn impaired_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {
     let impaired = [before, after].map(|it| to_ids(it.members(it.state.impaired)));
     let changed = property("impaired_replicas", impaired.map(|nodes| format!("{nodes:?}")), false)?;
-    let (topic, partition) = (Some(topic.name.to_string()), Some(partition));
+    let topic = Some(topic.name.to_string());
+    let partition = Some(partition);
     Some(Kind::PropertyChanged(proto::PropertyChanged { topic, partition, ..changed }))
 }
 
@@ -204,7 +215,9 @@ fn impaired_event(topic: &Topic, partition: i32, before: &Partition, after: &Par
 fn purge_events<'a>(old: &'a Image, new: &'a Image, delta: &Delta) -> impl Iterator<Item = Kind> + use<'a> {
     let candidates = delta.cluster.then(|| old.restorable().iter()).into_iter().flatten().map(|it| &it.topic);
     candidates.filter(move |it| new.restorable().get(it.id).is_none() && new.topics().get(it.id).is_none()).map(|it| {
-        let (topic, topic_id, partitions) = (it.name.to_string(), it.id.to_string(), it.partition_count() as u32);
+        let topic = it.name.to_string();
+        let topic_id = it.id.to_string();
+        let partitions = it.partition_count() as u32;
         let change = proto::Change::Purged.into();
         Kind::TopicChanged(proto::TopicChanged { topic, topic_id, change, partitions, restorable_until_ms: None })
     })
@@ -244,7 +257,8 @@ fn config_event(old: &Image, new: &Image, scope: &ConfigScope, key: &str) -> Opt
 
 /// Returns the changes of passwords that the images of the history do not show, because they have no secrets.
 pub(super) fn replaced_secrets(old: &Image, new: &Image, records: &[MetadataRecord]) -> Vec<Kind> {
-    let (mut users, mut events) = (BTreeSet::new(), Vec::new());
+    let mut users = BTreeSet::new();
+    let mut events = Vec::new();
     for record in records {
         match record {
             MetadataRecord::CredentialChanged { user, .. } => _ = users.insert(user),

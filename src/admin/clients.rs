@@ -24,10 +24,13 @@ use crate::server::peer_services::client_traffic::keep_busiest;
 #[tonic::async_trait]
 impl Clients for AdminServices {
     async fn measure(&self, request: Request<MeasureClientsRequest>) -> Result<Response<BusiestClients>, Status> {
-        let (caller, state, image) = (Caller::of(&request)?, self.state()?, self.image()?);
+        let caller = Caller::of(&request)?;
+        let state = self.state()?;
+        let image = self.image()?;
         let MeasureClientsRequest { duration_ms, limit } = request.into_inner();
         if !CLIENT_MEASUREMENT_TIME.contains(&Duration::from_millis(duration_ms.into())) {
-            let (min, max) = (CLIENT_MEASUREMENT_TIME.start(), CLIENT_MEASUREMENT_TIME.end());
+            let min = CLIENT_MEASUREMENT_TIME.start();
+            let max = CLIENT_MEASUREMENT_TIME.end();
             return Err(Status::invalid_argument(format!("the duration must be from {min:?} to {max:?}")));
         }
         let _permit = state.client_measurements.try_acquire(&caller.principal)?;

@@ -27,8 +27,8 @@ use crate::server::http_auth::Caller;
 impl Cluster for AdminServices {
     async fn status(&self, _: Request<ClusterStatusRequest>) -> Result<Response<ClusterStatus>, Status> {
         let broker = self.state()?.services.broker.as_ref();
-        let (responder_id, offline) =
-            (broker.map(Broker::node), broker.map(Broker::offline_replicas).unwrap_or_default());
+        let responder_id = broker.map(Broker::node);
+        let offline = broker.map(Broker::offline_replicas).unwrap_or_default();
         // Both wait for unresponsive nodes, so they run concurrently.
         let (quorum, security) = try_join(self.quorum_status(), self.security_summary()).await?;
         let describe = move |image: &Image| convert::cluster(image, quorum, responder_id, offline);
@@ -79,7 +79,8 @@ impl Cluster for AdminServices {
                 outdated.node_id
             )));
         }
-        let (finalized, level) = (UpgradeStatus { feature_level: level, nodes }, level.try_into().unwrap_or(i16::MAX));
+        let finalized = UpgradeStatus { feature_level: level, nodes };
+        let level = level.try_into().unwrap_or(i16::MAX);
         let updates = vec![FeatureUpdate { feature: DOHLE_VERSION.to_owned(), level, is_downgrade: false }];
         let command = Command::UpdateFeatures(UpdateFeatures { updates, validate_only: false });
         let validate_only = request.get_ref().validate_only;

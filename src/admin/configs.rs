@@ -135,7 +135,8 @@ impl Configs for AdminServices {
             return Err(Status::invalid_argument("the request has no key to set or unset"));
         }
         resource.check_keys(&set.keys().chain(unset).collect::<Vec<_>>())?;
-        let (own, capped_min_isr) = (self.state()?.services.node, self.find_capped_topics(&request).await?);
+        let own = self.state()?.services.node;
+        let capped_min_isr = self.find_capped_topics(&request).await?;
         let group = group.clone();
         let altered = self.run_session(request, move |session, request| alter(session, request, own)).await?;
         let checked = self.state()?.services.broker.as_ref().zip(group).filter(|_| !altered.validate_only);
@@ -148,7 +149,9 @@ impl AdminServices {
     /// Returns the topics to which the request gives a `min.insync.replicas` above their replication factor.
     async fn find_capped_topics(&self, request: &Request<AlterConfigRequest>) -> Result<Option<CappedMinIsr>, Status> {
         let AlterConfigRequest { topic, group, node_id, set, unset, .. } = request.get_ref();
-        let (caller, topic, value) = (Caller::of(request)?, topic.clone(), set.get(MIN_INSYNC_REPLICAS).cloned());
+        let caller = Caller::of(request)?;
+        let topic = topic.clone();
+        let value = set.get(MIN_INSYNC_REPLICAS).cloned();
         let is_changed = value.is_some() || unset.iter().any(|key| key == MIN_INSYNC_REPLICAS);
         if !is_changed || group.is_some() || node_id.is_some() {
             return Ok(None);
@@ -211,7 +214,8 @@ async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) 
     session.end_change();
     let result = response.responses.pop().ok_or(ClientError::NoResponse)?;
     resource.check_result(result.error_code, result.error_message, &set.keys().chain(unset).collect::<Vec<_>>())?;
-    let (set, unset) = (set.keys().cloned().collect(), unset.clone());
+    let set = set.keys().cloned().collect();
+    let unset = unset.clone();
     Ok(AlteredConfig { set, unset, validate_only, capped_min_isr: None, dead_letter_problem: None })
 }
 

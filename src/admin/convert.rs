@@ -122,7 +122,9 @@ pub(super) fn nodes(image: &Image) -> Vec<proto::Node> {
 pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
     let registration = &node.registration;
     let listeners = registration.listeners.iter();
-    let (mut replicas, mut leaders, mut impaired_replicas) = (0, 0, 0);
+    let mut replicas = 0;
+    let mut leaders = 0;
+    let mut impaired_replicas = 0;
     for (_, _, partition) in image.topics().hosted_by(node.id) {
         replicas += 1;
         leaders += u64::from(partition.state.leader == Some(node.id));
@@ -177,7 +179,8 @@ pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatu
     let failure_tolerance = quorum.failure_tolerance.saturating_sub(is_voter.into());
     let mut impact = proto::CanStopReply { node_id: id.0, keeps_quorum, failure_tolerance, ..Default::default() };
     for (topic, _, partition) in image.topics().hosted_by(id) {
-        let (state, own) = (&partition.state, partition.only(id));
+        let state = &partition.state;
+        let own = partition.only(id);
         let min_isr = partition.effective_min_isr(image.configs().min_insync_replicas(topic.id));
         let falls_below = state.isr.len() >= min_isr && state.isr.without(own).len() < min_isr;
         // An ELR member may have lost records since it left the ISR, so only the ISR is sure to have a successor.

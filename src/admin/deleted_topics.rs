@@ -31,7 +31,8 @@ impl DeletedTopics for AdminServices {
         &self,
         request: Request<proto::ListDeletedTopicsRequest>,
     ) -> Result<Response<proto::RestorableTopics>, Status> {
-        let (caller, image) = (Caller::of(&request)?, self.image()?);
+        let caller = Caller::of(&request)?;
+        let image = self.image()?;
         let mut deleted = image.restorable().oldest_first();
         deleted.retain(|it| caller.may(&image, Operation::Describe, ResourceType::Topic, &it.topic.name));
         Ok(Response::new(proto::RestorableTopics { topics: deleted.into_iter().map(to_message).collect() }))
@@ -43,7 +44,9 @@ impl DeletedTopics for AdminServices {
     ) -> Result<Response<proto::RestoredTopic>, Status> {
         let found = self.select_deleted(&request, &[Operation::Create, Operation::Delete]).await?;
         let deleted = found.last().ok_or_else(|| Status::internal("no deleted topic was selected"))?;
-        let (topic, name, validate_only) = (deleted.topic.id, &deleted.topic.name, request.get_ref().validate_only);
+        let topic = deleted.topic.id;
+        let name = &deleted.topic.name;
+        let validate_only = request.get_ref().validate_only;
         let origin = origin(&request, "DeletedTopics/Restore");
         // The controller's message would name a colliding topic, which the caller may not be allowed to see.
         let hide_name = |status: Status| match status.code() {
@@ -84,7 +87,8 @@ impl AdminServices {
         request: &Request<proto::SelectDeletedTopics>,
         operations: &[Operation],
     ) -> Result<Vec<RestorableTopic>, Status> {
-        let (caller, image) = (Caller::of(request)?, self.image()?);
+        let caller = Caller::of(request)?;
+        let image = self.image()?;
         let proto::SelectDeletedTopics { name, topic_id, .. } = request.get_ref();
         for operation in operations.iter().filter(|operation| !caller.may_on_cluster(&image, **operation)) {
             caller.require(&image, *operation, ResourceType::Topic, name)?;
@@ -113,7 +117,8 @@ impl AdminServices {
 
     /// Waits briefly until all partitions of a restored topic have leaders. Returns those that still have none.
     async fn wait_for_leaders(&self, deleted: &RestorableTopic) -> Result<Vec<proto::WaitingPartition>, Status> {
-        let (id, mut images) = (deleted.topic.id, self.broker()?.images());
+        let id = deleted.topic.id;
+        let mut images = self.broker()?.images();
         let is_led = |image: &Image| {
             image.topics().get(id).is_some_and(|topic| topic.partitions().all(|(_, it)| it.state.leader.is_some()))
         };

@@ -28,7 +28,8 @@ pub(super) async fn move_replica(session: RelaySession, request: MoveReplicaRequ
     if request.validate_only {
         return Ok(planned);
     }
-    let (name, partitions) = (request.topic.as_str().into(), vec![request.partition]);
+    let name = request.topic.as_str().into();
+    let partitions = vec![request.partition];
     let topics = vec![AlterReplicaLogDirTopic { name, partitions, ..Default::default() }];
     let dirs = vec![AlterReplicaLogDir { path: planned.to.as_str().into(), topics, ..Default::default() }];
     let alter = AlterReplicaLogDirsRequest { dirs, ..Default::default() };
@@ -62,7 +63,8 @@ fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Sta
     let source = disks.iter().find_map(|disk| Some((disk, disk.replicas.iter().find(is_requested)?)));
     let (source, replica) = source.ok_or_else(|| missing(format!("replica {}-{partition}", topic.escape_debug())))?;
     if source.path != target.path && target.free_bytes < replica.size_bytes {
-        let (size, free) = (replica.size_bytes, target.free_bytes);
+        let size = replica.size_bytes;
+        let free = target.free_bytes;
         return Err(Status::failed_precondition(format!(
             "the replica has {size} bytes, but {to} has only {free} free"
         )));

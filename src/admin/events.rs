@@ -13,7 +13,8 @@ use crate::server::http_auth::Caller;
 #[tonic::async_trait]
 impl Events for AdminServices {
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<ResponseStream<Event>>, Status> {
-        let (caller, follow) = (Caller::of(&request)?, request.get_ref().follow);
+        let caller = Caller::of(&request)?;
+        let follow = request.get_ref().follow;
         let since_ms = Some(self.state()?.clock.now().0 - DEFAULT_EVENTS_AGE_MS);
         let request = MetadataLogRequest { since_ms, follow, only_new: follow, expand: true, ..Default::default() };
         let replies = self.list_history(caller, request).await?;

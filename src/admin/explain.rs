@@ -42,7 +42,8 @@ impl Explain for AdminServices {
     }
 
     async fn node(&self, request: Request<proto::ExplainNodeRequest>) -> Result<Response<proto::Explanation>, Status> {
-        let (caller, id) = (Caller::of(&request)?, NodeId(request.into_inner().node_id));
+        let caller = Caller::of(&request)?;
+        let id = NodeId(request.into_inner().node_id);
         self.diagnose(caller, Subject::Node(id)).await.map(Response::new)
     }
 
@@ -50,7 +51,8 @@ impl Explain for AdminServices {
         &self,
         request: Request<proto::ExplainTopicRequest>,
     ) -> Result<Response<proto::Explanation>, Status> {
-        let (caller, name) = (Caller::of(&request)?, request.into_inner().name);
+        let caller = Caller::of(&request)?;
+        let name = request.into_inner().name;
         caller.require(&*self.image()?, Operation::Describe, ResourceType::Topic, &name)?;
         crate::metadata::topics::check_name(&name).map_err(Status::invalid_argument)?;
         self.diagnose(caller, Subject::Topic(name)).await.map(Response::new)
@@ -60,7 +62,8 @@ impl Explain for AdminServices {
         &self,
         request: Request<proto::ExplainPartitionRequest>,
     ) -> Result<Response<proto::Explanation>, Status> {
-        let (caller, request) = (Caller::of(&request)?, request.into_inner());
+        let caller = Caller::of(&request)?;
+        let request = request.into_inner();
         find_topic(&*self.image()?, &caller, &request.topic)?;
         self.diagnose(caller, Subject::Partition(request.topic, PartitionIndex(request.partition)))
             .await
@@ -71,7 +74,9 @@ impl Explain for AdminServices {
         &self,
         request: Request<proto::ExplainSettingRequest>,
     ) -> Result<Response<proto::Explanation>, Status> {
-        let (caller, image, request) = (Caller::of(&request)?, self.image()?, request.into_inner());
+        let caller = Caller::of(&request)?;
+        let image = self.image()?;
+        let request = request.into_inner();
         let scope = if let Some(name) = &request.topic {
             caller.require(&image, Operation::DescribeConfigs, ResourceType::Topic, name)?;
             ConfigScope::Topic(find_topic(&image, &caller, name)?.id)
@@ -89,8 +94,10 @@ impl Explain for AdminServices {
     }
 
     async fn group(&self, request: Request<ExplainGroupRequest>) -> Result<Response<GroupExplanation>, Status> {
-        let (AdminState { services, network, .. }, image) = (self.state()?, self.image()?);
-        let (caller, group) = (Caller::of(&request)?, request.into_inner().group);
+        let AdminState { services, network, .. } = self.state()?;
+        let image = self.image()?;
+        let caller = Caller::of(&request)?;
+        let group = request.into_inner().group;
         if group.len() > MAX_KAFKA_STRING_BYTES {
             return Err(Status::invalid_argument(format!("a group id has at most {MAX_KAFKA_STRING_BYTES} bytes")));
         }
@@ -117,7 +124,8 @@ impl Explain for AdminServices {
             return self.explain_local_group(group).await.map(respond);
         }
         let request = DiagnoseGroupRequest { cluster_id: services.cluster.encode(), group };
-        let (id, address) = (coordinator.id, coordinator.registration.peer_address.clone());
+        let id = coordinator.id;
+        let address = coordinator.registration.peer_address.clone();
         let network = Arc::clone(network);
         // The handshake runs on the relay's thread, so that it cannot delay Raft.
         let query = move || async move {
@@ -152,7 +160,8 @@ impl AdminServices {
         let broker = services.broker.clone().ok_or_else(|| unavailable("it is not a broker"))?;
         let dead_letters = broker.check_dead_letter_topic(&group);
         let reactor = broker.reactor().ok_or_else(|| unavailable("its broker is not running"))?;
-        let (id, (sender, receiver)) = (Text::from(group.as_str()), oneshot::channel());
+        let id = Text::from(group.as_str());
+        let (sender, receiver) = oneshot::channel();
         // The send fails only if the caller has disconnected.
         let query =
             move || -> LocalFuture { Box::pin(async move { drop(sender.send(broker.report_group(id).await)) }) };

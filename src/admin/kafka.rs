@@ -54,7 +54,9 @@ impl AdminServices {
     /// Returns a Kafka client whose requests are authorized as those of the request's caller. Its connections run on
     /// the thread that first uses them.
     pub(super) fn kafka<T>(&self, request: &Request<T>) -> Result<KafkaCluster, Status> {
-        let (caller, state, image) = (Caller::of(request)?, self.state()?, self.image()?);
+        let caller = Caller::of(request)?;
+        let state = self.state()?;
+        let image = self.image()?;
         let header = caller.relay_header(state.services.cluster);
         let network = Arc::new(RelayNetwork { inner: Arc::clone(&state.network), header });
         let mut brokers: Vec<_> = image.nodes().iter().filter(|node| node.is_broker()).collect();

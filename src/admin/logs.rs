@@ -50,11 +50,14 @@ impl Logs for AdminServices {
         &self,
         request: Request<DescribeLogsRequest>,
     ) -> Result<Response<ResponseStream<TopicLogs>>, Status> {
-        let (caller, request, state) = (Caller::of(&request)?, request.into_inner(), self.state()?);
+        let caller = Caller::of(&request)?;
+        let request = request.into_inner();
+        let state = self.state()?;
         let image = self.image()?;
         let named = request.topic.map(|name| find_topic(&image, &caller, &name).map(|topic| topic.id)).transpose()?;
         let permit = state.log_readers.try_acquire(&caller.principal)?;
-        let (snapshot, include_internal) = (Arc::clone(&image), request.include_internal);
+        let snapshot = Arc::clone(&image);
+        let include_internal = request.include_internal;
         let select = move || {
             let visible = visible_topics(&snapshot, &caller)
                 .filter(|it| include_internal || !snapshot.is_internal_topic(&it.name));
@@ -73,7 +76,9 @@ impl Logs for AdminServices {
     }
 
     async fn trim(&self, request: Request<TrimTopicRequest>) -> Result<Response<TrimmedTopic>, Status> {
-        let (caller, image, trim) = (Caller::of(&request)?, self.image()?, request.get_ref());
+        let caller = Caller::of(&request)?;
+        let image = self.image()?;
+        let trim = request.get_ref();
         caller.require(&image, Operation::Delete, ResourceType::Topic, &trim.name)?;
         check_trim(&image, trim, find_topic(&image, &caller, &trim.name)?)?;
         self.run_session(request, run_trim).await.map(Response::new)
@@ -81,7 +86,8 @@ impl Logs for AdminServices {
 }
 
 async fn run_trim(session: RelaySession, trim: TrimTopicRequest) -> Result<TrimmedTopic, Status> {
-    let (kafka, topic) = (&session.cluster, Text::from(trim.name.as_str()));
+    let kafka = &session.cluster;
+    let topic = Text::from(trim.name.as_str());
     let no_response = |_| Status::unavailable("the partition leaders did not respond; no records were deleted");
     let mut partitions = timeout(TRIM_STEP_TIMEOUT, plan_trim(kafka, &topic, &trim)).await.map_err(no_response)??;
     if !trim.validate_only {
@@ -186,7 +192,8 @@ async fn plan_trim(
 ) -> Result<Vec<TrimmedPartition>, Status> {
     kafka.refresh(std::slice::from_ref(topic)).await?;
     let partitions = trim.offsets.keys().map(|index| TopicPartition::new(topic, PartitionIndex(*index)));
-    let (partitions, retry_time) = (partitions.collect::<Vec<_>>(), TRIM_STEP_TIMEOUT / 2);
+    let partitions = partitions.collect::<Vec<_>>();
+    let retry_time = TRIM_STEP_TIMEOUT / 2;
     let starts = kafka.offsets(&partitions, OffsetSpec::Earliest, retry_time).await?;
     // The ends are read before the search, so that a record which arrives after the search is never deleted.
     let ends = kafka.offsets(&partitions, OffsetSpec::Latest, retry_time).await?;
@@ -262,10 +269,12 @@ async fn delete_records(kafka: &KafkaCluster, topic: &Text, offsets: Vec<(i32, i
             }
         };
         for result in results {
-            let (index, code) = (result.partition_index, result.error_code);
+            let index = result.partition_index;
+            let code = result.error_code;
             errors.remove(&index);
             if code.is_error() {
-                let (resource, message) = (partition(index).to_string(), code.message().to_owned());
+                let resource = partition(index).to_string();
+                let message = code.message().to_owned();
                 errors.insert(index, ClientError::Rejected { resource, code, message });
             }
         }

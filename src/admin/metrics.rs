@@ -119,7 +119,8 @@ async fn scrape(State(sources): State<MetricSources>) -> Response {
 
 /// Sends the queries to all leaders at once, and returns the responses that arrived in time.
 async fn fetch_end_offsets(broker: &Broker, queries: Vec<LeaderQuery>) -> Option<Vec<ListOffsetsResponse>> {
-    let (reactor, broker) = (broker.reactor()?, broker.clone());
+    let reactor = broker.reactor()?;
+    let broker = broker.clone();
     let fetch = move || async move {
         let fetches = queries.into_iter().map(|(leader, partitions)| broker.fetch_end_offsets(leader, partitions));
         join_all(fetches).await.into_iter().flatten().collect::<Vec<_>>()
@@ -299,7 +300,8 @@ pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
 }
 
 pub(crate) fn write_quotas(port: &PortMetrics, out: &mut Exposition) {
-    let (quotas, throttling) = (&port.client_quotas, port.client_quotas.throttling());
+    let quotas = &port.client_quotas;
+    let throttling = port.client_quotas.throttling();
     out.gauge("dohle_quotas", "Client quota values in effect on this broker.").value(quotas.configured());
     out.gauge("dohle_quota_buckets", "Token buckets that track the use of client quotas.").value(quotas.bucket_count());
     let mut count = out.counter("dohle_quota_throttles_total", "Times that a client quota muted a connection.");

@@ -196,10 +196,13 @@ impl AdminServices {
             broker: services.broker.clone(),
         };
         let recording = recorder.run(services.images.clone());
-        let (network, clock) = (Arc::clone(&world.network), Arc::clone(&world.clock));
+        let network = Arc::clone(&world.network);
+        let clock = Arc::clone(&world.clock);
         let worker = world.executor.worker("admin");
-        let (world, has_forgotten_anonymous) = (world.clone(), AtomicBool::new(false));
-        let (relay, records) = (kafka::RelayState::new(&world), records_state::RecordsState::new(&world));
+        let world = world.clone();
+        let has_forgotten_anonymous = AtomicBool::new(false);
+        let relay = kafka::RelayState::new(&world);
+        let records = records_state::RecordsState::new(&world);
         let log_readers = Limiter::new("requests for log sizes", MAX_LOG_STATS_READERS, MAX_LOG_STATS_READERS_PER_USER);
         let state = AdminState {
             replay_thread: LazyReactor::background(&world, "admin-history"),

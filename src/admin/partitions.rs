@@ -25,7 +25,8 @@ impl Partitions for AdminServices {
         &self,
         request: Request<ListPartitionsRequest>,
     ) -> Result<Response<ResponseStream<Partition>>, Status> {
-        let (caller, request) = (Caller::of(&request)?, request.into_inner());
+        let caller = Caller::of(&request)?;
+        let request = request.into_inner();
         let condition = request.condition();
         let image = self.image()?;
         let topic_ids: Vec<TopicId> = match &request.topic {
@@ -48,7 +49,8 @@ impl Partitions for AdminServices {
         let sizes = sizes.iter().take(MAX_REBALANCE_SIZES).filter_map(|size| {
             Some(((image.topics().named(&size.topic)?.id, PartitionIndex(size.partition)), size.bytes))
         });
-        let (brokers_to_empty, sizes) = (brokers_to_empty.into_iter().map(NodeId).collect(), sizes.collect());
+        let brokers_to_empty = brokers_to_empty.into_iter().map(NodeId).collect();
+        let sizes = sizes.collect();
         // Planning for a large cluster must not delay Raft, which shares this thread.
         let plan = move || {
             let moves = controller::plan_with_sizes(&image, &brokers_to_empty, &sizes);
@@ -60,7 +62,8 @@ impl Partitions for AdminServices {
 
     async fn reassign(&self, request: Request<ReassignRequest>) -> Result<Response<ReassignReply>, Status> {
         let origin = origin(&request, "Partitions/Reassign");
-        let (image, ReassignRequest { partitions, validate_only }) = (self.image()?, request.into_inner());
+        let image = self.image()?;
+        let ReassignRequest { partitions, validate_only } = request.into_inner();
         let (outdated, partitions): (Vec<_>, Vec<_>) = partitions.into_iter().partition(|it| is_outdated(&image, it));
         let partitions = partitions.into_iter().map(|it| controller::Reassignment {
             topic: it.topic,
@@ -114,7 +117,8 @@ impl Strays for AdminServices {
     async fn adopt(&self, request: Request<AdoptStraysRequest>) -> Result<Response<Topic>, Status> {
         let origin = origin(&request, "Strays/Adopt");
         let AdoptStraysRequest { topic_id, name, configs, validate_only } = request.into_inner();
-        let (topic, configs) = (parse_stray(&topic_id)?, configs.into_iter().collect());
+        let topic = parse_stray(&topic_id)?;
+        let configs = configs.into_iter().collect();
         let command = Command::AdoptStrays(AdoptStrays { topic, name: name.clone(), configs });
         self.submit_or_validate(command, &origin, validate_only).await?;
         let image = self.image()?;

@@ -32,7 +32,8 @@ pub struct AdminPort {
 
 impl AdminPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, health: Health, gate: AdminGate) -> Self {
-        let (admin, gate) = (AdminServices::default(), Arc::new(gate));
+        let admin = AdminServices::default();
+        let gate = Arc::new(gate);
         let routes = routes::routes(&admin, health.clone()).merge(probes::routes(health));
         let routes = routes.merge(metrics::routes(admin.clone(), Arc::clone(&gate), world));
         // A layer covers only the routes that exist already, so this must come last.

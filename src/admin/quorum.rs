@@ -109,7 +109,8 @@ impl Metadata for AdminServices {
     }
 
     async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<ResponseStream<BackupChunk>>, Status> {
-        let (state, image) = (self.state()?, self.image()?);
+        let state = self.state()?;
+        let image = self.image()?;
         if !has_loaded_metadata(&image, state.services.broker.as_ref()) {
             return Err(Status::unavailable("this node has not loaded the metadata yet"));
         }

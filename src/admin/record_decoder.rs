@@ -54,7 +54,8 @@ impl RecordDecoder {
 
     pub async fn decode(&mut self, data: Option<&Bytes>) -> Option<DecodedData> {
         let (schema_id, payload) = split_schema_id(data?)?;
-        let (schema, payload) = (self.find(schema_id).await?, data?.slice_ref(payload));
+        let schema = self.find(schema_id).await?;
+        let payload = data?.slice_ref(payload);
         let json = call_catching_panic(&self.client.worker, move || schema.decode(&payload)).await.ok()?;
         Some(DecodedData { schema_id, json })
     }
@@ -66,7 +67,8 @@ impl RecordDecoder {
         if self.cache.schemas.contains_key(&id) || self.cache.failed_lookups >= MAX_READER_UNKNOWN_SCHEMAS {
             return self.cache.schemas.get(&id)?.clone();
         }
-        let (result, cache) = (Box::pin(load(&self.client, id)).await, &mut self.cache);
+        let result = Box::pin(load(&self.client, id)).await;
+        let cache = &mut self.cache;
         if cache.text_bytes > MAX_READER_SCHEMA_BYTES || cache.schemas.len() >= MAX_READER_SCHEMAS {
             (cache.schemas, cache.text_bytes) = (BTreeMap::new(), 0);
         }

@@ -88,7 +88,8 @@ pub(super) async fn offload_produce(
 #[tonic::async_trait]
 impl Records for AdminServices {
     async fn produce(&self, request: Request<ProduceRecordsRequest>) -> Result<Response<ProducedRecords>, Status> {
-        let (caller, ProduceRecordsRequest { topic, records, .. }) = (Caller::of(&request)?, request.get_ref());
+        let caller = Caller::of(&request)?;
+        let ProduceRecordsRequest { topic, records, .. } = request.get_ref();
         self.check_record_access(
             &caller,
             Operation::Write,
@@ -102,10 +103,12 @@ impl Records for AdminServices {
             return Err(Status::invalid_argument(format!("a call can write {MAX_ADMIN_PRODUCE_HEADERS} headers")));
         }
         let permit = request.extensions().get::<Arc<Permit>>().cloned(); // from `offload_produce`
-        let (cluster, writers) = (self.kafka(&request)?, Arc::clone(&self.state()?.records.writers));
+        let cluster = self.kafka(&request)?;
+        let writers = Arc::clone(&self.state()?.records.writers);
         let key = (caller.principal, caller.address.ip(), caller.is_local_operator);
         let seed = self.state()?.world.entropy.next_u64();
-        let (request, (reply, response)) = (request.into_inner(), oneshot::channel());
+        let request = request.into_inner();
+        let (reply, response) = oneshot::channel();
         let task = move || async move {
             let (writer, is_cached_here) = find_writer(&writers, key, cluster, seed);
             let result = write(&writer, request).await;
@@ -123,14 +126,17 @@ impl Records for AdminServices {
         &self,
         request: Request<ConsumeRecordsRequest>,
     ) -> Result<Response<ResponseStream<ConsumedRecords>>, Status> {
-        let (caller, message) = (Caller::of(&request)?, request.get_ref());
+        let caller = Caller::of(&request)?;
+        let message = request.get_ref();
         self.check_record_access(&caller, Operation::Read, &message.topic, message.partitions.iter().copied())?;
         if !message.group.is_empty() {
             caller.require(&*self.image()?, Operation::Read, ResourceType::Group, &message.group)?;
         }
-        let (options, search, cluster) =
-            (read_options(message)?, Search::from_request(message)?, self.kafka(&request)?);
-        let (is_share_group, (chunks, mut receiver)) = (message.is_share_group, mpsc::channel(1));
+        let options = read_options(message)?;
+        let search = Search::from_request(message)?;
+        let cluster = self.kafka(&request)?;
+        let is_share_group = message.is_share_group;
+        let (chunks, mut receiver) = mpsc::channel(1);
         let permit = Arc::new(self.state()?.records.readers.try_acquire(&caller.principal)?);
         let registry = message.decode.then(|| self.registry_client(caller.clone())).transpose()?;
         let task = ReaderTask {
@@ -151,8 +157,8 @@ impl Records for AdminServices {
     }
 
     async fn commit(&self, request: Request<CommitRecordsRequest>) -> Result<Response<CommitRecordsResponse>, Status> {
-        let (caller, CommitRecordsRequest { commit_token, validate_only }) =
-            (Caller::of(&request)?, request.into_inner());
+        let caller = Caller::of(&request)?;
+        let CommitRecordsRequest { commit_token, validate_only } = request.into_inner();
         let ended = || Status::failed_precondition("no Consume call of this user is waiting for this commit token");
         let (reply, response) = oneshot::channel();
         {
@@ -214,7 +220,8 @@ fn find_writer(
         batch_bytes: JAVA_BATCH_BYTES,
     };
     let writer = RecordWriter::new(&cluster, options, WriteSettings::default(), seed);
-    let (writer, has_room) = (Arc::new(CachedWriter { cluster, writer }), writers.len() < MAX_ADMIN_PRODUCE_CALLS);
+    let writer = Arc::new(CachedWriter { cluster, writer });
+    let has_room = writers.len() < MAX_ADMIN_PRODUCE_CALLS;
     if has_room {
         writers.insert(key, Arc::downgrade(&writer));
     }
@@ -222,7 +229,8 @@ fn find_writer(
 }
 
 async fn write(cached: &CachedWriter, request: ProduceRecordsRequest) -> Result<ProducedRecords, Status> {
-    let (CachedWriter { cluster, writer }, name) = (cached, Text::from(request.topic));
+    let CachedWriter { cluster, writer } = cached;
+    let name = Text::from(request.topic);
     let topic = cluster.wait_for_topic(&name, false, ADMIN_PRODUCE_TIMEOUT / 4).await?;
     let route = |record: TopicRecord| {
         let TopicRecord { partition, timestamp_ms, key, value, headers, .. } = record;
@@ -320,7 +328,8 @@ struct ReaderTask {
 impl ReaderTask {
     /// Reads until the end, an error or the caller's disconnection, and then leaves the group.
     async fn run(self, cluster: KafkaCluster, options: ReadOptions, search: Option<Search>) {
-        let (has_group, mut reader) = (options.group.is_some(), None);
+        let has_group = options.group.is_some();
+        let mut reader = None;
         let read = async {
             let reader = reader.insert(self.open(&cluster, options).await?);
             match search {

@@ -62,7 +62,9 @@ impl RegistryClient {
 
     /// Fetches all schemas that `schema` references, directly or not. Each is listed after those that it needs.
     pub async fn resolve(&self, schema: &SchemaMessage) -> Result<Vec<SchemaDependency>, Status> {
-        let (mut resolved, mut names, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        let mut resolved = Vec::new();
+        let mut names = BTreeSet::new();
+        let mut bytes = 0;
         // The path from `schema` to the current dependency, with the references that each has left to visit.
         let mut stack = vec![(None, schema.references.clone().into_iter())];
         while let Some((_, references)) = stack.last_mut() {

@@ -43,10 +43,12 @@ impl Schemas for AdminServices {
         &self,
         request: Request<ListVersionsRequest>,
     ) -> Result<Response<ResponseStream<SchemaVersion>>, Status> {
-        let (client, subject) = (self.registry_client(Caller::of(&request)?)?, request.into_inner().subject);
+        let client = self.registry_client(Caller::of(&request)?)?;
+        let subject = request.into_inner().subject;
         let versions: Vec<i32> = client.get(&format!("{}/versions", subject_path(&subject)?)).await?;
         let results = stream::iter(versions).then(move |version| {
-            let (client, path) = (client.clone(), version_path(&subject, Some(version)));
+            let client = client.clone();
+            let path = version_path(&subject, Some(version));
             async move { Ok(to_version(&client.get(&path?).await?)) }
         });
         // A version may be deleted while the caller reads the stream.
@@ -75,7 +77,8 @@ impl Schemas for AdminServices {
     }
 
     async fn register(&self, request: Request<NewSchema>) -> Result<Response<SchemaVersion>, Status> {
-        let (client, schema) = (self.registry_client(Caller::of(&request)?)?, request.into_inner());
+        let client = self.registry_client(Caller::of(&request)?)?;
+        let schema = request.into_inner();
         let NewSchema { subject, schema_type, normalize, validate_only, .. } = &schema;
         let target = format!("{}{}/versions?normalize={normalize}", prefix(*validate_only), subject_path(subject)?);
         let registered: SchemaMessage = client.call(Method::POST, &target, Some(to_body(&schema))).await?;
@@ -83,12 +86,14 @@ impl Schemas for AdminServices {
         // The response has only the id. The schema is registered even if the lookup of its version fails.
         let uses: Vec<SchemaMessage> = client.get(&format!("/schemas/ids/{id}/versions")).await.unwrap_or_default();
         let version = uses.iter().rfind(|it| it.subject.as_ref() == Some(subject)).and_then(|it| it.version);
-        let (subject, schema_type) = (subject.clone(), schema_type.clone());
+        let subject = subject.clone();
+        let schema_type = schema_type.clone();
         Ok(Response::new(SchemaVersion { subject, version: version.unwrap_or_default(), id, schema_type }))
     }
 
     async fn check(&self, request: Request<NewSchema>) -> Result<Response<SchemaCheck>, Status> {
-        let (client, schema) = (self.registry_client(Caller::of(&request)?)?, request.into_inner());
+        let client = self.registry_client(Caller::of(&request)?)?;
+        let schema = request.into_inner();
         let path = subject_path(&schema.subject)?;
         let target = format!("/compatibility{path}/versions?verbose=true&normalize={}", schema.normalize);
         let CompatibilityMessage { is_compatible, messages } =
@@ -112,7 +117,8 @@ impl Schemas for AdminServices {
         &self,
         request: Request<DescribeCompatibilityRequest>,
     ) -> Result<Response<CompatibilityLevel>, Status> {
-        let (client, subject) = (self.registry_client(Caller::of(&request)?)?, request.into_inner().subject);
+        let client = self.registry_client(Caller::of(&request)?)?;
+        let subject = request.into_inner().subject;
         let compatibility = get_compatibility(&client, subject.as_deref()).await?;
         Ok(Response::new(CompatibilityLevel { subject, compatibility }))
     }

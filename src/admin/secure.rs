@@ -52,9 +52,11 @@ impl Security for AdminServices {
 
 impl AdminServices {
     fn local_security(&self) -> Result<NodeSecurityStatus, Status> {
-        let (AdminState { services, has_forgotten_anonymous, .. }, image) = (self.state()?, self.image()?);
+        let AdminState { services, has_forgotten_anonymous, .. } = self.state()?;
+        let image = self.image()?;
         let security = self.security()?;
-        let (stage, authorizer) = (security.applied_stage(), &security.authorizer);
+        let stage = security.applied_stage();
+        let authorizer = &security.authorizer;
         // The plaintext clients are gone. An anonymous access from now on comes from a listener that will stay open.
         if stage >= SecurityStage::ClientTlsRequired && !has_forgotten_anonymous.swap(true, Ordering::Relaxed) {
             authorizer.forget_anonymous();
@@ -62,7 +64,8 @@ impl AdminServices {
         authorizer.forget_granted(&image);
         // An access that an ACL denies is not missing a rule.
         let lacks_rule = |MissingAccess { access, address, .. }: &&MissingAccess| {
-            let (principal, name) = (&access.principal, &access.name);
+            let principal = &access.principal;
+            let name = &access.name;
             let decision =
                 authorizer.explain(&image, principal, *address, access.operation, access.resource_type, name);
             decision == Decision::NotGranted
@@ -141,7 +144,8 @@ impl AdminServices {
         origin: &RecordOrigin,
     ) -> Result<SecurityStatus, Status> {
         let goal = SecurityStage::from_name(&goal).ok_or_else(|| Status::invalid_argument("unknown security stage"))?;
-        let (node, current) = (self.broker()?.node(), self.image()?.security_stage());
+        let node = self.broker()?.node();
+        let current = self.image()?.security_stage();
         let survey = self.survey_security().await?;
         let Some(next) = SecurityStage::from_code(current.code() + 1).filter(|next| *next <= goal) else {
             return Ok(assess(current, node, survey));
@@ -187,8 +191,10 @@ impl AdminServices {
 
     /// Creates this node's secret file unless it exists, and waits briefly for the node to load it.
     async fn create_secret(&self) -> Result<(), Status> {
-        let (AdminState { worker, world, .. }, security) = (self.state()?, self.security()?);
-        let (world, path) = (world.clone(), security.secret_file.clone());
+        let AdminState { worker, world, .. } = self.state()?;
+        let security = self.security()?;
+        let world = world.clone();
+        let path = security.secret_file.clone();
         let create = move || -> std::io::Result<()> {
             if world.disk.read(&path)?.is_none() {
                 world.disk.replace_private(&path, generate_secret(&world)?.encode().as_bytes())?;
@@ -222,7 +228,8 @@ fn assess(stage: SecurityStage, responder: NodeId, survey: Survey) -> SecuritySt
                 (error.clone(), Some(hint))
             }
             (Ok(status), Some(source)) if status.secret_fingerprint != source.secret_fingerprint => {
-                let (from, to) = (&source.secret_file, &status.secret_file);
+                let from = &source.secret_file;
+                let to = &status.secret_file;
                 let which = if status.secret_fingerprint.is_some() { "a different" } else { "no" };
                 let hint = format!("copy {from} from node {} to {to} on node {node}", source.node_id);
                 (format!("it has {which} cluster secret"), Some(hint))

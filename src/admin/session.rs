@@ -42,8 +42,10 @@ impl AdminServices {
     where
         F: Future<Output = Result<T, Status>> + 'static,
     {
-        let (cluster, caller) = (self.kafka(&request)?, Caller::of(&request)?);
-        let (principal, (change, last_change)) = (caller.principal.clone(), watch::channel(None));
+        let cluster = self.kafka(&request)?;
+        let caller = Caller::of(&request)?;
+        let principal = caller.principal.clone();
+        let (change, last_change) = watch::channel(None);
         let session =
             RelaySession { cluster, caller, image: self.image()?, clock: Arc::clone(&self.state()?.clock), change };
         let message = request.into_inner();

@@ -34,7 +34,8 @@ impl Topics for AdminServices {
         &self,
         request: Request<ListTopicsRequest>,
     ) -> Result<Response<ResponseStream<TopicSummary>>, Status> {
-        let (caller, with_internal) = (Caller::of(&request)?, request.into_inner().include_internal);
+        let caller = Caller::of(&request)?;
+        let with_internal = request.into_inner().include_internal;
         let image = self.image()?;
         let select = move |image: &Image| -> Vec<TopicId> {
             let selected =
@@ -48,7 +49,8 @@ impl Topics for AdminServices {
     }
 
     async fn describe(&self, request: Request<DescribeTopicRequest>) -> Result<Response<Topic>, Status> {
-        let (caller, image) = (Caller::of(&request)?, self.image()?);
+        let caller = Caller::of(&request)?;
+        let image = self.image()?;
         let DescribeTopicRequest { name, omit_partitions } = request.into_inner();
         let to_message = if omit_partitions { convert::topic_without_partitions } else { convert::topic };
         let describe = move |image: &Image| -> Result<Topic, Status> {
@@ -62,7 +64,8 @@ impl Topics for AdminServices {
     }
 
     async fn create(&self, request: Request<CreateTopicRequest>) -> Result<Response<CreatedTopic>, Status> {
-        let (caller, image) = (Caller::of(&request)?, self.image()?);
+        let caller = Caller::of(&request)?;
+        let image = self.image()?;
         if !caller.may_on_cluster(&image, Operation::Create) {
             caller.require(&image, Operation::Create, ResourceType::Topic, &request.get_ref().name)?;
         }
@@ -70,7 +73,8 @@ impl Topics for AdminServices {
         let own_min_isr = request.get_ref().configs.get(MIN_INSYNC_REPLICAS).cloned();
         let mut reply = self.submit(&create_command(request.into_inner())?, &origin).await?;
         hide_collisions(&mut reply, &*self.image()?, &caller);
-        let (mut created, image) = (to_created_topic(reply)?, self.image()?);
+        let mut created = to_created_topic(reply)?;
+        let image = self.image()?;
         if own_min_isr.is_some() || caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, &created.name) {
             let inherited = image.configs().value(&ConfigScope::Cluster, MIN_INSYNC_REPLICAS);
             let configured = min_isr::parse(own_min_isr.as_deref().or(inherited));
@@ -84,7 +88,9 @@ impl Topics for AdminServices {
         &self,
         request: Request<AddPartitionsRequest>,
     ) -> Result<Response<AddedPartitions>, Status> {
-        let (caller, image, origin) = (Caller::of(&request)?, self.image()?, origin(&request, "Topics/AddPartitions"));
+        let caller = Caller::of(&request)?;
+        let image = self.image()?;
+        let origin = origin(&request, "Topics/AddPartitions");
         let AddPartitionsRequest { name, total, validate_only } = request.into_inner();
         caller.require(&image, Operation::Alter, ResourceType::Topic, &name)?;
         let before = find_topic(&image, &caller, &name)?.partition_count() as u32;
@@ -98,7 +104,8 @@ impl Topics for AdminServices {
     }
 
     async fn delete(&self, request: Request<DeleteTopicRequest>) -> Result<Response<DeletedTopic>, Status> {
-        let (caller, image) = (Caller::of(&request)?, self.image()?);
+        let caller = Caller::of(&request)?;
+        let image = self.image()?;
         // As in Kafka, `Delete` on the cluster applies to all topics.
         if !caller.may_on_cluster(&image, Operation::Delete) {
             caller.require(&image, Operation::Delete, ResourceType::Topic, &request.get_ref().name)?;
@@ -112,7 +119,8 @@ impl Topics for AdminServices {
         };
         let delete = DeleteTopics { topics: vec![topic], validate_only: false };
         let reply = self.submit_or_validate(Command::DeleteTopics(delete), &origin, validate_only).await?;
-        let (mut deleted, image) = (to_deleted_topic(reply)?, self.image()?);
+        let mut deleted = to_deleted_topic(reply)?;
+        let image = self.image()?;
         let kept = deleted.topic_id.parse::<TopicId>().ok().and_then(|id| image.restorable().get(id));
         deleted.restorable_until_ms = kept.map(|it| it.deletion.expires_at.0);
         if let Some(topic) = image.topics().named(&deleted.name).filter(|_| validate_only) {
@@ -211,7 +219,8 @@ pub(super) fn to_created_topic(reply: Reply) -> Result<CreatedTopic, Status> {
     let Reply::CreatedTopics(topics) = reply else { return Err(unexpected_reply()) };
     let [topic] = <[_; 1]>::try_from(topics).map_err(|_| unexpected_reply())?;
     let info = topic.outcome.map_err(|rejection| to_status(&rejection))?;
-    let (partitions, replication_factor) = (info.partitions as u32, info.replication_factor as u32);
+    let partitions = info.partitions as u32;
+    let replication_factor = info.replication_factor as u32;
     let topic_id = info.id.to_string();
     Ok(CreatedTopic { name: topic.name, topic_id, partitions, replication_factor, min_insync_replicas: None })
 }
@@ -227,7 +236,8 @@ pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {
         }
         _ => to_status(&rejection),
     })?;
-    let (name, topic_id) = (topic.name.unwrap_or_default(), topic.id.unwrap_or_default().to_string());
+    let name = topic.name.unwrap_or_default();
+    let topic_id = topic.id.unwrap_or_default().to_string();
     Ok(DeletedTopic { name, topic_id, restorable_until_ms: None })
 }
 

@@ -20,7 +20,8 @@ const BROKER_TRAFFIC_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl AdminServices {
     pub(super) async fn cluster_traffic(&self, caller: &Caller) -> Result<ClusterTraffic, Status> {
-        let (state, image) = (self.state()?, self.image()?);
+        let state = self.state()?;
+        let image = self.image()?;
         let _permit = state.traffic_readers.try_acquire(&caller.principal)?;
         let brokers: Vec<&Node> = image.nodes().iter().filter(|node| node.is_broker() && !node.is_fenced()).collect();
         let replies = join_all(brokers.iter().map(|node| fetch_traffic(state, node))).await;

@@ -136,7 +136,8 @@ async fn abort_unknown(
         };
         partitions = log_outcome(abort_each(session, hanging, false), log).await?.len();
     }
-    let (state, partitions) = ("Unknown".to_owned(), partitions as u32);
+    let state = "Unknown".to_owned();
+    let partitions = partitions as u32;
     Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
 }
 
@@ -163,7 +164,8 @@ async fn require_transaction(
     id: &str,
 ) -> Result<TransactionView, Status> {
     session.require(operation, ResourceType::TransactionalId, id)?;
-    let (cluster, id) = (&session.cluster, Text::from(id));
+    let cluster = &session.cluster;
+    let id = Text::from(id);
     let describe = async |coordinator: &Coordinator| coordinator.describe_transactions(vec![id.clone()]).await;
     if session.has_topic(TRANSACTION_STATE.name)
         && let Some(transaction) = cluster.with_txn_coordinator(&id, RELAY_RETRY_TIMEOUT, describe).await?.pop()

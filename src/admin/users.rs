@@ -42,13 +42,15 @@ impl Users for AdminServices {
     }
 
     async fn delete(&self, request: Request<DeleteUserRequest>) -> Result<Response<User>, Status> {
-        let (image, name) = (self.image()?, &request.get_ref().name);
+        let image = self.image()?;
+        let name = &request.get_ref().name;
         self.authorize_user_change(&request, name)?;
         let user = find_user(&image, name)?;
         let credentials = image.users().credentials(name).map(|(mechanism, _)| (mechanism, None)).collect();
         let command =
             Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: name.clone(), credentials }] });
-        let (origin, validate_only) = (origin(&request, "Users/Delete"), request.get_ref().validate_only);
+        let origin = origin(&request, "Users/Delete");
+        let validate_only = request.get_ref().validate_only;
         check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
         Ok(Response::new(user))
     }

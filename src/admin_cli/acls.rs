@@ -319,7 +319,9 @@ fn suggest(missing: &MissingAcls) -> (String, Vec<String>) {
         let key = (&access.principal, &access.resource_type, &access.name);
         resources.entry(key).or_insert((access, BTreeSet::new())).1.insert(&access.operation);
     }
-    let (mut commands, mut anonymous, mut unusual) = (String::new(), 0, 0);
+    let mut commands = String::new();
+    let mut anonymous = 0;
+    let mut unusual = 0;
     for (access, operations) in resources.into_values() {
         match grant_command(access, &Vec::from_iter(operations).join(",")) {
             _ if access.principal == Principal::anonymous().as_str() => anonymous += 1,

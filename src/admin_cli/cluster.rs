@@ -121,7 +121,8 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
             info.push(["  unavailable voter".into(), format!("node {}: {problem}", voter.node_id)]);
         }
     }
-    let (index, level) = (status.applied_index, status.feature_level);
+    let index = status.applied_index;
+    let level = status.feature_level;
     info.push(["metadata".into(), format!("applied index {index}, feature level {level}")]);
     if let Some(security) = &status.security {
         info.push(["security".into(), secure::format_summary(security)]);
@@ -142,7 +143,9 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
         info.push(["  awaiting recovery".into(), format!("{} ({hint})", status.partitions_awaiting_recovery)]);
     }
     for replica in status.offline_replicas.iter().take(MAX_OFFLINE_SHOWN) {
-        let (topic, partition, reason) = (&replica.topic, replica.partition, &replica.reason);
+        let topic = &replica.topic;
+        let partition = replica.partition;
+        let reason = &replica.reason;
         info.push(["  offline replica".into(), format!("{topic}-{partition} on this node: {reason}")]);
     }
     if let Some(more) = status.offline_replicas.len().checked_sub(MAX_OFFLINE_SHOWN).filter(|more| *more > 0) {
@@ -156,7 +159,8 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
         info.push(["full log dirs".into(), format!("node {}: {}", node.node_id, node.full_log_dirs.join(", "))]);
     }
     for node in status.nodes.iter().filter(|node| node.impaired_replicas > 0) {
-        let (id, count) = (node.node_id, node.impaired_replicas);
+        let id = node.node_id;
+        let count = node.impaired_replicas;
         info.push(["impaired replicas".into(), format!("node {id}: {count} (a stalled disk or a damaged log)")]);
     }
     let mut hint = rebalance_hint(status).unwrap_or_default();
@@ -226,7 +230,9 @@ fn format_upgrade(upgrade: &UpgradeStatus) -> String {
         let version = node.version.clone().unwrap_or_default();
         table.push([node.node_id.to_string(), version, format!("{}", node.max_feature_level)]);
     }
-    let (table, level, advice) = (table.render(), upgrade.feature_level, next_step(upgrade));
+    let table = table.render();
+    let level = upgrade.feature_level;
+    let advice = next_step(upgrade);
     format!("{table}\nthe cluster is at feature level {level}; {advice}\n")
 }
 

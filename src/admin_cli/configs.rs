@@ -161,7 +161,8 @@ impl ClusterAccess {
 
     pub(crate) fn run(&self, command: SettingCommand, world: &World, console: &mut Console) -> Result<(), CliError> {
         block_on(async {
-            let (admin, output) = (self.connect(world).await?, self.output());
+            let admin = self.connect(world).await?;
+            let output = self.output();
             let text = match command {
                 SettingCommand::Get { keys, all, owner } => get(&owner, keys, all, &admin, output).await?,
                 SettingCommand::Set { settings, owner, dry_run } => {
@@ -195,7 +196,8 @@ impl ClusterAccess {
         let changes = block_on(async {
             // All values share one time limit, because a frozen controller delays each lookup.
             let deadline = Instant::now() + EXPLAIN_HISTORY_TIMEOUT;
-            let (admin, mut changes) = (self.connect(world).await?, BTreeMap::new());
+            let admin = self.connect(world).await?;
+            let mut changes = BTreeMap::new();
             for ConfigEntry { level, key, .. } in &configuration.entries {
                 let request = ExplainSettingRequest { key: key.clone(), ..Default::default() };
                 let request = match level.as_str() {
@@ -309,7 +311,8 @@ async fn get(
     admin: &AdminClient,
     output: Output,
 ) -> Result<String, CliError> {
-    let ((level, name), is_filtered) = (owner.describe(), keys.is_empty() && !all);
+    let (level, name) = owner.describe();
+    let is_filtered = keys.is_empty() && !all;
     let mut entries = owner.fetch(keys, admin).await?.entries;
     entries.retain(|entry| !is_filtered || entry.level == level);
     Ok(render(&entries, output, |entries| {
@@ -360,7 +363,8 @@ pub(super) async fn alter(
     if let Some(problem) = altered.dead_letter_problem.as_ref().filter(|_| output == Output::Table) {
         console.eprintln(&format!("warning: the group will drop its dead letters, because {problem}"));
     }
-    let ((level, name), would) = (owner.describe(), if dry_run { "would " } else { "" });
+    let (level, name) = owner.describe();
+    let would = if dry_run { "would " } else { "" };
     let old = |key: &str| before.iter().find(|entry| entry.name == key);
     let was = |entry: &ConfigEntry| match format_entry(entry) {
         value if value.is_empty() => String::new(),

@@ -39,7 +39,8 @@ async fn fetch_all(admin: &AdminClient) -> Result<Vec<RestorableTopic>, CliError
 fn format_list(topics: &[RestorableTopic]) -> String {
     let mut table = TextTable::new(["NAME", "PARTITIONS", "DELETED", "RESTORABLE-UNTIL", "ID"]);
     for RestorableTopic { name, topic_id, partitions, deleted_ms, restorable_until_ms } in topics {
-        let (deleted, until) = (format_utc(*deleted_ms), format_utc(*restorable_until_ms));
+        let deleted = format_utc(*deleted_ms);
+        let until = format_utc(*restorable_until_ms);
         table.push([printable(name), partitions.to_string(), deleted, until, topic_id.clone()]);
     }
     table.render()
@@ -83,7 +84,8 @@ pub(super) async fn purge(
     if will_prompt(yes || request.validate_only) {
         let mut selected = fetch_all(admin).await?;
         selected.retain(|it| it.name == request.name && request.topic_id.as_ref().is_none_or(|id| *id == it.topic_id));
-        let (table, name) = (format_list(&selected), printable(&request.name));
+        let table = format_list(&selected);
+        let name = printable(&request.name);
         console.confirm(&format!("{table}Permanently erase the records of deleted topic {name}?"), false)?;
     }
     let verb = if request.validate_only { "would purge" } else { "purged" };
@@ -96,7 +98,8 @@ pub(super) async fn purge(
 
 /// Purges a topic that was just deleted. Succeeds if the topic had no grace period.
 pub(super) async fn purge_deleted(deleted: &DeletedTopic, admin: &AdminClient) -> Result<(), CliError> {
-    let (name, id) = (deleted.name.clone(), deleted.topic_id.clone());
+    let name = deleted.name.clone();
+    let id = deleted.topic_id.clone();
     let request = SelectDeletedTopics { name: name.clone(), topic_id: Some(id.clone()), validate_only: false };
     let mut client = DeletedTopicsClient::new(admin.channel());
     let purged = admin.call(async {
@@ -118,7 +121,8 @@ pub(super) async fn purge_deleted(deleted: &DeletedTopic, admin: &AdminClient) -
 /// Returns the line that explains how to undo a deletion, or nothing if it cannot be undone.
 pub(super) fn format_undo(deleted: &DeletedTopic, is_dry_run: bool) -> String {
     let undo = |until| {
-        let (name, until) = (&deleted.name, format_utc(until));
+        let name = &deleted.name;
+        let until = format_utc(until);
         if is_dry_run {
             return format!("it could be restored until {until}, unless disk space is low\n");
         }

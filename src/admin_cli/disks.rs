@@ -65,7 +65,8 @@ fn format_disks(disks: &[Disk]) -> String {
         let size = |bytes: u64| if *is_failed { String::new() } else { format_bytes(bytes as f64) };
         let [used, free, total] = [used, *free_bytes, *total_bytes].map(size);
         let count = |count: usize| if *is_failed { String::new() } else { count.to_string() };
-        let (state, held) = (if *is_failed { "failed" } else { "online" }, count(replicas.len() - incoming));
+        let state = if *is_failed { "failed" } else { "online" };
+        let held = count(replicas.len() - incoming);
         table.push([printable(path), state.to_owned(), held, count(incoming), used, free, total]);
     }
     table.render()
@@ -75,8 +76,8 @@ fn format_replicas(disks: &[Disk]) -> String {
     let mut table = TextTable::new(["DIRECTORY", "TOPIC", "PARTITION", "SIZE", "STATE"]);
     for disk in disks {
         for it in &disk.replicas {
-            let (size, state) =
-                (format_bytes(it.size_bytes as f64), if it.is_incoming { "incoming" } else { "in use" });
+            let size = format_bytes(it.size_bytes as f64);
+            let state = if it.is_incoming { "incoming" } else { "in use" };
             table.push([printable(&disk.path), it.topic.clone(), it.partition.to_string(), size, state.to_owned()]);
         }
     }
@@ -89,10 +90,13 @@ pub(super) async fn move_replica(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    let (name, validate_only) = (format!("{topic}-{partition}"), dry_run.is_set());
+    let name = format!("{topic}-{partition}");
+    let validate_only = dry_run.is_set();
     let request = MoveReplicaRequest { node_id, topic: topic.clone(), partition, to, validate_only };
     let planned = admin.call(NodesClient::new(admin.channel()).move_replica(request)).await?;
-    let (from, to, size) = (&planned.from, &planned.to, format_bytes(planned.size_bytes as f64));
+    let from = &planned.from;
+    let to = &planned.to;
+    let size = format_bytes(planned.size_bytes as f64);
     let report = |text: String| Ok(render(&planned, output, |_| text));
     if from == to {
         let canceled = if validate_only { "" } else { "; any move of it is canceled" };

@@ -225,7 +225,8 @@ async fn print_replies(
     while let Some(reply) = replies.message().await.map_err(|status| admin.status_error(&status))? {
         reply.range.iter().for_each(|range| print_range(range, since, console));
         if let Some(gap) = reply.gap {
-            let (from, to) = (format_utc(gap.from_ms), format_utc(gap.to_ms));
+            let from = format_utc(gap.from_ms);
+            let to = format_utc(gap.to_ms);
             console.eprintln(&format!("warning: the history lacks the changes between {from} and {to}"));
         }
         let Some(entry) = reply.entry else { continue };

@@ -28,7 +28,9 @@ impl AdminClient {
             return Self::connect_to_node(target, world).await;
         }
         let mut addresses = parse_list(&target.address)?.into_iter();
-        let (mut probes, mut unready, mut failures) = (FuturesUnordered::new(), Vec::new(), Vec::new());
+        let mut probes = FuturesUnordered::new();
+        let mut unready = Vec::new();
+        let mut failures = Vec::new();
         loop {
             probes.extend(addresses.next().map(|address| Box::pin(probe(target.for_node(address), world))));
             match timeout(ADMIN_FAILOVER_DELAY, probes.next()).await {

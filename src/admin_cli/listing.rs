@@ -50,7 +50,8 @@ pub(super) struct Listing<'a, T, F> {
 
 impl<'a, T: Serialize, F: Fn(&[T]) -> TextTable> Listing<'a, T, F> {
     pub(super) fn new(to_table: F, output: Output, console: &'a mut Console) -> Self {
-        let (line_break, suffix) = ("\n", "\n".to_owned());
+        let line_break = "\n";
+        let suffix = "\n".to_owned();
         Self {
             to_table,
             output,
@@ -88,7 +89,8 @@ impl<'a, T: Serialize, F: Fn(&[T]) -> TextTable> Listing<'a, T, F> {
     }
 
     fn print_batch(&mut self) {
-        let (batch, is_first) = (std::mem::take(&mut self.batch), !std::mem::replace(&mut self.has_printed, true));
+        let batch = std::mem::take(&mut self.batch);
+        let is_first = !std::mem::replace(&mut self.has_printed, true);
         let text = match self.output {
             Output::Table => {
                 // Every batch is formatted with the header, because the header determines which column is coloured.

@@ -79,7 +79,8 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
     let mut has_failed = false;
     for ClientProperties { path, security } in &properties {
         let connection = world.network.connect(address).await?;
-        let (path, login) = (path.display(), security.user_and_password());
+        let path = path.display();
+        let login = security.user_and_password();
         let secured = match security.tls() {
             Some(config) => start_tls(connection, Arc::clone(config), address).await,
             None if login.is_none() => continue,

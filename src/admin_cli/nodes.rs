@@ -234,7 +234,8 @@ async fn preview_drain(admin: &AdminClient, node_id: i32, leaders_only: bool) ->
 
 /// Validates the steps of decommissioning a node, and describes them. The node must support dry runs.
 async fn preview_decommission(admin: &AdminClient, node_id: i32, output: Output) -> Result<String, CliError> {
-    let ((node, mut text), mut progress) = (preview_drain(admin, node_id, false).await?, Progress::default());
+    let (node, mut text) = preview_drain(admin, node_id, false).await?;
+    let mut progress = Progress::default();
     let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), &mut progress).await?;
     if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
         let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id], validate_only: true };
@@ -326,7 +327,8 @@ async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress
         let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id], validate_only: false };
         let updated = quorum::change_voters(admin, &request, progress).await?;
         if updated.voters.len() < quorum.voters.len() {
-            let (count, tolerance) = (updated.voters.len(), quorum::format_tolerance(&updated));
+            let count = updated.voters.len();
+            let tolerance = quorum::format_tolerance(&updated);
             progress
                 .report(&format!("no replacement voter joined; {count} voters remain, failure tolerance: {tolerance}"));
         }

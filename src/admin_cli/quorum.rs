@@ -181,11 +181,13 @@ pub(super) fn format_quorum(status: &QuorumStatus) -> String {
             None if status.leader.is_none() => "candidate",
             None => "follower",
         };
-        let (peer, dir_id) = (voter.peer_address.clone(), voter.directory_id.clone());
+        let peer = voter.peer_address.clone();
+        let dir_id = voter.directory_id.clone();
         voters.push([voter.node_id.to_string(), role.into(), peer, dir_id, voter.problem.clone().unwrap_or_default()]);
     }
     for learner in &status.learners {
-        let (peer, dir_id) = (learner.peer_address.clone(), learner.directory_id.clone());
+        let peer = learner.peer_address.clone();
+        let dir_id = learner.directory_id.clone();
         let problem = learner.problem.clone().unwrap_or_default();
         voters.push([learner.node_id.to_string(), "learner".into(), peer, dir_id, problem]);
     }

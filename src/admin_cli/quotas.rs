@@ -108,7 +108,8 @@ fn format_quotas(quotas: &[Quota]) -> TextTable {
     let mut table = TextTable::new(["USER", "CLIENT-ID", "QUOTA", "LIMIT"]);
     for Quota { entity, limits } in quotas {
         let QuotaEntity { user, is_default_user, client_id, is_default_client_id } = entity.clone().unwrap_or_default();
-        let (user, client_id) = (cell(&user, is_default_user), cell(&client_id, is_default_client_id));
+        let user = cell(&user, is_default_user);
+        let client_id = cell(&client_id, is_default_client_id);
         for (key, limit) in limits {
             table.push([user.clone(), client_id.clone(), key.clone(), limit.to_string()]);
         }

@@ -35,7 +35,8 @@ pub(super) fn find_problem(status: &ClusterStatus) -> Option<String> {
         return Some(format!("node {} has a stalled disk or a damaged log", node.node_id));
     }
     if let Some(replica) = status.offline_replicas.first() {
-        let (topic, partition) = (&replica.topic, replica.partition);
+        let topic = &replica.topic;
+        let partition = replica.partition;
         return Some(format!("the replica of {topic}-{partition} on node {} is offline", status.responder_id()));
     }
     let counts = status.partitions.unwrap_or_default();

@@ -168,7 +168,8 @@ async fn preview(dry_run: DryRun, admin: &AdminClient, output: Output) -> Result
 /// Validates the moves that would empty a broker. Returns the number of its replicas that would leave it or are already
 /// leaving it.
 pub(super) async fn validate_emptying(admin: &AdminClient, broker: i32) -> Result<u64, CliError> {
-    let (moving, plan) = (list_moving(admin).await?, fetch_plan(admin, &[broker], &Sizes::new()).await?);
+    let moving = list_moving(admin).await?;
+    let plan = fetch_plan(admin, &[broker], &Sizes::new()).await?;
     validate_moves(admin, &plan).await?;
     let planned = plan.iter().filter(|m| m.before.contains(&broker) && !m.replicas.contains(&broker));
     let mut leaving: BTreeSet<_> = planned.map(|m| (&m.topic, m.partition)).collect();
@@ -191,9 +192,11 @@ pub(super) async fn reassign(
     limit: MoveLimit,
     progress: &mut Progress<'_>,
 ) -> Result<RebalanceResult, CliError> {
-    let (mut started, mut has_failed) = (BTreeSet::new(), false);
+    let mut started = BTreeSet::new();
+    let mut has_failed = false;
     loop {
-        let (moving, mut plan) = (list_moving(admin).await?, fetch_plan(admin, brokers_to_empty, &Sizes::new()).await?);
+        let moving = list_moving(admin).await?;
+        let mut plan = fetch_plan(admin, brokers_to_empty, &Sizes::new()).await?;
         let moving: BTreeSet<_> = moving.into_iter().map(|m| (m.topic, m.partition)).collect();
         // Keep following `first_plan`, because replanning midway would undo a half-finished replica swap. Switch to the
         // new plan only if a move is stuck, which shows as the new plan listing a partition that is still moving.
@@ -259,7 +262,9 @@ async fn submit_moves(admin: &AdminClient, partitions: Vec<Reassignment>, valida
     match reply.rejected.first() {
         None => Ok(()),
         Some(rejected) => {
-            let (topic, partition, reason) = (&rejected.topic, rejected.partition, &rejected.reason);
+            let topic = &rejected.topic;
+            let partition = rejected.partition;
+            let reason = &rejected.reason;
             Err(CliError { exit: Exit::Failed, message: format!("failed to move {topic}-{partition}: {reason}") })
         }
     }
@@ -315,7 +320,9 @@ fn format_plan(RebalancePlan { moves, bytes, estimated_seconds: seconds }: &Reba
     for PlannedMove { topic, partition, before, replicas, bytes } in moves {
         table.push([format!("{topic}-{partition}"), join_ids(before), join_ids(replicas), format_mb(*bytes)]);
     }
-    let (count, copied, assumed) = (moves.len(), format_mb(*bytes), ASSUMED_RATE / 1_000_000);
+    let count = moves.len();
+    let copied = format_mb(*bytes);
+    let assumed = ASSUMED_RATE / 1_000_000;
     let (time, unit) = if *seconds < 120 { ((*seconds).max(1), 's') } else { (seconds.div_ceil(60), 'm') };
     format!(
         "{}\n{count} partition(s) to move, {copied} to copy, about {time}{unit} (assuming {assumed} MB/s where no \

@@ -63,8 +63,11 @@ pub(super) fn format_json(record: &TopicRecord) -> String {
         let (value, value_base64) = encode(header.value.as_deref());
         JsonHeader { key: header.key.clone(), value, value_base64 }
     };
-    let ((key, key_base64), (value, value_base64)) = (encode(record.key.as_deref()), encode(record.value.as_deref()));
-    let (partition, offset, timestamp_ms) = (record.partition, Some(record.offset), record.timestamp_ms);
+    let (key, key_base64) = encode(record.key.as_deref());
+    let (value, value_base64) = encode(record.value.as_deref());
+    let partition = record.partition;
+    let offset = Some(record.offset);
+    let timestamp_ms = record.timestamp_ms;
     let headers = record.headers.iter().map(header).collect();
     let json = JsonRecord {
         partition,

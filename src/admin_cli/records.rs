@@ -256,7 +256,8 @@ impl ProduceArgs {
             (Input::Text, Some(separator)) => {
                 let at = line.windows(separator.len()).position(|window| window == separator.as_bytes());
                 let at = at.ok_or_else(|| format!("the key separator {separator:?} is missing"))?;
-                let (key, value) = (line.slice(..at), line.slice(at + separator.len()..));
+                let key = line.slice(..at);
+                let value = line.slice(at + separator.len()..);
                 TopicRecord { key: Some(key), value: Some(value), ..Default::default() }
             }
         };
@@ -287,7 +288,8 @@ struct Upload<'a> {
 impl Upload<'_> {
     /// Sends the collected records in one call. Fails if any of them was not acknowledged.
     async fn send(&mut self, console: &mut Console) -> Result<(), CliError> {
-        let (topic, records) = (self.args.topic.clone(), std::mem::take(&mut self.records));
+        let topic = self.args.topic.clone();
+        let records = std::mem::take(&mut self.records);
         let request = ProduceRecordsRequest { topic, records, validate_only: self.args.dry_run };
         let results = self.admin.call(new_client(self.admin).produce(request)).await?.records;
         if self.output == Output::Json {
@@ -296,7 +298,8 @@ impl Upload<'_> {
         let mut failures = (self.sent + 1..).zip(&results).filter_map(|(line, it)| Some((line, it.error.as_ref()?)));
         (self.sent, self.bytes) = (self.sent + results.len(), 0);
         let Some((line, error)) = failures.next() else { return Ok(()) };
-        let (sent, failed) = (self.sent, failures.count() + 1);
+        let sent = self.sent;
+        let failed = failures.count() + 1;
         let hint = format!("{failed} of the first {sent} lines failed; `-o json` shows the result of each line");
         Err(CliError { exit: Exit::Failed, message: format!("line {line}: {error}\nhint: {hint}") })
     }
@@ -316,7 +319,8 @@ async fn consume(
         Since::MillisAgo(ms) => Start::TimestampMs(world.clock.now().0.saturating_sub(ms)),
         Since::Timestamp(time) => Start::TimestampMs(time),
     });
-    let (is_share_group, group) = (args.share_group.is_some(), args.share_group.or(args.group));
+    let is_share_group = args.share_group.is_some();
+    let group = args.share_group.or(args.group);
     let request = ConsumeRecordsRequest {
         topic: args.topic,
         partitions: args.partition,
@@ -329,11 +333,13 @@ async fn consume(
         search: args.search.clone().map(|text| RecordSearch { text: text.into(), ..Default::default() }),
         decode: !args.raw,
     };
-    let (mut client, escapes) = (new_client(admin), host::is_interactive());
+    let mut client = new_client(admin);
+    let escapes = host::is_interactive();
     let mut chunks = admin.call(client.consume(request)).await?;
     // With a group, a signal must not end the process between printing and committing.
     let mut stop = pin!(host::wait_for_stop_signal());
-    let (mut longest_pause, mut needs_hint) = (Duration::ZERO, is_share_group && !args.follow);
+    let mut longest_pause = Duration::ZERO;
+    let mut needs_hint = is_share_group && !args.follow;
     loop {
         let chunk = tokio::select! {
             biased;
@@ -353,7 +359,8 @@ async fn consume(
         let Some(group) = group.as_ref().filter(|_| !chunk.commit_token.is_empty()) else { continue };
         let request = CommitRecordsRequest { commit_token: chunk.commit_token, validate_only: false };
         if !admin.call(client.commit(request)).await.map_err(|it| explain_pause(it, longest_pause))?.is_committed {
-            let (group, cause) = (printable(group), if is_share_group { "lost its locks" } else { "rebalanced" });
+            let group = printable(group);
+            let cause = if is_share_group { "lost its locks" } else { "rebalanced" };
             console.eprintln(&format!("warning: group {group} has {cause}, and may receive some records again"));
         }
     }
@@ -398,7 +405,8 @@ async fn check_offset(args: &ConsumeArgs, admin: &AdminClient) -> Option<String>
         0 => String::new(),
         count => format!(", and of {count} other partition(s)"),
     };
-    let (topic, range) = (&args.topic, format!("valid range {start_offset} to {end_offset}"));
+    let topic = &args.topic;
+    let range = format!("valid range {start_offset} to {end_offset}");
     Some(format!("note: offset {offset} is beyond the end of {topic}-{partition} ({range}){others}"))
 }
 
@@ -408,7 +416,8 @@ fn explain_pause(error: CliError, pause: Duration) -> CliError {
     if pause < ADMIN_STALL_TIMEOUT.mul_f32(0.9) {
         return error;
     }
-    let (pause, limit) = (pause.as_secs(), ADMIN_STALL_TIMEOUT.as_secs());
+    let pause = pause.as_secs();
+    let limit = ADMIN_STALL_TIMEOUT.as_secs();
     let cause = error.message.lines().next().unwrap_or_default();
     let message = format!(
         "the output was not read for {pause}s, and a node ends a reader after {limit}s ({cause})\nhint: redirect the \

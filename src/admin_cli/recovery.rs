@@ -96,7 +96,8 @@ pub(super) async fn backup(
     let bytes: Vec<u8> = chunks.into_iter().flat_map(|chunk| chunk.data).collect();
     let failed = |error| failure(Exit::Failed, format!("failed to write the backup {}: {error}", file.display()));
     let Backup { cluster, metadata } = Backup::decode(&bytes).map_err(failed)?;
-    let (path, index) = (host::absolute(file), metadata.image.applied());
+    let path = host::absolute(file);
+    let index = metadata.image.applied();
     // Overwrite only an older backup of the same cluster. Otherwise, if a new cluster were bootstrapped by accident, a
     // scheduled job would replace the good backup.
     if let Some(existing) = world.disk.read(&path).map_err(failed)?.filter(|existing| !existing.is_empty()) {
@@ -112,7 +113,8 @@ pub(super) async fn backup(
     let report = json!({
         "cluster_id": cluster.id.to_string(), "metadata_index": index.0, "topics": topics, "bytes": bytes.len(),
     });
-    let (path, size) = (file.display(), bytes.len());
+    let path = file.display();
+    let size = bytes.len();
     let text = format!("wrote {path}: metadata index {index}, topic count {topics}, {size} bytes\n");
     Ok(render(&report, output, |_| text))
 }
@@ -209,7 +211,8 @@ fn format_summary(summary: &RecoverySummary) -> String {
         (&summary.partitions_offline, "These partitions will stay offline because no surviving replica was in sync"),
     ] {
         if !partitions.is_empty() {
-            let (count, listed) = (partitions.len(), partitions.len().min(MAX_LOGGED_PARTITIONS));
+            let count = partitions.len();
+            let listed = partitions.len().min(MAX_LOGGED_PARTITIONS);
             let more = if listed < count { ", … (use -o json to list all)" } else { "" };
             let names = &partitions[..listed];
             let _ = writeln!(text, "{consequence} ({count}):\n  {}{more}", names.join(", "));

@@ -68,7 +68,9 @@ pub(super) async fn run(args: &RestartArgs, world: &World, console: &mut Console
         let line = match args.target.output {
             Output::Json => to_json(&report, serde_json::to_string),
             Output::Table => {
-                let (node, downtime, recovery) = (report.node, report.downtime_ms, report.recovery_ms);
+                let node = report.node;
+                let downtime = report.downtime_ms;
+                let recovery = report.recovery_ms;
                 format!("restarted node {node} after {downtime} ms; all replicas in sync after {recovery} ms")
             }
         };
@@ -92,7 +94,8 @@ async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> R
 
 async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration) -> Result<RestartReport, CliError> {
     let current = lab.reload(world).map_err(not_found)?;
-    let (before, other) = (find_node(&current, |n| n.node == node)?, find_node(&current, |n| n.node != node)?);
+    let before = find_node(&current, |n| n.node == node)?;
+    let other = find_node(&current, |n| n.node != node)?;
     // Wait until `other` also reports a healthy cluster. Its metadata may be stale if it has just been restarted.
     let status = readiness::wait(&other.admin.clone().into(), world, timeout, |_| None).await?;
     let epoch = |nodes: &[crate::grpc::admin::Node]| nodes.iter().find(|n| n.node_id == node).map(|n| n.broker_epoch);

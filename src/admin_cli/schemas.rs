@@ -175,7 +175,8 @@ pub(super) async fn run(
             }))
         }
         SchemaCommand::Check(schema) => {
-            let (name, subject) = (schema.subject.clone(), printable(&schema.subject));
+            let name = schema.subject.clone();
+            let subject = printable(&schema.subject);
             let check = admin.call(client.check(schema.read(world).await?)).await?;
             if check.is_compatible {
                 warn_if_empty(&name, "nothing was compared", admin, console).await;

@@ -97,7 +97,8 @@ async fn connect(target: &Target, world: &World) -> Result<AdminClient, CliError
 
 /// Validates the next step, and describes what the command would do. Later steps depend on the effects of that one.
 async fn preview(args: &SecureArgs, target: &Target, world: &World) -> Result<String, CliError> {
-    let (admin, goal) = (connect(target, world).await?, args.goal());
+    let admin = connect(target, world).await?;
+    let goal = args.goal();
     let validate_only = args.dry_run.is_set();
     let request = SecureRequest { stage: goal.name().to_owned(), force: args.force, validate_only };
     let status = admin.call(admin.cluster_client().secure(request)).await?;
@@ -121,7 +122,9 @@ async fn advance(
     console: &mut Console,
 ) -> Result<SecurityStatus, CliError> {
     let goal = args.goal();
-    let (start, mut rejections, mut reported) = (Instant::now(), 0, Vec::<String>::new());
+    let start = Instant::now();
+    let mut rejections = 0;
+    let mut reported = Vec::<String>::new();
     loop {
         // Each attempt connects again, because the admin port starts to require credentials at the `audit` stage.
         let attempt = async {
@@ -200,7 +203,8 @@ fn format_status(status: &SecurityStatus) -> String {
     let mut nodes = TextTable::new(["NODE", "STAGE", "SECRET", "PLAINTEXT-CLIENTS", "MISSING-ACLS"]);
     let mut clients = TextTable::new(["PLAINTEXT-CLIENT", "HOST", "NODE"]);
     for node in &status.nodes {
-        let (id, secret) = (node.node_id.to_string(), node.secret_fingerprint.clone().unwrap_or_default());
+        let id = node.node_id.to_string();
+        let secret = node.secret_fingerprint.clone().unwrap_or_default();
         let [plaintext, missing] = [node.plaintext_clients.len(), node.missing_acls.len()].map(|it| it.to_string());
         nodes.push([id.clone(), node.stage.clone(), secret, plaintext, missing]);
         for client in &node.plaintext_clients {

@@ -65,7 +65,8 @@ pub(super) async fn run(
             Ok(String::new())
         }
         StrayCommand::Adopt { topic_id, name, config, dry_run } => {
-            let (configs, validate_only) = (configs::to_unique_map(config)?, dry_run.is_set());
+            let configs = configs::to_unique_map(config)?;
+            let validate_only = dry_run.is_set();
             let request = AdoptStraysRequest { topic_id: topic_id.to_string(), name, configs, validate_only };
             let topic = admin.call(client.adopt(request)).await?;
             if !validate_only {
@@ -73,7 +74,8 @@ pub(super) async fn run(
                 return Ok(String::new());
             }
             Ok(render(&topic.summary.unwrap_or_default(), output, |topic| {
-                let (name, count) = (&topic.name, topic.partitions.unwrap_or_default().total);
+                let name = &topic.name;
+                let count = topic.partitions.unwrap_or_default().total;
                 format!("would adopt the stray replicas as topic {name} with {count} partition(s)\n")
             }))
         }
@@ -92,7 +94,8 @@ pub(super) async fn run(
 fn format_strays(strays: &[StrayTopic]) -> TextTable {
     let mut table = TextTable::new(["TOPIC-ID", "NAME", "NODE", "BYTES", "PARTITIONS"]);
     for stray in strays {
-        let (node, bytes) = (stray.node_id.to_string(), stray.bytes.to_string());
+        let node = stray.node_id.to_string();
+        let bytes = stray.bytes.to_string();
         table.push([stray.topic_id.clone(), stray.name.clone(), node, bytes, join_ids(&stray.partitions)]);
     }
     table

@@ -94,7 +94,8 @@ pub(super) async fn run(
     let mut earlier = Sample::take(admin, &request).await?;
     loop {
         // The brokers measure their clients during the last part of the interval.
-        let (end, duration) = (earlier.taken_at + args.interval, args.interval.min(*CLIENT_MEASUREMENT_TIME.end()));
+        let end = earlier.taken_at + args.interval;
+        let duration = args.interval.min(*CLIENT_MEASUREMENT_TIME.end());
         sleep_until(end - duration).await;
         let clients = measure_clients(args, duration, admin).await;
         sleep_until(end).await;
@@ -131,7 +132,8 @@ async fn measure_clients(
 
 /// Selects the topics and partitions with the most bytes per second. Among equally busy ones, the largest come first.
 fn rank(measurement: &Measurement, limit: usize, timestamp_ms: i64) -> Page<'_> {
-    let (mut topics, mut partitions) = (Vec::new(), Vec::new());
+    let mut topics = Vec::new();
+    let mut partitions = Vec::new();
     for (id, topic) in &measurement.latest.topics {
         topics.push(Row { topic: &topic.name, partition: None, usage: measurement.topic(id) });
         let row = |index| Row { topic: &topic.name, partition: Some(index), usage: measurement.partition(id, index) };

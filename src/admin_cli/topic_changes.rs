@@ -112,7 +112,8 @@ pub(super) async fn add_partitions(
     admin: &AdminClient,
     output: Output,
 ) -> Result<String, CliError> {
-    let (mut client, name) = (new_client(admin), args.topic);
+    let mut client = new_client(admin);
+    let name = args.topic;
     let current = count_partitions(&fetch_topic(admin, &name).await?);
     let total = args.total.unwrap_or_else(|| (current as i32).saturating_add(args.count.unwrap_or(0)));
     let request = AddPartitionsRequest { name, total, validate_only: args.dry_run };
@@ -143,7 +144,8 @@ pub(super) async fn trim(
     if args.dry_run {
         return Ok(render(&plan, output, format_trimmed));
     }
-    let (count, name) = (count_deleted(&plan), &plan.name);
+    let count = count_deleted(&plan);
+    let name = &plan.name;
     let question = format!("Permanently delete up to {count} records of topic {name}?");
     console.confirm(&question, args.yes || count == 0)?;
     // The offsets are now fixed, so that records which arrived after the question are kept.

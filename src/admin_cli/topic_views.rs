@@ -116,7 +116,8 @@ pub(super) async fn list(
     if args.deleted {
         return super::deleted_topics::list(admin, output).await;
     }
-    let (include_internal, with_rates) = (args.internal, args.rates || args.sort == Order::Rate);
+    let include_internal = args.internal;
+    let with_rates = args.rates || args.sort == Order::Rate;
     let request = DescribeLogsRequest { topic: None, include_internal };
     let mut measurement = MeasurementStream::open(admin, request, with_rates).await;
     let mut topics = admin.call(new_client(admin).list(ListTopicsRequest { include_internal })).await?;
@@ -176,7 +177,8 @@ pub(super) fn print_topic<'a>(
     output: Output,
     console: &'a mut Console,
 ) -> Listing<'a, PartitionView, impl Fn(&[PartitionView]) -> TextTable + use<>> {
-    let (summary, has_rates) = (topic.summary.unwrap_or_default(), measurement.has_rates());
+    let summary = topic.summary.unwrap_or_default();
+    let has_rates = measurement.has_rates();
     let measured = Measured { message: &summary, usage: measurement.topic(&summary.topic_id) };
     let report =
         render(&TopicView { summary: measured, partitions: [], configs: &topic.configs }, output, format_topic);

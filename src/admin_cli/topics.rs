@@ -181,7 +181,8 @@ async fn create(
     });
     if let Some(created) = created.await? {
         if let Some(min_isr) = created.min_insync_replicas.filter(|min_isr| *min_isr > created.replication_factor) {
-            let (topic, replication_factor) = (created.name.clone(), created.replication_factor);
+            let topic = created.name.clone();
+            let replication_factor = created.replication_factor;
             let capped = CappedMinIsr { topics: 1, topic, min_insync_replicas: min_isr, replication_factor };
             configs::warn_about_min_isr(&capped, console);
         }

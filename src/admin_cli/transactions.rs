@@ -145,7 +145,8 @@ fn format_details(transaction: &TransactionDetails) -> String {
 }
 
 fn format_aborted(before: &TransactionSummary, is_dry_run: bool) -> String {
-    let (id, producer) = (printable(&before.transactional_id), before.producer_id);
+    let id = printable(&before.transactional_id);
+    let producer = before.producer_id;
     match (before.duration_ms, is_dry_run) {
         (Some(_), false) => format!("aborted the transaction of {id} and fenced producer {producer}\n"),
         (None, false) => format!("{id} had no open transaction; fenced producer {producer}\n"),

@@ -277,7 +277,8 @@ impl Bench<'_> {
         let partitions: Vec<PartitionIndex> = view.partitions.keys().copied().collect();
         let group = |index: u16| Text::from(format!("{topic}-{index}").as_str());
         let groups: Vec<Text> = (0..self.arguments.connections).map(group).collect();
-        let (mut assignments, mut workloads) = (Vec::new(), Vec::new());
+        let mut assignments = Vec::new();
+        let mut workloads = Vec::new();
         for group in &groups {
             let address = commit::prepare(cluster, group, &TopicPartition::new(topic, PartitionIndex(0))).await?;
             assignments.push(ConnectionPlan { address, partitions: partitions.clone() });
@@ -361,7 +362,8 @@ impl Bench<'_> {
         seconds: u64,
     ) -> Result<PhaseResult, BenchError> {
         let start = Instant::now() + Duration::from_secs(warm_up);
-        let (in_flight, spin) = (usize::from(in_flight), self.arguments.spin);
+        let in_flight = usize::from(in_flight);
+        let spin = self.arguments.spin;
         let config = PhaseConfig { in_flight, spin, start, end: start + Duration::from_secs(seconds) };
         let reactors: Vec<Arc<dyn Reactor>> = (0..self.world.executor.cores().min(assignments.len()))
             .map(|_| self.world.executor.reactor("bench"))
@@ -369,7 +371,8 @@ impl Bench<'_> {
         let mut receivers = Vec::new();
         for ((index, assignment), workload) in assignments.iter().enumerate().zip(workloads) {
             let (sender, receiver) = oneshot::channel();
-            let (runtime, address) = (self.runtime.clone(), assignment.address.clone());
+            let runtime = self.runtime.clone();
+            let address = assignment.address.clone();
             let make: LocalTaskFactory = Box::new(move || {
                 Box::pin(async move {
                     let result = drive(runtime, address, workload, config).await;

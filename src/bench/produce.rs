@@ -91,7 +91,8 @@ impl Workload for ProduceWorkload {
         if part.error_code.is_error() {
             return Err(DriverError::Rejected { partition, code: part.error_code });
         }
-        let (actual, expected) = (part.base_offset, template.next_offset.0);
+        let actual = part.base_offset;
+        let expected = template.next_offset.0;
         if actual != expected {
             return Err(DriverError::WrongOffset { partition, actual, expected });
         }

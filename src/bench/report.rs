@@ -103,7 +103,8 @@ impl BenchReport {
             "RSS MiB",
         ]);
         let mut footnotes = String::new();
-        let (consumed, committed) = (self.consumed.as_ref(), self.committed.as_ref());
+        let consumed = self.consumed.as_ref();
+        let committed = self.committed.as_ref();
         for (name, phase) in [("produce", Some(&self.produced)), ("consume", consumed), ("commit", committed)] {
             let Some(summary) = phase.map(PhaseResult::summarize) else { continue };
             table.push([

@@ -112,7 +112,8 @@ impl EffectRunner {
                     self.in_flight.push(Box::pin(reset_log(self.broker.clone(), partition, at, epoch)));
                 }
                 PartitionEffect::Fault(partition, fault) => {
-                    let (topic, index) = (&partition.name, partition.index);
+                    let topic = &partition.name;
+                    let index = partition.index;
                     error!(
                         event = "partition.invariant_violated",
                         topic = %topic,
@@ -136,7 +137,8 @@ impl EffectRunner {
         partition: Arc<Partition>,
         handle: impl FnOnce(&Broker, &Arc<Partition>) + Send + 'static,
     ) {
-        let (broker, worker) = (self.broker.clone(), Arc::clone(&self.broker.workers_of(&partition).failures));
+        let broker = self.broker.clone();
+        let worker = Arc::clone(&self.broker.workers_of(&partition).failures);
         self.in_flight.push(Box::pin(async move { worker.call(move || handle(&broker, &partition)).await }));
     }
 
@@ -166,7 +168,8 @@ impl Broker {
     }
 
     fn flush_job(&self, partition: &Arc<Partition>) -> Job {
-        let (broker, partition) = (self.clone(), Arc::clone(partition));
+        let broker = self.clone();
+        let partition = Arc::clone(partition);
         Box::new(move || flush(&broker, &partition))
     }
 }
@@ -177,7 +180,8 @@ fn flush(broker: &Broker, partition: &Arc<Partition>) {
         Err(PartitionError::NoSpace) => partition.on_disk_full(),
         Err(_) if partition.is_removed() || *broker.0.stopping.borrow() => {} // the log was deleted or closed
         Err(error) => {
-            let (topic, index) = (&partition.name, partition.index);
+            let topic = &partition.name;
+            let index = partition.index;
             error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "failed to flush a log");
         }
     }
@@ -190,7 +194,8 @@ impl Flusher for Broker {
 }
 
 async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: LeaderEpoch) {
-    let (worker, replica) = (Arc::clone(broker.workers_of(&partition).flusher(&partition)), Arc::clone(&partition));
+    let worker = Arc::clone(broker.workers_of(&partition).flusher(&partition));
+    let replica = Arc::clone(&partition);
     let job = move || {
         broker.check_free_space(&replica)?;
         replica.truncate(to, epoch, |safe| {
@@ -226,7 +231,8 @@ fn save_if_possibly_committed(broker: &Broker, partition: &Partition, from: Offs
 const MIN_RESET_BYTES: u64 = 64 * 1024;
 
 async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch) {
-    let (worker, replica) = (Arc::clone(broker.workers_of(&partition).flusher(&partition)), Arc::clone(&partition));
+    let worker = Arc::clone(broker.workers_of(&partition).flusher(&partition));
+    let replica = Arc::clone(&partition);
     let handle = broker.clone();
     let job = move || {
         // Reset a large log even on a full disk. The leader has deleted its records, and nothing else may free space.
@@ -257,7 +263,8 @@ fn on_truncation_failed(partition: &Arc<Partition>, error: &PartitionError) {
     match error {
         PartitionError::NoSpace => partition.on_disk_full(),
         error => {
-            let (topic, index) = (&partition.name, partition.index);
+            let topic = &partition.name;
+            let index = partition.index;
             error!(
                 event = "log.truncate_failed",
                 topic = %topic,

@@ -377,8 +377,10 @@ impl Broker {
         let is_start = old.applied() == MetadataIndex::default(); // crash recovery of each log can be slow
         let openers = if is_start || changed.len() >= MIN_PARALLEL_OPENS { self.0.openers.len() } else { 1 };
         let openers = &self.0.openers[..openers];
-        let (broker, delta) = (self.clone(), Arc::new(delta));
-        let (image, changes) = (Arc::clone(&new), Arc::clone(&delta));
+        let broker = self.clone();
+        let delta = Arc::new(delta);
+        let image = Arc::clone(&new);
+        let changes = Arc::clone(&delta);
         let prepare = move || {
             if is_start {
                 broker.begin_run(&image);
@@ -389,7 +391,9 @@ impl Broker {
         openers[0].call(prepare).await;
         let part = changed.len().div_ceil(openers.len()).max(1);
         let acquired = join_all(openers.iter().zip(changed.chunks(part)).map(|(opener, part)| {
-            let (broker, image, part) = (self.clone(), Arc::clone(&new), part.to_vec());
+            let broker = self.clone();
+            let image = Arc::clone(&new);
+            let part = part.to_vec();
             opener.call(move || broker.0.partitions.apply_metadata(&image, &part))
         }))
         .await
@@ -424,7 +428,8 @@ impl Broker {
         let led_before = self.leader_count();
         let Some(epoch) = self.epoch() else { return false };
         let command = Command::ShutDown { node: self.node(), epoch };
-        let (origin, max_wait) = (broker_origin("ControlledShutdown"), LEADER_TRANSFER_TIMEOUT);
+        let origin = broker_origin("ControlledShutdown");
+        let max_wait = LEADER_TRANSFER_TIMEOUT;
         info!(event = "broker.handover_started", partitions = led_before, "started a controlled shutdown");
         if let Err(error) = self.submit(&command, &origin, max_wait).await {
             warn!(
@@ -475,7 +480,8 @@ impl Broker {
     /// Checks whether a full log directory has free space again, and resumes its followers either way. A follower must
     /// learn the leader's log start offset before it can free space by deleting old records. Blocks on disk I/O.
     pub(super) fn recheck_full_dir(&self, disk: DiskIndex) {
-        let (full_log_dirs, dir) = (&self.0.context.full_log_dirs, &self.0.log_dirs.dirs()[disk]);
+        let full_log_dirs = &self.0.context.full_log_dirs;
+        let dir = &self.0.log_dirs.dirs()[disk];
         if !full_log_dirs.is_full(&dir.path) || !dir.is_usable() {
             return;
         }

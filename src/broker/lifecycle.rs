@@ -83,7 +83,8 @@ impl RunningBroker {
         let view: Arc<dyn BrokerView> =
             Arc::new(ReplicationView { image: image.subscribe(), partitions: Arc::clone(&partitions) });
         let incarnation = registration.incarnation;
-        let (producer_ids, completions) = (Arc::new(ProducerIds::default()), Arc::new(CompletionQueue::default()));
+        let producer_ids = Arc::new(ProducerIds::default());
+        let completions = Arc::new(CompletionQueue::default());
         let transactions = TransactionContext {
             settings: transaction_settings(node),
             producer_ids: Arc::clone(&producer_ids),

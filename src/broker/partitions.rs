@@ -250,7 +250,8 @@ impl Partitions {
 
     /// Gives a replica its role, and returns whether it has become the leader.
     fn assign(&self, image: &Image, topic: &Topic, index: PartitionIndex, settings: &SettingsCache) -> bool {
-        let (key, me) = ((topic.id, index), self.context.me);
+        let key = (topic.id, index);
+        let me = self.context.me;
         let Some((assigned, role)) = topic.partition(index).zip(target_role(image, topic, index, me)) else {
             if self.log_dirs.has_copy(key) {
                 self.settle_later(key);
@@ -419,7 +420,8 @@ impl Partitions {
             return None;
         }
         let settings = *settings.get_or_init(|| TopicSettings::resolve(key.0, image, me, &self.node));
-        let (context, may_rebuild) = (&self.context, self.may_rebuild(assigned));
+        let context = &self.context;
+        let may_rebuild = self.may_rebuild(assigned);
         let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild };
         let opened = self.log_dirs.open_log(&request);
         if let Ok(OpenOutcome::Opened(partition)) = &opened
@@ -518,7 +520,8 @@ impl Partitions {
 
     /// Moves a replica from the table to the offline set. Returns false if it is not in the table.
     fn take_offline(&self, partition: &Arc<Partition>, reason: &str, cause: OfflineCause) -> bool {
-        let (key, topic) = ((partition.topic, partition.index), Arc::clone(&partition.name));
+        let key = (partition.topic, partition.index);
+        let topic = Arc::clone(&partition.name);
         // Update both maps under the table lock, or another caller could find neither entry and reopen the log.
         let mut table = self.table();
         if table.extract_if(key..=key, |_, current| Arc::ptr_eq(current, partition)).next().is_none() {
@@ -549,7 +552,8 @@ impl Partitions {
 
     /// Schedules the report of a replica whose log has turned out to be readable after all.
     pub(crate) fn on_readable(&self, partition: &Arc<Partition>) {
-        let (topic, index) = (&partition.name, partition.index);
+        let topic = &partition.name;
+        let index = partition.index;
         info!(event = "partition.readable", %topic, partition = %index, "a log that had read errors is readable again");
         self.log_dirs.update_damage(partition);
         self.request_report();

@@ -110,7 +110,8 @@ fn explain(args: ExplainArgs, cluster: &ClusterAccess, world: &World, console: &
         None => None,
     };
     let file = text.as_ref().map(|(name, text)| ConfigFile { name, text });
-    let ((settings, _), format) = (load(file, host::environment(), &[]), cluster.output().into());
+    let (settings, _) = load(file, host::environment(), &[]);
+    let format = cluster.output().into();
     let local = report::explain(&key, &settings, format);
     if local.has_errors {
         return fail(CliError { exit: Exit::Usage, message: local.output.trim_end().to_owned() }, cluster, console);

@@ -57,7 +57,8 @@ pub(super) fn print_completions(args: &CompletionsArgs, mut root: Command, conso
 pub(super) fn write_man_pages(args: &ManArgs, root: Command, world: &World, console: &mut Console) -> Exit {
     let mut root = root.disable_help_subcommand(true);
     root.build();
-    let (dir, name) = (host::absolute(&args.dir), args.dir.display().to_string());
+    let dir = host::absolute(&args.dir);
+    let name = args.dir.display().to_string();
     match world.disk.create_dir(&dir).and_then(|()| write_pages(&root, &dir, world)) {
         Ok(pages) => {
             console.print(&match args.output {
@@ -76,7 +77,8 @@ pub(super) fn write_man_pages(args: &ManArgs, root: Command, world: &World, cons
 
 /// Writes the pages of a command and of all its subcommands, and returns their number.
 fn write_pages(command: &Command, dir: &Path, world: &World) -> io::Result<usize> {
-    let (page, mut text) = (Man::new(command.clone()).source("Dohle"), Vec::new());
+    let page = Man::new(command.clone()).source("Dohle");
+    let mut text = Vec::new();
     page.render(&mut text)?;
     let file = world.disk.open(&dir.join(page.get_filename()), OpenMode::Create)?;
     file.set_len(0)?;

@@ -119,7 +119,8 @@ pub fn main() -> ExitCode {
 /// Builds the default hint for an error message, which suggests running the current subcommand with `--help`.
 fn help_hint() -> String {
     let root = Cli::command();
-    let (mut command, mut path) = (&root, vec![root.get_name()]);
+    let mut command = &root;
+    let mut path = vec![root.get_name()];
     for argument in host::arguments().skip(1) {
         let Some(subcommand) = command.find_subcommand(argument) else { continue };
         path.push(subcommand.get_name());

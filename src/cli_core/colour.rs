@@ -29,7 +29,8 @@ pub(crate) fn paint_labels(text: &str) -> String {
 
 /// Makes table headers bold, and colours the values in `STATE` columns.
 pub(crate) fn paint_tables(text: &str) -> String {
-    let (mut state_column, mut is_first_row) = (None, true);
+    let mut state_column = None;
+    let mut is_first_row = true;
     let paint_line = |line: &str| {
         let may_be_header = std::mem::replace(&mut is_first_row, line.is_empty());
         let is_upper_case = line.starts_with(char::is_uppercase) && !line.contains(char::is_lowercase);

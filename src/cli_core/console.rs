@@ -162,7 +162,8 @@ pub(crate) mod tests {
     /// Returns the text that `print` writes to stdout and stderr.
     pub(crate) fn capture(print: impl FnOnce(&mut Console)) -> String {
         let buffer = SharedBuffer::default();
-        let (out, err) = (Box::new(buffer.clone()), Box::new(buffer.clone()));
+        let out = Box::new(buffer.clone());
+        let err = Box::new(buffer.clone());
         print(&mut Console { out, err, default_hint: || "see --help".to_owned(), colours: Colours::default() });
         String::from_utf8(buffer.0.take()).unwrap()
     }

@@ -102,7 +102,8 @@ impl ServerArgs {
             ("--secret-file", &self.secret_file),
         ];
         let flags = flags.into_iter().filter_map(|(flag, value)| Some(RawSetting::flag(flag, value.as_deref()?)));
-        let (mut overrides, mut problems) = (flags.collect::<Vec<_>>(), Vec::new());
+        let mut overrides = flags.collect::<Vec<_>>();
+        let mut problems = Vec::new();
         for set in &self.set {
             match RawSetting::from_set_arg(set) {
                 Ok(setting) => overrides.push(setting),

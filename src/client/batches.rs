@@ -42,8 +42,10 @@ pub(super) struct FetchedBatches {
 impl Fetched for FetchedBatches {
     fn decode(partition: &TopicPartition, from: Offset, part: &PartitionData) -> Result<Self, ClientError> {
         let aborted = part.aborted_transactions.iter().flatten().map(|it| (it.first_offset, it.producer_id));
-        let (mut upcoming, mut aborting): (BTreeSet<_>, _) = (aborted.collect(), BTreeSet::new());
-        let (mut batches, mut next) = (VecDeque::new(), from);
+        let mut upcoming: BTreeSet<_> = aborted.collect();
+        let mut aborting = BTreeSet::new();
+        let mut batches = VecDeque::new();
+        let mut next = from;
         let mut bytes = part.records.as_ref().map(Records::bytes).cloned().unwrap_or_default();
         while let Some(batch) = next_batch(&mut bytes).map_err(|error| ClientError::Record(next, error))? {
             let header = *batch.header();

@@ -275,7 +275,8 @@ fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<SentRequest>>) -> Result<()
     let result = match decoded {
         Ok((header, body)) if header.correlation_id == request.correlation_id => Ok(body),
         Ok((header, _)) => {
-            let (actual, expected) = (header.correlation_id, request.correlation_id);
+            let actual = header.correlation_id;
+            let expected = request.correlation_id;
             Err(format!("received correlation id {actual}, expected {expected}"))
         }
         Err(error) => Err(error.to_string()),

@@ -259,7 +259,8 @@ impl<T: Fetched> Fetcher<T> {
             topics.last_mut().expect("the Fetch request should have a topic entry").partitions.push(part);
         }
         let max_wait_ms = MAX_FETCH_WAIT.as_millis() as i32;
-        let (max_bytes, isolation_level) = (MAX_CONSUMER_FETCH_BYTES, i8::from(self.is_read_committed));
+        let max_bytes = MAX_CONSUMER_FETCH_BYTES;
+        let isolation_level = i8::from(self.is_read_committed);
         FetchRequest { max_wait_ms, min_bytes: 1, max_bytes, isolation_level, topics, ..Default::default() }
     }
 
@@ -310,7 +311,8 @@ impl<T: Fetched> Fetcher<T> {
             return Err(ClientError::NoLeader(partition.to_string())); // omitted because the response was full
         };
         if part.error_code.is_error() {
-            let (node, epoch) = (part.current_leader.leader_id, part.current_leader.leader_epoch);
+            let node = part.current_leader.leader_id;
+            let epoch = part.current_leader.leader_epoch;
             let endpoint = response.node_endpoints.iter().find(|endpoint| endpoint.node_id == node);
             let endpoint = endpoint.map(|endpoint| (endpoint.host.as_str(), endpoint.port));
             self.cluster.apply_hint(partition, node, epoch, endpoint);

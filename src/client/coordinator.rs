@@ -120,7 +120,8 @@ impl Coordinator {
     /// Describes those of this coordinator's groups whose ids pass `filter`. The assignments of classic groups are left
     /// out, because those of many groups could take ten times the memory of the response.
     pub async fn groups_where(&self, filter: impl Fn(&Text) -> bool) -> Result<Vec<GroupView>, ClientError> {
-        let (mut groups, mut selected) = (Vec::new(), self.group_ids().await?);
+        let mut groups = Vec::new();
+        let mut selected = self.group_ids().await?;
         selected.retain(filter);
         for ids in selected.chunks(MAX_DESCRIBE_GROUPS) {
             groups.extend(self.describe_within(ids, 0).await?);

@@ -194,7 +194,8 @@ impl Membership {
         timeout: Duration,
         error_code: impl Fn(&R::Response) -> ErrorCode,
     ) -> Result<R::Response, ClientError> {
-        let (mut failures, mut deadline) = (0, None);
+        let mut failures = 0;
+        let mut deadline = None;
         loop {
             let connect = async |coordinator: &Coordinator| Ok(coordinator.0.clone());
             let connection = match self.coordinator.take().filter(BrokerConnection::is_open) {
@@ -262,7 +263,8 @@ fn assign_range(partitions: usize, members: usize, position: usize) -> Vec<i32> 
 
 /// Returns the ids of the members that subscribe to each topic. Fails if the subscriptions are malformed or too large.
 fn group_by_topic(members: Vec<JoinGroupResponseMember>) -> Result<BTreeMap<Text, Vec<Text>>, ClientError> {
-    let (mut subscribers, mut budget_bytes) = (BTreeMap::<Text, Vec<Text>>::new(), MAX_DECODED_GROUP_BYTES);
+    let mut subscribers = BTreeMap::<Text, Vec<Text>>::new();
+    let mut budget_bytes = MAX_DECODED_GROUP_BYTES;
     for member in members {
         let subscription = ConsumerSubscription::decode_within(member.metadata, &mut budget_bytes);
         for topic in subscription.map_err(|error| malformed(&error))?.topics {

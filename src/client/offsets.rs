@@ -101,7 +101,8 @@ impl KafkaCluster {
             partitions.iter().map(|(partition, _)| (partition.clone(), Err(error.clone()))).collect()
         };
         let mut offsets: Offsets = fail_all(&ClientError::NoResponse);
-        let (topics, isolation_level) = (request_topics(&partitions, spec), i8::from(spec == OffsetSpec::LastStable));
+        let topics = request_topics(&partitions, spec);
+        let isolation_level = i8::from(spec == OffsetSpec::LastStable);
         let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, ..Default::default() };
         let query = async { self.dial(leader).await?.call(&request, QUERY_TIMEOUT).await };
         let response = match query.await {

@@ -189,19 +189,24 @@ impl TopicReader {
             }
             None => (self.options.partitions.clone(), PartitionOffsets::new()),
         };
-        let (topic, is_read_committed) = (self.options.topic.clone(), self.options.is_read_committed);
+        let topic = self.options.topic.clone();
+        let is_read_committed = self.options.is_read_committed;
         let partitions: Vec<_> = assigned.iter().map(|index| TopicPartition::new(&topic, *index)).collect();
         let look_up = |spec| self.cluster.offsets(&partitions, spec, LEADER_TIMEOUT);
-        let (earliest, latest) = (look_up(OffsetSpec::Earliest).await?, look_up(OffsetSpec::Latest).await?);
+        let earliest = look_up(OffsetSpec::Earliest).await?;
+        let latest = look_up(OffsetSpec::Latest).await?;
         let ends = if is_read_committed { look_up(OffsetSpec::LastStable).await? } else { latest.clone() };
         let by_time = match self.options.start {
             StartPosition::Timestamp(time) => look_up(OffsetSpec::Timestamp(time)).await?,
             _ => Default::default(),
         };
-        let (positions, uncommitted) = (std::mem::take(&mut self.positions), std::mem::take(&mut self.uncommitted));
+        let positions = std::mem::take(&mut self.positions);
+        let uncommitted = std::mem::take(&mut self.uncommitted);
         self.ends.clear();
         for partition in &partitions {
-            let (index, first, end) = (partition.index, earliest[partition], ends[partition]);
+            let index = partition.index;
+            let first = earliest[partition];
+            let end = ends[partition];
             let start = match self.options.start {
                 _ if index.0 as usize >= self.initial_partitions => first,
                 StartPosition::Offset(offset) => offset,
@@ -209,7 +214,8 @@ impl TopicReader {
                 StartPosition::Timestamp(_) => by_time.get(partition).copied().filter(|it| it.0 >= 0).unwrap_or(end),
             };
             let exists = |offset: &&Offset| (first..=latest[partition]).contains(*offset);
-            let (printed, stored) = (uncommitted.get(&index).filter(exists), committed.get(&index).filter(exists));
+            let printed = uncommitted.get(&index).filter(exists);
+            let stored = committed.get(&index).filter(exists);
             let resumed = printed.max(stored).or(positions.get(&index).filter(exists));
             let position = resumed.copied().unwrap_or(start.min(end).max(first));
             if stored != Some(&position) && (printed.is_some() || self.options.commits_start) {
@@ -230,9 +236,12 @@ impl TopicReader {
     fn take_chunk(&mut self) -> Result<Option<RecordChunk>, ClientError> {
         let Some(fetched) = &mut self.fetched else { return Ok(None) };
         let partition = fetched.partition.index;
-        let (end, mut position) = (self.ends[&partition], self.positions[&partition]);
+        let end = self.ends[&partition];
+        let mut position = self.positions[&partition];
         let max_records = self.remaining_records.min(MAX_READER_CHUNK_RECORDS as u64) as usize;
-        let (mut records, mut bytes, mut is_exhausted) = (Vec::new(), 0, false);
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut is_exhausted = false;
         while records.len() < max_records && bytes < MAX_READER_CHUNK_BYTES {
             let Some(consumed) = fetched.next_record()?.filter(|consumed| consumed.record.offset < end) else {
                 (position, is_exhausted) = (fetched.next_offset().min(end), true);

@@ -54,7 +54,8 @@ impl KafkaCluster {
         timeout: Duration,
     ) -> Result<BTreeMap<TopicPartition, LogRange>, ClientError> {
         let offsets = async |spec| Box::pin(self.offsets(partitions, spec, timeout)).await;
-        let (starts, mut ends) = (offsets(OffsetSpec::Earliest).await?, offsets(OffsetSpec::Latest).await?);
+        let starts = offsets(OffsetSpec::Earliest).await?;
+        let mut ends = offsets(OffsetSpec::Latest).await?;
         let found = match target {
             // ListOffsets gives negative timestamps special meanings.
             ResetTarget::Time(time) => offsets(OffsetSpec::Timestamp(WallMillis(time.0.max(0)))).await?,

@@ -145,7 +145,8 @@ impl Login {
         let config = properties.get("sasl.jaas.config").ok_or("sasl.jaas.config is missing")?;
         let mut options = jaas::parse(config).map_err(|error| format!("sasl.jaas.config is invalid: {error}"))?.options;
         let mut option = |name: &str| options.remove(name).ok_or_else(|| format!("sasl.jaas.config has no {name}"));
-        let (user, password) = (option("username")?, option("password")?);
+        let user = option("username")?;
+        let password = option("password")?;
         Ok(Self { mechanism: Text::from(mechanism), scram, user, password, entropy: Arc::clone(&world.entropy) })
     }
 
@@ -193,7 +194,9 @@ impl Exchange<'_> {
     }
 
     async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
-        let (api, version, client_id) = (R::API, SASL_API_VERSION, Some(Text::from_static("dohle")));
+        let api = R::API;
+        let version = SASL_API_VERSION;
+        let client_id = Some(Text::from_static("dohle"));
         let header = RequestHeader { api, version, correlation_id: 0, client_id, tagged_fields: Default::default() };
         let frame = Frame::request(&mut Writer::new(), &header, request);
         let frame = frame.map_err(|error| ClientError::Encode(error.to_string()))?;

@@ -96,7 +96,8 @@ impl Drop for Session {
 
 impl ShareMember {
     pub fn new(cluster: &KafkaCluster, group: Text, topic: Text, id: Text) -> Self {
-        let (cluster, sessions) = (cluster.clone(), BTreeMap::new());
+        let cluster = cluster.clone();
+        let sessions = BTreeMap::new();
         Self { cluster, group, topic, id, epoch: 0, next_heartbeat: Instant::now(), sessions }
     }
 
@@ -227,7 +228,8 @@ impl ShareMember {
             acknowledge_types: vec![kind as i8],
             ..Default::default()
         });
-        let (partition_index, acknowledgement_batches) = (partition.0, batches.collect());
+        let partition_index = partition.0;
+        let acknowledgement_batches = batches.collect();
         let partitions = vec![AcknowledgePartition { partition_index, acknowledgement_batches, ..Default::default() }];
         let request = ShareAcknowledgeRequest {
             group_id: Some(self.group.clone()),
@@ -278,7 +280,9 @@ impl ShareReader {
 
     /// Returns the next records, or `None` once the group has no more for this member.
     pub(crate) async fn next(&mut self) -> Result<Option<RecordChunk>, ClientError> {
-        let (idle_since, mut failing_since, mut failures) = (Instant::now(), None, 0);
+        let idle_since = Instant::now();
+        let mut failing_since = None;
+        let mut failures = 0;
         while self.remaining_records > 0 {
             if !self.deliveries.is_empty() {
                 match self.take_chunk()? {
@@ -334,7 +338,9 @@ impl ShareReader {
     /// Decodes records of the oldest delivery, and marks their offsets for the next commit.
     fn take_chunk(&mut self) -> Result<RecordChunk, ClientError> {
         let mut delivery = self.deliveries.pop_front().ok_or(ClientError::Closed)?;
-        let (mut records, mut bytes, mut last) = (Vec::new(), 0, i64::MAX);
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut last = i64::MAX;
         while let Some(consumed) = delivery.next_record()? {
             let offset = consumed.record.offset.0;
             bytes += consumed.size();

@@ -57,7 +57,8 @@ async fn next_timestamp(
 ) -> Option<Option<WallMillis>> {
     while Instant::now() < deadline {
         // A leader returns the first batch whole, even if it exceeds the limit.
-        let (index, fetch_offset) = (partition.index.0, from.0);
+        let index = partition.index.0;
+        let fetch_offset = from.0;
         let part = FetchPartition { partition: index, fetch_offset, partition_max_bytes: 1, ..Default::default() };
         let topic = FetchTopic { topic: partition.topic.clone(), partitions: vec![part], ..Default::default() };
         let request = FetchRequest { max_bytes: 1, topics: vec![topic], ..Default::default() };

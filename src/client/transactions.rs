@@ -107,7 +107,8 @@ impl KafkaCluster {
         partitions: &[TopicPartition],
     ) -> Result<TxnStartOffsets, ClientError> {
         self.refresh(&by_topic(partitions.iter().map(|it| (it.clone(), ()))).into_keys().collect::<Vec<_>>()).await?;
-        let (mut offsets, mut by_leader) = (TxnStartOffsets::new(), BTreeMap::<NodeId, Vec<_>>::new());
+        let mut offsets = TxnStartOffsets::new();
+        let mut by_leader = BTreeMap::<NodeId, Vec<_>>::new();
         for partition in partitions {
             match self.leader(partition) {
                 Some(leader) => by_leader.entry(leader.node).or_default().push(partition.clone()),

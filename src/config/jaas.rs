@@ -36,7 +36,8 @@ pub fn parse(text: &str) -> Result<JaasConfig, JaasError> {
     if !FLAGS.iter().any(|known| known.eq_ignore_ascii_case(flag)) {
         return Err(JaasError("the control flag is invalid"));
     }
-    let (mut rest, mut options) = (rest, BTreeMap::new());
+    let mut rest = rest;
+    let mut options = BTreeMap::new();
     while let [Token::Text(name), Token::Equals, Token::Text(value), others @ ..] = rest {
         options.insert(name.clone(), value.clone());
         rest = others;
@@ -51,7 +52,8 @@ pub fn parse(text: &str) -> Result<JaasConfig, JaasError> {
 
 fn tokenize(text: &str) -> Result<Vec<Token>, JaasError> {
     let is_word = |c: &char| !c.is_whitespace() && !"=;\"'/".contains(*c);
-    let (mut chars, mut tokens) = (text.chars().peekable(), Vec::new());
+    let mut chars = text.chars().peekable();
+    let mut tokens = Vec::new();
     while let Some(first) = chars.next() {
         match first {
             '=' => tokens.push(Token::Equals),

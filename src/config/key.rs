@@ -218,7 +218,8 @@ impl Key {
         match (self.kind, self.constraint) {
             (ValueType::Boolean, _) => "Expected value to be either true or false".to_owned(),
             (ValueType::Short | ValueType::Int | ValueType::Long, _) => {
-                let ((min, max), (type_min, type_max)) = (self.bounds(), self.kind.bounds());
+                let (min, max) = self.bounds();
+                let (type_min, type_max) = self.kind.bounds();
                 let number = text.parse().ok().filter(|number| (type_min..=type_max).contains(number));
                 match number {
                     Some(number) if number < min => format!("Value must be at least {min}"),
@@ -293,7 +294,8 @@ impl Key {
     }
 
     fn expected_number(&self) -> String {
-        let ((min, max), (type_min, type_max)) = (self.bounds(), self.kind.bounds());
+        let (min, max) = self.bounds();
+        let (type_min, type_max) = self.kind.bounds();
         let range = match (min == type_min, max == type_max) {
             (true, true) => String::new(),
             (false, true) => format!(", at least {min}"),

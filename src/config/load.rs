@@ -208,7 +208,8 @@ impl Loader {
         if raw.key == "zookeeper.connect" {
             self.resolved.zookeeper = Some(raw.origin.clone());
         }
-        let (rule, key) = (ignore_reasons::rule_for_key(&raw.key), table::server_key(&raw.key));
+        let rule = ignore_reasons::rule_for_key(&raw.key);
+        let key = table::server_key(&raw.key);
         if let Some(rule) = rule {
             self.ignore(&raw.key, rule, raw.origin.clone());
         } else if let Some(reason) = key.and_then(no_effect_reason) {

@@ -485,7 +485,8 @@ impl<'a> Validator<'a> {
 
     /// Derives the peers to contact at startup from `controller.quorum.*`. A controller listing only itself runs alone.
     fn quorum_seeds(&mut self, roles: Roles) -> SeedConfig {
-        let (voters, servers) = (self.settings.list(QUORUM_VOTERS), self.settings.list(QUORUM_SERVERS));
+        let voters = self.settings.list(QUORUM_VOTERS);
+        let servers = self.settings.list(QUORUM_SERVERS);
         let peers = if voters.is_empty() {
             self.parse_peers(QUORUM_SERVERS, servers.iter().map(String::as_str))
         } else {
@@ -534,7 +535,8 @@ impl<'a> Validator<'a> {
         let SeedConfig::Peers(seeds) = seeds else { return };
         let is_for_clients = |port: u16| port != peer.port && listeners.iter().any(|it| it.bind.port == port);
         if let Some(seed) = seeds.iter().find(|seed| is_for_clients(seed.port)) {
-            let (suggested, port) = (Address { host: seed.host.clone(), port: peer.port }, seed.port);
+            let suggested = Address { host: seed.host.clone(), port: peer.port };
+            let port = seed.port;
             self.warn(
                 self.seeds_key(),
                 format!(
@@ -546,8 +548,10 @@ impl<'a> Validator<'a> {
 
     /// Warns if topics with the default replication factor would have fewer replicas than `min.insync.replicas`.
     fn check_min_isr(&mut self) {
-        let (min_isr_key, factor_key) = (key!("min.insync.replicas"), key!("default.replication.factor"));
-        let (min_isr, factor) = (self.settings.number(min_isr_key), self.settings.number(factor_key));
+        let min_isr_key = key!("min.insync.replicas");
+        let factor_key = key!("default.replication.factor");
+        let min_isr = self.settings.number(min_isr_key);
+        let factor = self.settings.number(factor_key);
         if min_isr > factor {
             let text = format!(
                 "{min_isr_key}={min_isr} exceeds {factor_key}={factor}, so new topics acknowledge writes with fewer \
@@ -566,7 +570,8 @@ impl<'a> Validator<'a> {
     /// Returns the data directory and the log directories. The data directory defaults to the first of `log.dirs`.
     fn directories(&mut self) -> (PathBuf, Vec<PathBuf>) {
         let settings = self.settings;
-        let (named, metadata_dir) = (settings.optional_text(DATA_DIR), settings.optional_text(METADATA_LOG_DIR));
+        let named = settings.optional_text(DATA_DIR);
+        let metadata_dir = settings.optional_text(METADATA_LOG_DIR);
         let entries = settings.list(LOG_DIRS);
         for (key, dir) in [(DATA_DIR, named), (METADATA_LOG_DIR, metadata_dir)] {
             dir.into_iter().for_each(|dir| self.warn_if_temporary(key, dir));

@@ -25,7 +25,8 @@ pub(super) struct SyntaxError {
 
 /// Parses a properties file, continuing after malformed lines.
 pub(super) fn parse(text: &str) -> (Vec<Entry>, Vec<SyntaxError>) {
-    let (mut entries, mut malformed) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut malformed = Vec::new();
     for (line, logical) in logical_lines(text.trim_start_matches('\u{feff}')) {
         let (key, value) = split(&logical);
         match (unescape(key), unescape(value)) {

@@ -156,7 +156,9 @@ fn explain_with(
 pub fn check(file: ConfigFile<'_>, format: Format) -> Report {
     let (_, problems) = NodeConfig::load(Some(file), [], &[]);
     let count = |level| problems.iter().filter(|problem| problem.level == level).count();
-    let (errors, warnings, notes) = (count(Level::Error), count(Level::Warning), count(Level::Note));
+    let errors = count(Level::Error);
+    let warnings = count(Level::Warning);
+    let notes = count(Level::Note);
     let output = match format {
         Format::Json => to_json(&CheckResult { file: file.name, errors, warnings, notes, problems: &problems }),
         Format::Text => {

@@ -67,7 +67,8 @@ pub(super) fn delete(
 ) -> Result<Vec<Result<Vec<Acl>, Rejection>>, Rejection> {
     check_request(request.filters.len())?;
     let before = draft.image().acls().clone();
-    let (mut comparisons, mut matches) = (0, 0);
+    let mut comparisons = 0;
+    let mut matches = 0;
     let mut results = Vec::new();
     for filter in &request.filters {
         let mut deleted = Vec::new();

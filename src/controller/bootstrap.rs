@@ -34,7 +34,9 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
         draft.record(MetadataRecord::NodeIdAllocated { node: *node, directory: *directory });
     }
     for (key, value) in &request.configs {
-        let (scope, key, value) = (ConfigScope::Cluster, key.clone(), value.clone());
+        let scope = ConfigScope::Cluster;
+        let key = key.clone();
+        let value = value.clone();
         (draft.env.check_config)(&scope, &key, &value)
             .map_err(|reason| RejectionCode::InvalidConfig.because(reason))?;
         draft.record(MetadataRecord::ConfigSet { scope, key, value });

@@ -298,7 +298,8 @@ fn decode_report_log_dirs(it: proto::ReportLogDirs) -> ReportLogDirs {
 }
 
 fn encode_report_log_dirs(it: &ReportLogDirs) -> proto::ReportLogDirs {
-    let (full, failed) = (it.full.clone(), it.failed.clone());
+    let full = it.full.clone();
+    let failed = it.failed.clone();
     proto::ReportLogDirs { node_id: it.node.0, broker_epoch: it.epoch.0, full, failed }
 }
 

@@ -24,7 +24,8 @@ const MAX_RESTORABLE_PARTITIONS: usize = 10_000;
 
 /// Deletes a topic. It stays restorable if the cluster has a grace period and the topic is within the size limit.
 pub(super) fn delete(draft: &mut Draft<'_>, topic: TopicId, partition_count: usize) {
-    let (default_ms, now) = (draft.env.defaults.delete_grace_ms, draft.env.now);
+    let default_ms = draft.env.defaults.delete_grace_ms;
+    let now = draft.env.now;
     if let Some(expires_at) = grace_period_end(draft.image(), default_ms, partition_count, now) {
         let deletion = Deletion { sequence: draft.env.index.0, deleted_at: now, expires_at };
         draft.record(MetadataRecord::TopicSoftDeleted { topic, deletion });
@@ -48,7 +49,8 @@ pub(crate) fn grace_period_end(
 
 /// Purges the oldest deleted topics until the rest are within the limits on topics and partitions.
 pub(super) fn enforce_limits(draft: &mut Draft<'_>) {
-    let (mut partitions, mut excess) = (0, Vec::new());
+    let mut partitions = 0;
+    let mut excess = Vec::new();
     for (newer, deleted) in draft.image().restorable().oldest_first().into_iter().rev().enumerate() {
         partitions += deleted.topic.partition_count();
         if newer >= MAX_RESTORABLE_TOPICS || partitions > MAX_RESTORABLE_PARTITIONS {

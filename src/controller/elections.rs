@@ -477,7 +477,8 @@ pub(crate) fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, Pa
     let nodes = |filter: &dyn Fn(&Node) -> bool| -> BTreeSet<NodeId> {
         image.nodes().iter().filter(|node| filter(node)).map(|node| node.id).collect()
     };
-    let (favored, restarted) = (nodes(&Node::accepts_load), nodes(&|node| registered_recently(node, now)));
+    let favored = nodes(&Node::accepts_load);
+    let restarted = nodes(&|node| registered_recently(node, now));
     let is_due = |partition: &Partition| {
         let preferred = partition.preferred_leader();
         partition.state.leader.is_some_and(|leader| leader != preferred)

@@ -96,7 +96,8 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
     }
     let index = BrokerEpoch(draft.env.index.0 as i64);
     let epoch = before.map_or(index, |before| index.max(BrokerEpoch(before.epoch.0 + 1)));
-    let (at, registration) = (draft.env.now, Box::new(registration));
+    let at = draft.env.now;
+    let registration = Box::new(registration);
     draft.record(MetadataRecord::NodeRegistered { node: *node, epoch, at, registration });
     Ok(epoch)
 }
@@ -112,7 +113,8 @@ fn validate(draft: &Draft<'_>, request: &Register) -> Result<(), Rejection> {
         );
     }
     if registration.max_feature_level < image.cluster().feature_level {
-        let (level, supported) = (image.cluster().feature_level, registration.max_feature_level);
+        let level = image.cluster().feature_level;
+        let supported = registration.max_feature_level;
         let reason =
             format!("node {node} supports feature level {supported}, but the cluster needs {level}: upgrade the node");
         return Err(RejectionCode::UnsupportedVersion.because(reason));

@@ -63,7 +63,8 @@ fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(), Rejectio
         let reason = format!("cannot add partitions to internal topic {name}: its keys would map to other partitions");
         return Err(RejectionCode::InvalidTopic.because(reason));
     }
-    let (id, current) = (topic.id, topic.partition_count());
+    let id = topic.id;
+    let current = topic.partition_count();
     let count = usize::try_from(*count).unwrap_or(0);
     if count <= current {
         let reason = if count == current {

@@ -127,8 +127,10 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     fn new(image: &'a Image, evacuated: &BTreeSet<NodeId>) -> Self {
         let brokers = || eligible_brokers(image).filter(|node| !evacuated.contains(&node.id)).map(|node| (node.id, 0));
-        let (mut loads, mut leaders): (BTreeMap<_, _>, BTreeMap<_, _>) = (brokers().collect(), brokers().collect());
-        let (mut targets, mut topic_loads) = (BTreeMap::new(), BTreeMap::new());
+        let mut loads: BTreeMap<_, _> = brokers().collect();
+        let mut leaders: BTreeMap<_, _> = brokers().collect();
+        let mut targets = BTreeMap::new();
+        let mut topic_loads = BTreeMap::new();
         for topic in image.topics().iter() {
             let topic_load = topic_loads.entry(topic.id).or_insert_with(|| brokers().collect());
             for (index, partition) in topic.partitions() {
@@ -183,10 +185,12 @@ impl<'a> Planner<'a> {
     fn imbalance_change(&self, topic: TopicId, source: NodeId, dest: NodeId) -> i128 {
         let loads = &self.topic_loads[&topic];
         let size = |node: &NodeId| i128::from(self.sizes.get(node).copied().unwrap_or(1));
-        let (replicas, total_size) = (loads.values().sum::<usize>() as i128, loads.keys().map(size).sum::<i128>());
+        let replicas = loads.values().sum::<usize>() as i128;
+        let total_size = loads.keys().map(size).sum::<i128>();
         let change = |node: NodeId, added: i128| {
             let share = replicas * size(&node);
-            let (least, most) = (share / total_size, (share + total_size - 1) / total_size);
+            let least = share / total_size;
+            let most = (share + total_size - 1) / total_size;
             let distance = |count: i128| (count - count.clamp(least, most)).abs();
             distance(loads[&node] as i128 + added) - distance(loads[&node] as i128)
         };
@@ -282,7 +286,8 @@ impl<'a> Planner<'a> {
             by_size.iter().filter(move |(_, key)| has(key) && may_move(*key))
         };
         // Replicas of different topics are swapped only if neither topic becomes less even.
-        let (mut smallest_of_topic, mut smallest_of_any) = (BTreeMap::new(), None);
+        let mut smallest_of_topic = BTreeMap::new();
+        let mut smallest_of_any = None;
         for small in movable(dest, source) {
             smallest_of_topic.entry(small.1.0).or_insert(small);
             if smallest_of_any.is_none() && self.imbalance_change(small.1.0, dest, source) <= 0 {
@@ -304,7 +309,8 @@ impl<'a> Planner<'a> {
     fn balance_leaders(&mut self, all: bool) {
         let image = self.image;
         for (_, target) in self.targets.iter_mut().filter(|(key, target)| all || adds_replica(image, **key, target)) {
-            let (leaders, current) = (&self.leaders, self.leaders.get(&target[0]).copied().unwrap_or(0));
+            let leaders = &self.leaders;
+            let current = self.leaders.get(&target[0]).copied().unwrap_or(0);
             let least = (1..target.len()).filter_map(|slot| Some((*leaders.get(&target[slot])?, slot))).min();
             let Some((_, slot)) = least.filter(|(count, _)| count + 1 < current) else { continue };
             adjust(&mut self.leaders, target[0], -1);
@@ -315,7 +321,8 @@ impl<'a> Planner<'a> {
 
     /// Picks the least loaded broker for a new replica, preferring racks that the partition does not use yet.
     fn pick_dest(&self, key: PartitionKey, allows: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let (target, partition) = (self.targets.get(&key)?, self.image.topics().get(key.0)?.partition(key.1)?);
+        let target = self.targets.get(&key)?;
+        let partition = self.image.topics().get(key.0)?.partition(key.1)?;
         let allows = |node| allows(node) && partition.only(node).and(partition.state.offline).is_empty();
         let candidates = self.loads.keys().copied().filter(|node| !target.contains(node) && allows(*node));
         let shares_rack = |node: NodeId| target.iter().any(|other| self.rack(*other) == self.rack(node));

@@ -69,7 +69,8 @@ fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_fact
         }
     };
     if keeps_replication_factor && target.len() != original.len() {
-        let (from, to) = (original.len(), target.len());
+        let from = original.len();
+        let to = target.len();
         let reason = format!("The replication factor is changed from {from} to {to}");
         return Err(RejectionCode::InvalidReplicationFactor.because(reason));
     }

@@ -59,7 +59,8 @@ pub(super) fn purge(draft: &mut Draft<'_>, topic: TopicId) -> Result<(), Rejecti
 }
 
 pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), Rejection> {
-    let (image, topic) = (draft.image(), request.topic);
+    let image = draft.image();
+    let topic = request.topic;
     let holders = find_holders(image, topic)?;
     if let Some(awaited) = elections::awaited_brokers(image).next() {
         return Err(RejectionCode::BrokerNotAvailable.because(explain_wait(image, awaited)));

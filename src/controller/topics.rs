@@ -189,7 +189,9 @@ fn delete_one(draft: &mut Draft<'_>, target: &TopicNameOrId) -> DeletedTopic {
         TopicNameOrId::Id(id) => topics.get(*id),
     };
     let Some(topic) = found else { return unknown_topic(target) };
-    let (name, id, partition_count) = (topic.name.to_string(), topic.id, topic.partition_count());
+    let name = topic.name.to_string();
+    let id = topic.id;
+    let partition_count = topic.partition_count();
     let outcome = if draft.image().is_internal_topic(&name) {
         Err(RejectionCode::InvalidTopic.because(format!("cannot delete internal topic {name}")))
     } else {
@@ -224,7 +226,8 @@ impl TopicSize {
     fn resolve(topic: &NewTopic, draft: &Draft<'_>) -> Result<Self, Rejection> {
         let defaults = draft.env.defaults;
         if let Some((_, replicas)) = topic.assignments.first() {
-            let (has_factor, has_count) = (topic.replication_factor != -1, topic.partitions != -1);
+            let has_factor = topic.replication_factor != -1;
+            let has_count = topic.partitions != -1;
             let given = [("replication factor", has_factor), ("numPartitions", has_count)];
             if let Some((field, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
                 let reason = format!("A manual partition assignment was specified, but {field} was not set to -1.");

@@ -90,13 +90,15 @@ fn validate(mechanism: ScramMechanism, credential: &ScramCredential) -> Result<(
 
 fn set_credential(draft: &mut Draft<'_>, user: &str, mechanism: ScramMechanism, credential: Option<&ScramCredential>) {
     if draft.image().users().credential(user, mechanism) != credential {
-        let (user, credential) = (user.to_owned(), credential.cloned());
+        let user = user.to_owned();
+        let credential = credential.cloned();
         draft.record(MetadataRecord::CredentialChanged { user, mechanism, credential });
     }
 }
 
 pub(super) fn set_stage(draft: &mut Draft<'_>, request: &SetSecurityStage) -> Result<(), Rejection> {
-    let (current, stage) = (draft.image().security_stage(), request.stage);
+    let current = draft.image().security_stage();
+    let stage = request.stage;
     if stage <= current {
         return Ok(());
     }

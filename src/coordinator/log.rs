@@ -84,7 +84,8 @@ impl AppendError {
 pub(crate) fn collect_batch(
     encoded: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
 ) -> Result<Vec<LogRecord>, AppendError> {
-    let (mut records, mut bytes) = (Vec::with_capacity(encoded.size_hint().0), 0);
+    let mut records = Vec::with_capacity(encoded.size_hint().0);
+    let mut bytes = 0;
     for record in encoded {
         let record = LogRecord::from_encoded(record)?;
         bytes += record.key.len() + record.value.as_ref().map_or(0, Bytes::len);

@@ -180,13 +180,15 @@ impl ShareCoordinatorShard {
         }
         // An epoch that comes from the log offset also differs from those of state that has been deleted.
         let state_epoch = (self.last_offset.map_or(0, |last| last.0 + 1) & i64::from(i32::MAX)) as i32;
-        let (mut count, create_timestamp) = (self.groups.values().map(BTreeMap::len).sum::<usize>(), env.wall.0);
+        let mut count = self.groups.values().map(BTreeMap::len).sum::<usize>();
+        let create_timestamp = env.wall.0;
         self.update(env, group, partitions, |stored, start| match stored {
             Some(stored) if reset.is_none() => Ok(stored.clone()),
             None if count >= MAX_SHARE_STATE_PARTITIONS => Err(ErrorCode::PolicyViolation),
             _ => {
                 count += usize::from(stored.is_none());
-                let (leader_epoch, delivery_complete_count) = (-1, 0);
+                let leader_epoch = -1;
+                let delivery_complete_count = 0;
                 Ok(StoredState {
                     state_epoch,
                     leader_epoch,
@@ -250,7 +252,9 @@ impl ShareCoordinatorShard {
         partitions: Vec<(PartitionKey, T)>,
         mut change: impl FnMut(Option<&StoredState>, T) -> Result<StoredState, ErrorCode>,
     ) -> Results<Result<StoredState, ErrorCode>> {
-        let (stored, mut results, mut snapshots) = (self.groups.get(group), Vec::new(), Vec::new());
+        let stored = self.groups.get(group);
+        let mut results = Vec::new();
+        let mut snapshots = Vec::new();
         for (key, input) in partitions {
             let result = change(stored.and_then(|stored| stored.get(&key)), input);
             if let Ok(state) = &result {
@@ -320,7 +324,8 @@ fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
     let mut bounds: Vec<i64> = bounds.map(|bound| bound.max(start_offset)).collect();
     bounds.sort();
     bounds.dedup();
-    let (mut state_batches, mut complete) = (Vec::<StateBatch>::new(), 0);
+    let mut state_batches = Vec::<StateBatch>::new();
+    let mut complete = 0;
     for (first_offset, end) in bounds.iter().copied().zip(bounds.iter().copied().skip(1)) {
         let covering = lists.into_iter().filter_map(|list| {
             let batch = list.get(list.partition_point(|batch| batch.last_offset < first_offset))?;

@@ -149,7 +149,8 @@ impl ShareWindow {
                 ARCHIVED => RecordState::Archived,
                 _ => RecordState::Available,
             };
-            let (first, end) = (batch.first_offset, batch.last_offset + 1);
+            let first = batch.first_offset;
+            let end = batch.last_offset + 1;
             window.update(window.end, first, |delivery| delivery);
             window.update(first, end, |_| Delivery { state, count: batch.delivery_count, first_size: end - first });
         }

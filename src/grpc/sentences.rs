@@ -11,7 +11,9 @@ pub(crate) fn describe(kind: &Kind) -> String {
             format!("partition {topic}-{partition}: leader {change}", topic = e.topic, partition = e.partition)
         }
         Kind::IsrChanged(e) => {
-            let (before, after, elr) = (format_ids(&e.before), format_ids(&e.after), format_ids(&e.elr));
+            let before = format_ids(&e.before);
+            let after = format_ids(&e.after);
+            let elr = format_ids(&e.elr);
             format!("partition {topic}-{id}: ISR {before} -> {after}, ELR {elr}", topic = e.topic, id = e.partition)
         }
         Kind::NodeChanged(e) => {
@@ -28,7 +30,8 @@ pub(crate) fn describe(kind: &Kind) -> String {
             format!("controller: {}", format_change(&id_or_none(e.before), &e.after.to_string(), e.epoch))
         }
         Kind::TopicChanged(e) => {
-            let (change, count) = (words::change(e.change), e.partitions);
+            let change = words::change(e.change);
+            let count = e.partitions;
             let until = e.restorable_until_ms.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
             let until = until.map(|time| format!(", restorable until {time:.0}")).unwrap_or_default();
             format!("topic {topic}: {change}, partitions {count}, id {id}{until}", topic = e.topic, id = e.topic_id)

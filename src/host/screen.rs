@@ -40,7 +40,8 @@ impl FullScreen {
         write!(raw, "{ToAlternateScreen}{}", clear::All)?;
         let terminal = SharedTerminal(Arc::new(Mutex::new(Some(raw))));
         // A message on the alternate screen would disappear, so the terminal is restored before a panic is printed.
-        let (hooked, print_panic) = (terminal.clone(), panic::take_hook());
+        let hooked = terminal.clone();
+        let print_panic = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             hooked.restore();
             print_panic(info);

@@ -74,7 +74,8 @@ fn table_options(table: Table, cache: &Cache) -> Options {
 }
 
 fn options_with_cache(cache: &Cache) -> Options {
-    let (mut options, mut blocks) = (Options::default(), BlockBasedOptions::default());
+    let mut options = Options::default();
+    let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     options.set_block_based_table_factory(&blocks);
     options

@@ -232,7 +232,8 @@ impl Entity {
     }
 
     async fn alter(&self, cluster: &KafkaCluster, configs: Vec<AlterableConfig>) -> Result<String, CliError> {
-        let (resource_type, resource_name) = (self.kind.resource_type, self.name.clone());
+        let resource_type = self.kind.resource_type;
+        let resource_name = self.name.clone();
         let resources = vec![AlterConfigsResource { resource_type, resource_name, configs, ..Default::default() }];
         let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
         for result in self.call(cluster, &request).await?.responses {

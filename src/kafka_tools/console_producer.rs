@@ -88,7 +88,8 @@ async fn produce(flags: &Flags, world: &World, console: &mut Console) -> Result<
     let read_failure = |error| failure(format!("failed to read standard input: {error}"));
     let max_lines = if flags.sync { 1 } else { MAX_ADMIN_PRODUCE_RECORDS };
     let mut input = host::stdin_line_batches(max_lines).map_err(read_failure)?;
-    let (name, mut line_number) = (Text::from(flags.topic.as_str()), 0);
+    let name = Text::from(flags.topic.as_str());
+    let mut line_number = 0;
     loop {
         if host::is_interactive() {
             console.print(">");

@@ -112,7 +112,8 @@ fn format_json(record: &Record, key: &OffsetCommitKey, value: Option<OffsetCommi
     // The key starts with the record's type, and the value with its version.
     let prefix =
         |bytes: &Option<Bytes>| bytes.as_deref().and_then(<[u8]>::first_chunk).map(|it| i16::from_be_bytes(*it));
-    let (kind, version) = (prefix(&record.key).unwrap_or_default(), prefix(&record.value).unwrap_or_default());
+    let kind = prefix(&record.key).unwrap_or_default();
+    let version = prefix(&record.value).unwrap_or_default();
     let value = value.map_or("null".to_owned(), |value| {
         let mut data = format!(r#""offset":{}"#, value.offset);
         // Writing to a `String` cannot fail.
@@ -129,7 +130,8 @@ fn format_json(record: &Record, key: &OffsetCommitKey, value: Option<OffsetCommi
         }
         format!(r#"{{"version":{version},"data":{{{data}}}}}"#)
     });
-    let (group, topic) = (json!(key.group.as_str()), json!(key.topic.as_str()));
+    let group = json!(key.group.as_str());
+    let topic = json!(key.topic.as_str());
     let key = format!(r#"{{"group":{group},"topic":{topic},"partition":{}}}"#, key.partition);
     format!(r#"{{"key":{{"type":{kind},"data":{key}}},"value":{value}}}"#)
 }

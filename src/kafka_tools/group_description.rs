@@ -72,7 +72,8 @@ async fn fetch_details(client: &GroupClient, group: &GroupView) -> Result<Detail
     let offsets = OffsetFetchRequest { groups, ..Default::default() };
     let describe = ConsumerGroupDescribeRequest { group_ids: vec![group.id.clone()], ..Default::default() };
     let fetch = async |coordinator: &Coordinator| -> Result<Details, ClientError> {
-        let (connection, mut details) = (coordinator.connection(), Details::default());
+        let connection = coordinator.connection();
+        let mut details = Details::default();
         let sent = connection.send_up_to(MAX_OFFSET_FETCH_VERSION, &offsets, Instant::now() + client.timeout)?;
         let fetched = sent.recv().await?.groups.pop().ok_or(ClientError::NoResponse)?;
         rejection(fetched.error_code)?;

@@ -76,11 +76,13 @@ pub(super) async fn run(
     let selected = client.select_partitions(topics).await?;
     let file = flags.from_file.as_deref().map(|path| read_plan(path, ids, world)).transpose()?;
     let time = flags.to_datetime.or(flags.by_duration.map(|ago| world.clock.now().0.saturating_sub(ago)));
-    let (mut plans, mut result) = (Vec::new(), Ok(()));
+    let mut plans = Vec::new();
+    let mut result = Ok(());
     for id in ids {
         let group = client.find(id).await?;
         if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty()) {
-            let (id, state) = (printable(id), &group.state);
+            let id = printable(id);
+            let state = &group.state;
             console.print(&format!(
                 "\nError: Assignments can only be reset if the group '{id}' is inactive, but the current state is \
                  {state}.\n"
@@ -158,7 +160,8 @@ impl ResetFlags {
 fn read_plan(path: &Path, ids: &[Text], world: &World) -> Result<BTreeMap<Text, Offsets>, CliError> {
     let parse = |line: &str| {
         let mut fields = line.rsplitn(4, ',').map(str::trim);
-        let (offset, index) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let offset = fields.next()?.parse().ok()?;
+        let index = fields.next()?.parse().ok()?;
         let partition = TopicPartition::new(&Text::from(unquote(fields.next()?)), PartitionIndex(index));
         let group = match (fields.next(), ids) {
             (Some(group), _) => Text::from(unquote(group)),

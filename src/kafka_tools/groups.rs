@@ -235,7 +235,8 @@ fn exception(code: ErrorCode) -> String {
 }
 
 async fn delete_groups(client: &GroupClient, ids: &[Text], console: &mut Console) -> Result<(), CliError> {
-    let (mut deleted, mut failures) = (Vec::new(), String::new());
+    let mut deleted = Vec::new();
+    let mut failures = String::new();
     for id in ids {
         let request = DeleteGroupsRequest { groups_names: vec![id.clone()], ..Default::default() };
         let delete = async |coordinator: &Coordinator| -> Result<(), ClientError> {
@@ -278,7 +279,8 @@ async fn delete_offsets(
         let response = coordinator.connection().call(&request, client.timeout).await?;
         rejection(response.error_code).map(|()| response.topics)
     };
-    let (mut rows, mut has_failed) = (Vec::new(), false);
+    let mut rows = Vec::new();
+    let mut has_failed = false;
     for topic in client.cluster.with_coordinator(id, client.timeout, delete).await? {
         for partition in topic.partitions {
             let code = partition.error_code;

@@ -57,7 +57,9 @@ impl RecordStamp {
 impl fmt::Display for RecordStamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ProducerPartition { partition, producer } = self.lane;
-        let (run_id, sequence, sent_at) = (self.run.0, self.seq.0, self.sent_at.0);
+        let run_id = self.run.0;
+        let sequence = self.seq.0;
+        let sent_at = self.sent_at.0;
         write!(f, "lab {run_id:016x} {producer} {partition} {sequence} {sent_at}")
     }
 }
@@ -302,7 +304,8 @@ impl LiveChecker {
     /// Counts the acknowledged records that a final, possibly incomplete read did not find. Returns the number of those
     /// that either consumer has passed without finding them, and the number of the others.
     pub(super) fn count_missing(&self, last: &ReadHistory) -> (u64, u64) {
-        let (mut lost, mut unverified) = (0, 0);
+        let mut lost = 0;
+        let mut unverified = 0;
         for (&(lane, seq), offset) in &self.writes.acked {
             let skipped =
                 |reads: &ReadHistory| *offset < reads.next_offset(lane.partition) && !reads.contains(lane, seq);

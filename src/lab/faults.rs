@@ -29,7 +29,8 @@ pub(super) async fn inject_fault(
     load: &Load,
 ) -> Result<(), LabError> {
     let was_controller = Some(find_controller(cluster).await == Some(node));
-    let (led, recorder) = (load.led_by(node), load.recorder());
+    let led = load.led_by(node);
+    let recorder = load.recorder();
     let event = LabEvent::FaultInjected { node, fault, led_partitions: led.len(), was_controller };
     recorder.lock().timeline.on_fault(recorder.now(), event, led);
     apply_fault(node, fault, nodes).await?;

@@ -58,9 +58,11 @@ impl Gateway {
 
     /// Opens a link to the admin port of a node.
     pub(super) fn open(&self, node: NodeId, admin: &str, world: &World) {
-        let (network, address) = (Arc::clone(&world.network), admin.to_owned());
+        let network = Arc::clone(&world.network);
+        let address = admin.to_owned();
         let connector = service_fn(move |_: Uri| {
-            let (network, address) = (Arc::clone(&network), address.clone());
+            let network = Arc::clone(&network);
+            let address = address.clone();
             async move { network.connect(&address).await.map(TokioIo::new) }
         });
         let endpoint =

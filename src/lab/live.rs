@@ -96,7 +96,8 @@ async fn show(
     let console_url = format!("http://{}", listener.local_addr().map_err(io_error("open the console's port"))?);
     console.eprintln(&format!("console   {console_url}"));
 
-    let (gateway, (admin_sender, admin_view)) = (Gateway::default(), watch::channel(AdminView::default()));
+    let gateway = Gateway::default();
+    let (admin_sender, admin_view) = watch::channel(AdminView::default());
     let mut session = Session::new(world, nodes, load, gateway.clone(), Observer::new(world, admin_view));
     session.state.console_url = console_url;
     let rate = format_count(arguments.rate.into());
@@ -108,7 +109,9 @@ async fn show(
 
     let screen = FullScreen::enter().map_err(io_error("switch the terminal to full-screen mode"))?;
     let keys = host::read_keys().map_err(io_error("read from the terminal"))?;
-    let (painter, writer, has_colour) = (world.executor.reactor("lab.draw"), screen.writer(), console.colours.out);
+    let painter = world.executor.reactor("lab.draw");
+    let writer = screen.writer();
+    let has_colour = console.colours.out;
     let draw = async move {
         // Drawing fails only if the terminal is gone. The input then ends too, which ends the lab.
         let _ = draw_changes(writer, state, has_colour).await;
@@ -138,7 +141,8 @@ async fn handle_input(
     mut actions: mpsc::Receiver<PendingAction>,
     published: watch::Sender<LabState>,
 ) -> Result<(), LabError> {
-    let (mut checks, mut samples) = (interval(OBSERVE_INTERVAL), interval(SAMPLE_INTERVAL));
+    let mut checks = interval(OBSERVE_INTERVAL);
+    let mut samples = interval(SAMPLE_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     samples.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
@@ -178,7 +182,8 @@ async fn handle_input(
 fn interpret_key(key: Key, state: &mut LabState) -> Option<Action> {
     state.warning = None;
     let closes_help = std::mem::take(&mut state.shows_help);
-    let (count, position) = (state.nodes.len(), state.nodes.iter().position(|node| Some(node.id) == state.selected)?);
+    let count = state.nodes.len();
+    let position = state.nodes.iter().position(|node| Some(node.id) == state.selected)?;
     let node = &state.nodes[position];
     match key {
         Key::Char('k') => return Some(Action::Kill),

@@ -213,7 +213,8 @@ impl LoadProducer {
     /// Sends the next record and returns a future for its outcome.
     fn send(&self, count: u64) -> impl Future<Output = SendOutcome> + use<> {
         let partition = PartitionIndex((count % PARTITIONS as u64) as i32);
-        let (lane, seq) = (ProducerPartition { partition, producer: self.index }, SeqNo(count / PARTITIONS as u64));
+        let lane = ProducerPartition { partition, producer: self.index };
+        let seq = SeqNo(count / PARTITIONS as u64);
         let stamp = RecordStamp { run: self.run, lane, seq, sent_at: self.world.clock.now() };
         let sent_at = self.recorder.now();
         self.recorder.lock().checker.writes.on_sent();

@@ -180,7 +180,8 @@ impl Observer {
 
     fn read_counts(&mut self, state: &mut LabState, load: &Load) {
         let observed = load.recorder().lock();
-        let (checker, timeline) = (&observed.checker, &observed.timeline);
+        let checker = &observed.checker;
+        let timeline = &observed.timeline;
         for (at, pause) in timeline.recoveries().skip(self.failovers) {
             self.failovers += 1;
             let text = format!("all partitions accept writes after a pause of {}", format_pause(pause));
@@ -212,7 +213,8 @@ impl Observer {
         if self.is_quorum_lost == state.has_quorum() {
             self.is_quorum_lost = !self.is_quorum_lost;
             let (tone, change) = if self.is_quorum_lost { (Tone::Bad, "lost") } else { (Tone::Good, "restored") };
-            let (up, voters) = (state.reachable_voters(), state.voters.len());
+            let up = state.reachable_voters();
+            let voters = state.voters.len();
             state.record(state.now, tone, format!("quorum {change}: {up} of {voters} voters are reachable"));
         }
         if state.under_replicated() > 0 {

@@ -59,9 +59,12 @@ impl FailoverPhases {
 /// before the fault, or at least `MAX_FAILOVER_MS` after the fault.
 pub(super) fn millis_since(line: &str, fault_time: WallMillis) -> Option<u64> {
     let time = line.split_once('T')?.1;
-    let (clock, fraction) = (time.get(..8)?, time.get(9..12)?);
+    let clock = time.get(..8)?;
+    let fraction = time.get(9..12)?;
     let mut parts = clock.split(':').map(str::parse::<i64>);
-    let (hours, minutes, seconds) = (parts.next()?.ok()?, parts.next()?.ok()?, parts.next()?.ok()?);
+    let hours = parts.next()?.ok()?;
+    let minutes = parts.next()?.ok()?;
+    let seconds = parts.next()?.ok()?;
     let logged_ms = ((hours * 60 + minutes) * 60 + seconds) * 1000 + fraction.parse::<i64>().ok()?;
     let after = (logged_ms - fault_time.0).rem_euclid(DAY_MS);
     u64::try_from(after).ok().filter(|after| *after < MAX_FAILOVER_MS)

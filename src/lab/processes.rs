@@ -141,7 +141,8 @@ impl LabNodes {
 
     /// Deletes a stopped node's data directory on a worker thread, so that the lab's clients are not blocked.
     pub(super) fn wipe(&self, node: NodeId) -> impl Future<Output = Result<(), LabError>> + use<> {
-        let (disk, dir) = (Arc::clone(&self.world.disk), self.data_dir(node));
+        let disk = Arc::clone(&self.world.disk);
+        let dir = self.data_dir(node);
         let worker = self.world.executor.worker("lab.wipe");
         async move {
             match worker.call(move || disk.remove_dir(&dir)).await {

@@ -471,7 +471,9 @@ fn format_spread(label: &str, mut durations: Vec<Duration>) -> String {
     durations.sort_unstable();
     let Some(longest) = durations.last() else { return String::new() };
     let at = |percent: usize| format_seconds(durations[(durations.len() * percent / 100).min(durations.len() - 1)]);
-    let (median, p99, count) = (at(50), at(99), durations.len());
+    let median = at(50);
+    let p99 = at(99);
+    let count = durations.len();
     format!("{label}: median {median}, p99 {p99}, max {max} (n={count})\n", max = format_seconds(*longest))
 }
 

@@ -156,7 +156,8 @@ impl ScenarioRunner<'_> {
         let count =
             |pattern: &str| new_logs.iter().flat_map(|log| log.lines()).filter(|line| line.contains(pattern)).count();
         let fenced = count("event=\"node.fencing\"");
-        let (suspected, activations) = (count("event=\"node.unresponsive\""), count("event=\"controller.activated\""));
+        let suspected = count("event=\"node.unresponsive\"");
+        let activations = count("event=\"controller.activated\"");
         self.load.recorder().record(LabEvent::SaturationEnded { fenced, suspected, activations });
         Ok((fenced > 0).then(|| format!("running nodes were fenced {fenced} times because of CPU load")))
     }
@@ -180,7 +181,8 @@ impl ScenarioRunner<'_> {
             FaultReport::Paused => Some(FreshClient::new(node, self.cluster, self.nodes, self.world).await),
             _ => None,
         };
-        let (fault_time, since) = (self.world.clock.now(), Instant::now());
+        let fault_time = self.world.clock.now();
+        let since = Instant::now();
         inject_fault(node, fault, self.cluster, self.nodes, self.load).await?;
         let create_topic_ms = match self.scenario {
             Scenario::ControllerKill => self.time_create_topic(since).await,

@@ -115,7 +115,8 @@ impl<'a> Session<'a> {
             }
             Action::Wipe => self.begin(node, Operation::Wipe, self.nodes.wipe(node)),
             Action::Drain => {
-                let (operator, moves_replicas) = (self.operator(node), self.state.has_spare_node(node));
+                let operator = self.operator(node);
+                let moves_replicas = self.state.has_spare_node(node);
                 self.begin(node, Operation::Drain, async move { Ok(operator.drain(node, moves_replicas).await?) })
             }
             Action::Undrain => {
@@ -156,7 +157,8 @@ impl<'a> Session<'a> {
 
     /// Applies a fault and starts to time the failover.
     async fn fail(&mut self, node: NodeId, fault: FaultReport) -> Result<(), LabError> {
-        let (recorder, was_controller) = (self.load.recorder(), Some(self.state.controller() == Some(node)));
+        let recorder = self.load.recorder();
+        let was_controller = Some(self.state.controller() == Some(node));
         let event = LabEvent::FaultInjected { node, fault, led_partitions: self.state.led_by(node), was_controller };
         // A failed follower also delays writes, until it has left the ISR. The pause therefore covers all partitions.
         recorder.lock().timeline.on_fault(recorder.now(), event, partitions().map(|partition| partition.index));
@@ -257,7 +259,9 @@ impl<'a> Session<'a> {
             Operation::Wipe => format!("wiped the disk of node {node}"),
             Operation::Evacuate => {
                 // The node is empty, so a kill loses nothing. It also works if the node is paused or cut off.
-                let (exit, operator, wipe) = (self.nodes.kill(node), self.operator(node), self.nodes.wipe(node));
+                let exit = self.nodes.kill(node);
+                let operator = self.operator(node);
+                let wipe = self.nodes.wipe(node);
                 self.gateway.close(node);
                 self.modify(node, |status| status.fault = Some(FaultReport::Stopped));
                 self.begin(node, Operation::Unregister, async move {
@@ -310,7 +314,8 @@ impl<'a> Session<'a> {
 /// Returns the reason why an action is not possible for a node, or `None` if it is possible.
 fn refusal(action: Action, status: &NodeStatus, lab: &LabState) -> Option<String> {
     use Action::{Cut, Drain, Kill, Move, Pause, Reconnect, Remove, Restart, Resume, Undrain, Wipe};
-    let (node, state) = (status.id, status.state());
+    let node = status.id;
+    let state = status.state();
     let reason = match (action, status.operation) {
         (Restart | Move, Some(operation @ (Operation::Wipe | Operation::Unregister)))
         | (Undrain, Some(operation @ (Operation::Wipe | Operation::Unregister | Operation::Join)))

@@ -84,7 +84,8 @@ impl fmt::Display for Summary {
 
 /// Reads the topic from the start until all acknowledged offsets are reached, or `LAB_READ_BACK_TIMEOUT` has passed.
 pub(super) async fn read_back_briefly(cluster: &KafkaCluster, live: &LiveChecker) -> ReadHistory {
-    let (mut reads, last_acked) = (ReadHistory::new(live.writes.run()), live.writes.last_acked());
+    let mut reads = ReadHistory::new(live.writes.run());
+    let last_acked = live.writes.last_acked();
     let mut consumer = Consumer::assign(cluster, partitions().map(|partition| (partition, Offset(0))));
     let read = async {
         while last_acked.iter().any(|(partition, last)| reads.next_offset(*partition) <= *last) {

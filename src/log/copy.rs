@@ -113,7 +113,8 @@ impl LogCopy {
         for ((base, kind), _) in self.copied.extract_if(.., |id, _| !log.files.contains_key(id)) {
             self.dir.remove(base, kind)?;
         }
-        let (mut cost, mut bytes) = (0, 0);
+        let mut cost = 0;
+        let mut bytes = 0;
         while cost < max_bytes {
             let Some((id, from, length)) = self.pending(log).next() else { break };
             let until = length.map(|length| length.min(from.saturating_add(max_bytes - cost)));
@@ -133,7 +134,8 @@ impl LogCopy {
         durability: Durability,
     ) -> Result<u64, LogError> {
         let (base, kind) = id;
-        let (source_path, path) = (source.file_path(base, kind), self.dir.file_path(base, kind));
+        let source_path = source.file_path(base, kind);
+        let path = self.dir.file_path(base, kind);
         let copy = self.dir.open(base, kind, OpenMode::Create)?;
         let mut position = from;
         // An empty segment may have no file yet.
@@ -163,7 +165,8 @@ impl LogCopy {
         if let Some(id) = log.active_txn_index {
             self.copy_file(&log.dir, id, (0, None), Durability::Synced)?;
         }
-        let (disk, path): (&dyn Disk, _) = (&*self.dir.disk, self.dir.epochs_path());
+        let disk: &dyn Disk = &*self.dir.disk;
+        let path = self.dir.epochs_path();
         let epochs = checkpoint::encode_epochs(&log.epochs);
         disk.replace(&path, epochs.as_bytes()).map_err(LogError::io(path)) // also syncs the directory
     }
@@ -199,7 +202,8 @@ impl LogCopy {
         let future = self.target.future().partition_path(&self.name, self.index);
         if self.is_published() {
             // A durable rename comes first, so that a crash cannot leave a partial copy under the log's name.
-            let (path, topic) = (self.published_path(), self.name.to_string());
+            let path = self.published_path();
+            let topic = self.name.to_string();
             let discarded = self.target.discard(&PartitionDirEntry { path, topic, partition: self.index }, self.tag)?;
             self.dir = SegmentDir::new(Arc::clone(&self.target.disk), &future);
             self.target.sync()?;

@@ -191,7 +191,8 @@ impl<E: IndexEntry> Index<E> {
         mut is_valid: impl FnMut(&E) -> bool,
     ) -> Result<(), LogError> {
         let stored = IndexFile { base: self.base, count: self.stored, file: self.open(dir)? };
-        let (mut count, mut last) = (0, None);
+        let mut count = 0;
+        let mut last = None;
         let mut truncate = || {
             stored.for_each(
                 |_| false,
@@ -308,7 +309,8 @@ impl IndexFile {
 
     /// Returns the number of entries that match `before`, and the last of them, using binary search.
     fn search<E: IndexEntry>(&self, wait: Wait, before: impl Fn(&E) -> bool) -> io::Result<(u32, Option<E>)> {
-        let (mut low, mut high) = (0, self.count);
+        let mut low = 0;
+        let mut high = self.count;
         while (high - low) as usize * E::SIZE > BLOCK_BYTES {
             let middle = low + (high - low) / 2;
             match self.read_block(middle, 1, wait)?.first() {

@@ -80,7 +80,8 @@ pub enum FoundManifest {
 impl Manifest {
     /// Returns the manifest for a copy of which nothing is known but its partition.
     pub fn unknown(topic: TopicId, partition: PartitionIndex) -> Self {
-        let (generation, state) = (Generation::UNKNOWN, LogState::Truncated);
+        let generation = Generation::UNKNOWN;
+        let state = LogState::Truncated;
         Self { topic, partition, generation, node: NodeId(-1), leader_epoch: LeaderEpoch(-1), state }
     }
 

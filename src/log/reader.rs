@@ -309,7 +309,9 @@ impl SegmentView {
         wait: Wait,
         is_match: impl Fn(u64, &BatchHeader) -> bool,
     ) -> Result<io::Result<(u64, Option<BatchHeader>)>, LogError> {
-        let (mut window, mut position, mut prev_end) = ([0; WINDOW_BYTES], from, None);
+        let mut window = [0; WINDOW_BYTES];
+        let mut position = from;
+        let mut prev_end = None;
         while position < to {
             let read = match self.read_window(&mut window, position, wait) {
                 Ok(read) => read,
@@ -359,7 +361,8 @@ pub(super) fn is_misplaced(header: &BatchHeader, end: Offset, next_base: Offset)
 
 /// Returns the total size and end offset of the leading batches in `bytes` that are complete, in order and requested.
 fn complete_prefix(bytes: &[u8], request: &ReadRequest) -> (usize, Offset) {
-    let (mut size, mut next) = (0, None);
+    let mut size = 0;
+    let mut next = None;
     while let Ok(header) = BatchHeader::parse(&bytes[size..]) {
         let Some(rest) = bytes.get(size + header.size()..) else { break };
         let is_requested = header.last_offset() < request.until && size + header.size() <= request.max_bytes;

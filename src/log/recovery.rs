@@ -174,7 +174,8 @@ impl Log {
         if params.shutdown == LastShutdown::MissedSync {
             recovery.sync_tail()?;
         }
-        let (truncated, unindexed_abort) = (recovery.truncated.take(), recovery.unindexed_abort);
+        let truncated = recovery.truncated.take();
+        let unindexed_abort = recovery.unindexed_abort;
         let ends_after_gap = recovery.is_after_gap && recovery.end > Some(params.recovery_point);
         let mut log = recovery.finish(files.snapshots, now)?;
         // A replay from an older snapshot only rebuilds the indexes, because the latest one may know more producers.
@@ -366,7 +367,8 @@ impl<'a> Recovery<'a> {
         files: &DirListing,
         now: WallMillis,
     ) -> Result<(), LogError> {
-        let (base, position) = (self.segments[index].base(), self.segments[index].size());
+        let base = self.segments[index].base();
+        let position = self.segments[index].size();
         let following = self.segments.get(index + 1).map(Segment::base);
         // Only a log that was closed is known to end at its recovery point.
         let closed_at = (self.params.shutdown == LastShutdown::CleanStop).then_some(self.params.recovery_point);
@@ -545,7 +547,8 @@ impl<'a> Recovery<'a> {
     /// Truncates the log at an invalid batch that a crash has left.
     fn truncate(&mut self, index: usize, defect: BatchDefect) -> Result<(), LogError> {
         let segment = &self.segments[index];
-        let (position, path) = (segment.size(), self.dir.file_path(segment.base(), FileKind::Log));
+        let position = segment.size();
+        let path = self.dir.file_path(segment.base(), FileKind::Log);
         let end = self.end.unwrap_or_else(|| segment.base());
         self.save_invalid_tail(index)?;
         let mut bytes = self.segments[index].truncate_rest(self.dir)?;

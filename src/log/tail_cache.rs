@@ -40,7 +40,8 @@ impl TailCache {
         }
         let mut bytes = BytesMut::with_capacity(batch.size());
         batch.parts().into_iter().for_each(|part| bytes.extend_from_slice(part));
-        let (base, next) = (batch.header().base_offset, batch.header().next_offset());
+        let base = batch.header().base_offset;
+        let next = batch.header().next_offset();
         self.batches.push_back(CachedBatch { base, next, bytes: bytes.freeze() });
         self.bytes += batch.size();
         self.shrink();

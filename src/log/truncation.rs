@@ -244,7 +244,8 @@ impl Log {
             while let [first, second, ..] = &log.segments[..]
                 && second.base() <= below
             {
-                let (first, second) = (first.base(), second.base());
+                let first = first.base();
+                let second = second.base();
                 for kind in FileKind::ALL {
                     deleted.add(log.dir.mark_deleted(first, kind)?);
                 }

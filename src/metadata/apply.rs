@@ -179,8 +179,10 @@ impl Image {
         require(before.is_none_or(Node::is_fenced), "the previous registration is not fenced")?;
         let draining = before.is_some_and(|it| it.draining);
         let disk_bytes = before.and_then(|it| it.disk_bytes);
-        let (registration, state) = (registration.clone(), NodeState::Fenced);
-        let (strays, log_reports) = (before.map(|it| Arc::clone(&it.strays)).unwrap_or_default(), Arc::default());
+        let registration = registration.clone();
+        let state = NodeState::Fenced;
+        let strays = before.map(|it| Arc::clone(&it.strays)).unwrap_or_default();
+        let log_reports = Arc::default();
         self.put_node(Node {
             id,
             epoch,
@@ -425,7 +427,8 @@ impl Image {
 
 /// Validates the new state of a partition against its previous state.
 fn validate_change(before: &Partition, now: &Partition) -> Result<(), Violation> {
-    let (old, new) = (&before.state, &now.state);
+    let old = &before.state;
+    let new = &now.state;
     require(new.partition_epoch == old.partition_epoch.next(), "the partition epoch did not increase by one")?;
     let keeps_epoch = new.leader == old.leader && !now.lacks_replica_of(before);
     let epoch = if keeps_epoch { old.leader_epoch } else { old.leader_epoch.next() };

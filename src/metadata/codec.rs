@@ -222,7 +222,9 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
             Kind::ConfigUnset(proto::ConfigUnset { scope: Some(encode_scope(scope)), key: key.clone() })
         }
         ProducerIdsAllocated { node, epoch, next } => {
-            let (node_id, broker_epoch, next_producer_id) = (node.0, epoch.0, next.0);
+            let node_id = node.0;
+            let broker_epoch = epoch.0;
+            let next_producer_id = next.0;
             Kind::ProducerIdsAllocated(proto::ProducerIdsAllocated { node_id, broker_epoch, next_producer_id })
         }
         AclCreated { acl } => Kind::AclCreated(encode_acl(acl)),
@@ -235,12 +237,15 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
 }
 
 fn encode_activation(node: NodeId, epoch: ControllerEpoch, activation: Activation) -> Kind {
-    let (node_id, controller_epoch, activation_count) = (node.0, epoch.0, activation.0);
+    let node_id = node.0;
+    let controller_epoch = epoch.0;
+    let activation_count = activation.0;
     Kind::ControllerActivated(proto::ControllerActivated { node_id, controller_epoch, activation_count })
 }
 
 fn encode_log_dirs(node: NodeId, epoch: BrokerEpoch, full: &[String], failed: &[String]) -> Kind {
-    let (full, failed) = (full.to_vec(), failed.to_vec());
+    let full = full.to_vec();
+    let failed = failed.to_vec();
     Kind::NodeLogDirs(proto::NodeLogDirs { node_id: node.0, broker_epoch: epoch.0, full, failed })
 }
 
@@ -275,7 +280,8 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::FeatureLevelSet(it) => FeatureLevelSet { level: FeatureLevel(it.level) },
         Kind::FeatureSet(it) => decode_feature(&it)?,
         Kind::ControllerActivated(it) => {
-            let (node, epoch) = (NodeId(it.node_id), ControllerEpoch(it.controller_epoch));
+            let node = NodeId(it.node_id);
+            let epoch = ControllerEpoch(it.controller_epoch);
             ControllerActivated { node, epoch, activation: Activation(it.activation_count) }
         }
         Kind::NodeIdAllocated(it) => NodeIdAllocated {
@@ -313,7 +319,8 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::TopicRestored(it) => TopicRestored { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? },
         Kind::TopicPurged(it) => TopicPurged { topic: topic(&it.topic_id)? },
         Kind::PartitionsCreated(it) => {
-            let (topic, first) = (topic(&it.topic_id)?, PartitionIndex(it.first_partition));
+            let topic = topic(&it.topic_id)?;
+            let first = PartitionIndex(it.first_partition);
             PartitionsCreated { topic, first, partitions: columns::decode_created(it)? }
         }
         Kind::PartitionsChanged(it) => {
@@ -325,7 +332,8 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::ConfigSet(it) => ConfigSet { scope: decode_scope(it.scope)?, key: it.key, value: it.value },
         Kind::ConfigUnset(it) => ConfigUnset { scope: decode_scope(it.scope)?, key: it.key },
         Kind::ProducerIdsAllocated(it) => {
-            let (node, epoch) = (NodeId(it.node_id), BrokerEpoch(it.broker_epoch));
+            let node = NodeId(it.node_id);
+            let epoch = BrokerEpoch(it.broker_epoch);
             ProducerIdsAllocated { node, epoch, next: ProducerId(it.next_producer_id) }
         }
         Kind::AclCreated(it) => AclCreated { acl: decode_acl(it)? },
@@ -402,7 +410,8 @@ fn encode_listener(it: &BrokerEndpoint) -> proto::Listener {
         Protocol::SaslPlaintext => proto::SecurityProtocol::SaslPlaintext,
         Protocol::SaslSsl => proto::SecurityProtocol::SaslSsl,
     };
-    let (name, host) = (it.name.clone(), it.host.clone());
+    let name = it.name.clone();
+    let host = it.host.clone();
     proto::Listener { name, host, port: u32::from(it.port), protocol: protocol.into() }
 }
 

@@ -41,7 +41,8 @@ pub struct RestorableTopic {
 impl RestorableTopic {
     /// Adds this topic to `hash`, or removes it if it was added before.
     pub(super) fn toggle(&self, hash: &mut StateHash) {
-        let (id, Deletion { sequence, deleted_at, expires_at }) = (self.topic.id, self.deletion);
+        let id = self.topic.id;
+        let Deletion { sequence, deleted_at, expires_at } = self.deletion;
         let digest = Digest::new(DigestKind::Deletion).bytes(&id.0.0).word(sequence);
         hash.toggle(digest.word(deleted_at.0 as u64).word(expires_at.0 as u64));
         hash.toggle(self.topic.digest());

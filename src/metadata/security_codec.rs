@@ -113,7 +113,8 @@ pub(super) fn decode_credential_record(it: proto::CredentialChanged) -> Result<M
 }
 
 pub(super) fn quota_record(entity: &QuotaEntity, kind: QuotaKind, value: Option<QuotaValue>) -> Kind {
-    let (entity, change) = (Some(encode_entity(entity)), Some(encode_quota(kind, value)));
+    let entity = Some(encode_entity(entity));
+    let change = Some(encode_quota(kind, value));
     Kind::QuotaChanged(proto::QuotaChanged { entity, change })
 }
 

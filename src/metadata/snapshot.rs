@@ -58,21 +58,24 @@ fn cluster_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         activation: it.activation,
     });
     // The image does not store which broker received the last block of producer ids, so use placeholders.
-    let (node, epoch) = (NodeId(0), BrokerEpoch(0));
+    let node = NodeId(0);
+    let epoch = BrokerEpoch(0);
     let producers = (next != ProducerId(0)).then_some(MetadataRecord::ProducerIdsAllocated { node, epoch, next });
     let lowered = cluster.features.lowered().map(|(feature, level)| MetadataRecord::FeatureSet { feature, level });
     [created, level_set, activated, producers].into_iter().flatten().chain(lowered)
 }
 
 fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
-    let (node, epoch) = (it.id, it.epoch);
+    let node = it.id;
+    let epoch = it.epoch;
     let registration = Box::new(it.registration.clone());
     let registered = MetadataRecord::NodeRegistered { node, epoch, at: it.registered_at, registration };
     let unfenced = (!it.is_fenced()).then_some(MetadataRecord::NodeUnfenced { node, epoch });
     let shutting_down =
         (it.state == NodeState::ShuttingDown).then_some(MetadataRecord::NodeShuttingDown { node, epoch });
     let draining = it.draining.then_some(MetadataRecord::NodeDraining { node, draining: true });
-    let (full, failed) = (it.full_log_dirs.clone(), it.failed_log_dirs.clone());
+    let full = it.full_log_dirs.clone();
+    let failed = it.failed_log_dirs.clone();
     let has_bad_dir = !full.is_empty() || !failed.is_empty();
     let log_dirs = has_bad_dir.then_some(MetadataRecord::NodeLogDirs { node, epoch, full, failed });
     let size = it.disk_bytes.map(|bytes| MetadataRecord::NodeDiskSize { node, bytes });

@@ -111,7 +111,8 @@ impl Startup<'_> {
                 BootstrapState::Member(roster.clone().with_address(directory, self.peer_address))
             }
         };
-        let (disk, data_dir) = (Arc::clone(&self.world.disk), self.config.data_dir.clone());
+        let disk = Arc::clone(&self.world.disk);
+        let data_dir = self.config.data_dir.clone();
         let persist = move |plan: &Roster| initial_voter_identity(plan, directory)?.write(&*disk, &data_dir);
         let bootstrap = Bootstrap::new(me, status, Box::new(persist));
         Ok(ControlServices { bootstrap, quorum: SetOnce::default(), controller: SetOnce::default() })
@@ -195,7 +196,8 @@ impl Startup<'_> {
         if let Some(address) = before.filter(|before| *before != self.peer_address)
             && bootstrap.has_duplicate_at(self.world, address).await
         {
-            let (path, address) = (self.config.data_dir.clone(), address.to_owned());
+            let path = self.config.data_dir.clone();
+            let address = address.to_owned();
             return Err(StartError::CopiedDirectory { path, node: identity.node, address });
         }
         match bootstrap.check_seeds(self.world, &identity.roster).await {
@@ -232,7 +234,8 @@ impl Startup<'_> {
         };
         match found {
             Discovery::Plan(plan) => {
-                let (cluster, controllers) = (plan.cluster.id, plan.controllers.len());
+                let cluster = plan.cluster.id;
+                let controllers = plan.controllers.len();
                 info!(event = "cluster.bootstrapping", %cluster, controllers, "bootstrapping a new cluster");
                 initial_voter_identity(&plan, directory).map_err(failed)
             }
@@ -272,8 +275,11 @@ impl Startup<'_> {
         let dir = identity.store_path(&self.config.data_dir);
         let failed = |cause| StartError::Metadata { path: dir.clone(), cause };
         let worker = self.world.executor.worker("raft-log");
-        let (stores, disk, writer) = (self.world.stores.clone(), self.world.disk.clone(), Arc::clone(&worker));
-        let (owner, data_dir) = (identity.clone(), self.config.data_dir.clone());
+        let stores = self.world.stores.clone();
+        let disk = self.world.disk.clone();
+        let writer = Arc::clone(&worker);
+        let owner = identity.clone();
+        let data_dir = self.config.data_dir.clone();
         // Opening the store blocks on disk I/O, so use a worker: this node may already be serving clients.
         let open = move || {
             let path = owner.create_store_directory(&*disk, &data_dir)?;
@@ -285,7 +291,8 @@ impl Startup<'_> {
         let (store, log) = worker.call(open).await.map_err(failed)?;
         let (metadata, image) = ImageState::new();
         let machine = StateMachine::new(store, self.world.executor.worker("raft-state"), metadata);
-        let (cluster, me) = (identity.roster.cluster, self.member(identity));
+        let cluster = identity.roster.cluster;
+        let me = self.member(identity);
         let quorum = Quorum::start(self.world, cluster, me, log.clone(), machine, self.tuning()).await?;
         let quorum = quorum.with_max_level(FeatureLevel::max_supported(&self.config.settings));
         quorum.update_addresses(&identity.roster.controllers);

@@ -57,11 +57,14 @@ impl DataPlane {
         (reactors, ports, security): (&[Arc<dyn Reactor>], Vec<Port>, NodeSecurity),
     ) -> Result<Self, StartError> {
         let mut bound = Vec::new();
-        let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
+        let mut listeners = Vec::new();
+        let mut addresses = Vec::new();
         for (listener, Port { listener: socket, address, tls }) in config.listeners.iter().zip(ports) {
             listeners.push(advertised_listener(listener, address.port(), config.hostname.as_deref()));
             addresses.push(address.to_string());
-            let (name, is_address_guessed, protocol) = (listener.name.clone(), is_guessed(listener), listener.protocol);
+            let name = listener.name.clone();
+            let is_address_guessed = is_guessed(listener);
+            let protocol = listener.protocol;
             bound.push(BoundListener { name, is_address_guessed, protocol, tls, listener: socket });
         }
         let identity = broker_identity(config, membership, listeners, admin_address);

@@ -156,7 +156,8 @@ pub(crate) fn load_or_create_directory_id(
     if let Some(directory) = known.and_then(|file| file.directory_id.parse().ok()) {
         return Ok(directory);
     }
-    let (directory, seeds) = (generate_id(), seeds.to_vec());
+    let directory = generate_id();
+    let seeds = seeds.to_vec();
     let directory_id = directory.to_string();
     let file = EmptyNodeFile { format_version: DATA_FORMAT, state: EmptyState::Empty, directory_id, seeds };
     disk.replace(&path, toml::to_string(&file).map_err(io::Error::other)?.as_bytes())?;

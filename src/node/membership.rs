@@ -72,7 +72,9 @@ pub(super) async fn persist_roster(world: World, config: NodeConfig, bootstrap: 
     let worker = world.executor.worker("identity");
     loop {
         identity.roster.controllers = bootstrap.wait_for_new_controllers(&identity.roster.controllers).await;
-        let (disk, data_dir, current) = (world.disk.clone(), config.data_dir.clone(), identity.clone());
+        let disk = world.disk.clone();
+        let data_dir = config.data_dir.clone();
+        let current = identity.clone();
         if let Err(error) = worker.call(move || current.write(&*disk, &data_dir)).await {
             warn!(
                 event = "node.state_write_failed",

@@ -82,10 +82,12 @@ impl RunningNode {
 
     async fn assemble(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
         let config = &resolve_config(world, config)?;
-        let (health, data_directory) = (Health::default(), open_data_directory(world, config)?);
+        let health = Health::default();
+        let data_directory = open_data_directory(world, config)?;
         health.set(Condition::DataDirectory, true);
         let Ports { admin, peer, mut kafka, mut registry } = Ports::bind(world, config).await?;
-        let (admin_address, peer_bound) = (admin.address, peer.address);
+        let admin_address = admin.address;
+        let peer_bound = peer.address;
         let known = NodeIdentity::read(&*world.disk, &config.data_dir, config.node_id)?;
         let manager = SecurityManager::load(world, config, known.as_ref())?;
         manager.check_exposure(config, admin_address, peer_bound)?;
@@ -97,11 +99,14 @@ impl RunningNode {
 
         let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
         let world = &security.peers.secure_world(&address::with_loopback(world, &peer_address, peer_bound));
-        let (initial_stage, gate, started) = (manager.initial_stage(), manager.gate(), SetOnce::default());
+        let initial_stage = manager.initial_stage();
+        let gate = manager.gate();
+        let started = SetOnce::default();
         let startup = Startup { world, config, health: &health, peer_address: &peer_address, initial_stage };
         let plane = startup.control_services(known.as_ref())?;
         let control = control_router(&plane, &admin);
-        let (leading, broker) = (SetOnce::default(), SetOnce::default());
+        let leading = SetOnce::default();
+        let broker = SetOnce::default();
         let reactors = if config.roles.broker { data::create_reactors(world) } else { Vec::new() };
         let services =
             PeerServices { control, leader: leading.clone(), broker: broker.clone(), reactors: reactors.clone() };
@@ -214,7 +219,8 @@ fn spawn_watchers(
     data: Option<&DataPlane>,
 ) -> Vec<Task> {
     let ControlServices { bootstrap, quorum, .. } = services;
-    let (executor, is_controller) = (&world.executor, quorum.get().is_ok());
+    let executor = &world.executor;
+    let is_controller = quorum.get().is_ok();
     let roster = membership::persist_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
     let mut tasks = vec![executor.spawn_essential("node.roster", Box::pin(roster))];
     let second_cluster = membership::watch_second_cluster(world.clone(), bootstrap.clone(), config.data_dir.clone());
@@ -241,7 +247,8 @@ fn control_router(plane: &ControlServices, admin: &AdminPort) -> Router {
 }
 
 async fn open_registry_port(port: Option<Port>, data: Option<&DataPlane>, admin: &AdminPort) -> Option<RegistryPort> {
-    let (Port { listener, address, .. }, data) = (port?, data?);
+    let Port { listener, address, .. } = port?;
+    let data = data?;
     info!(event = "registry.port_opened", %address, "opened the schema registry's port");
     Some(RegistryPort::open(listener, data.schema_registry(), data.broker(), admin.gate()).await)
 }
@@ -279,7 +286,8 @@ fn node_services(
     };
     let kafka = data.map(|data| data.metrics().clone());
     let controller = control.controller.clone();
-    let (cluster, node) = (membership.cluster, membership.node);
+    let cluster = membership.cluster;
+    let node = membership.node;
     let schema_registry = match data {
         Some(data) => data.schema_registry().clone(),
         None => SchemaRegistry::without_broker(world, cluster, images.clone()),

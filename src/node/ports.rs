@@ -86,7 +86,8 @@ pub(super) fn load_tls(
     security: &NodeSecurity,
     ports: &mut [Port],
 ) -> Result<Vec<ServerTls>, TlsError> {
-    let (has_secret, mut loaded) = (security.cluster_secret().is_some(), Vec::new());
+    let has_secret = security.cluster_secret().is_some();
+    let mut loaded = Vec::new();
     for (ListenerConfig { name, protocol, .. }, port) in config.listeners.iter().zip(ports) {
         if *protocol == Protocol::SaslPlaintext {
             continue;

@@ -256,7 +256,8 @@ impl PreparedRecovery {
 
 impl RecoverySummary {
     fn new(source: &Backup, recovered: &Image, node: NodeId, lost: &[NodeId]) -> Self {
-        let (mut partitions_losing_replicas, mut partitions_offline) = (Vec::new(), Vec::new());
+        let mut partitions_losing_replicas = Vec::new();
+        let mut partitions_offline = Vec::new();
         let is_lost = |node: NodeId| recovered.nodes().get(node).is_none();
         let (internal, user): (Vec<_>, Vec<_>) =
             recovered.topics().iter_by_name().partition(|it| recovered.is_internal_topic(&it.name));
@@ -303,7 +304,8 @@ fn new_identity(
     }
     let node = match (meta.map(|meta| meta.node), node) {
         (Some(stored), Some(requested)) if stored != requested => {
-            let (path, cluster) = (path.to_owned(), backup.cluster.id);
+            let path = path.to_owned();
+            let cluster = backup.cluster.id;
             return Err(IdentityError::NodeIdMismatch { path, stored, requested, cluster }.into());
         }
         (stored, requested) => stored.or(requested).ok_or_else(|| RecoveryError::UnknownNode(path.to_owned()))?,
@@ -356,7 +358,8 @@ pub(super) async fn rejoin(
     identity: NodeIdentity,
 ) -> Result<NodeIdentity, StartError> {
     let Some(roster) = bootstrap.find_missed_recovery(world, &identity.roster).await else { return Ok(identity) };
-    let (ours, theirs) = (identity.roster.cluster.recovery, roster.cluster.recovery);
+    let ours = identity.roster.cluster.recovery;
+    let theirs = roster.cluster.recovery;
     if !theirs.supersedes(ours) {
         return Err(StartError::ConflictingRecovery { ours, theirs, node: roster.controllers[0].node });
     }

@@ -72,7 +72,8 @@ impl SecurityManager {
     /// Loads or creates the cluster secret, and applies the security stage saved in `security.toml`. Call this before
     /// any port is served.
     pub fn load(world: &World, config: &NodeConfig, known: Option<&NodeIdentity>) -> Result<Self, StartError> {
-        let (disk, data_dir) = (&*world.disk, &config.data_dir);
+        let disk = &*world.disk;
+        let data_dir = &config.data_dir;
         let failed = |cause| StartError::DataDirectory { path: data_dir.clone(), cause };
         let saved = SavedState::read(disk, data_dir).map_err(failed)?;
         // Settings bind a node only once it belongs to a cluster. Until then, the operator may change their mind.
@@ -228,7 +229,8 @@ impl SecurityManager {
         started: &SetOnce<Option<Broker>>,
     ) -> Result<std::convert::Infallible, StartError> {
         let mut caught_up = std::pin::pin!(wait_until_caught_up(controller, started));
-        let (mut images, mut is_caught_up) = (None, false);
+        let mut images = None;
+        let mut is_caught_up = false;
         loop {
             self.renew_certificate();
             tokio::select! {
@@ -332,7 +334,8 @@ impl SecurityManager {
     /// Applies the security settings and stage to the peer, admin and Kafka ports. The stage is published last, because
     /// `dohle cluster secure` takes it as confirmation that this node is done.
     fn publish(&self) {
-        let (updates, stage) = (self.security.updates(), self.state.stage);
+        let updates = self.security.updates();
+        let stage = self.state.stage;
         if self.state.locks_ports() || stage >= SecurityStage::PeerTlsRequired {
             self.security.peers.require();
         }
@@ -343,7 +346,8 @@ impl SecurityManager {
 
     /// Loads the secret file if it has changed. If it is invalid or gone, the node keeps the secret that it has.
     async fn reload_secret(&mut self) {
-        let (path, current) = (self.secret_path(), self.security.cluster_secret());
+        let path = self.secret_path();
+        let current = self.security.cluster_secret();
         let file = path.clone();
         let result = match self.on_worker(move |disk, _| read_secret(disk, &file)).await {
             Ok(secret) if secret.as_ref() == current.as_deref() => Ok(()),
@@ -434,7 +438,8 @@ impl SecurityManager {
     /// Runs `job` on a worker thread, passing it the disk and the data directory. Blocking on I/O here would stall
     /// Raft, which shares this task's thread.
     async fn on_worker<T: Send + 'static>(&self, job: impl FnOnce(&dyn Disk, &Path) -> T + Send + 'static) -> T {
-        let (disk, data_dir) = (Arc::clone(&self.world.disk), self.data_dir.clone());
+        let disk = Arc::clone(&self.world.disk);
+        let data_dir = self.data_dir.clone();
         self.worker.call(move || job(&*disk, &data_dir)).await
     }
 

@@ -104,7 +104,8 @@ impl Partition {
     fn verify_some(&self, offsets: Option<Range<Offset>>) -> Result<Range<Offset>, PartitionError> {
         let (read, version, until) = {
             let mut state = self.lock();
-            let (start, end) = (state.log.log_start(), state.log.log_end());
+            let start = state.log.log_start();
+            let end = state.log.log_end();
             let (from, until) = offsets.map_or((start, end), |it| (it.start.max(start), it.end.min(end)));
             if from >= until {
                 return Ok(from..until);

@@ -128,7 +128,8 @@ impl PartitionError {
 
     /// Returns the Kafka error code. Also logs the error at debug level, because several errors share a code.
     pub(crate) fn logged_code(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
-        let (code, error) = (self.code(), self);
+        let code = self.code();
+        let error = self;
         let hint = if let Self::NotLeader { leader, .. } = self { *leader } else { None };
         let (leader, epoch) = hint.map(|(leader, epoch)| (leader.0, epoch.0)).unzip();
         debug!(

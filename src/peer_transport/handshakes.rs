@@ -39,7 +39,8 @@ impl<T: 'static> Handshakes<T> {
                 oldest.abort();
             }
         }
-        let (id, (handshake, handle)) = (self.next_id, abortable(handshake));
+        let id = self.next_id;
+        let (handshake, handle) = abortable(handshake);
         self.next_id += 1;
         self.by_address.entry(from).or_default().push_back((id, handle));
         self.running.push(Box::pin(async move { (from, id, handshake.await.ok()) }));

@@ -224,7 +224,8 @@ impl PeerTls {
         }
         let connection = network.connect(address).await?;
         let closed = self.register(None).ok_or_else(revocable::revoked_error)?;
-        let (tls, address) = (self.clone(), address.to_owned());
+        let tls = self.clone();
+        let address = address.to_owned();
         let check = move |first: &[u8]| {
             let is_rejected = first.iter().zip(SECRET_REQUIRED).all(|(received, expected)| received == expected);
             if is_rejected { Err(tls.report(failure, &address)) } else { Ok(()) }

@@ -76,7 +76,8 @@ impl FeedSubscriber {
 
     /// Queues the next entries, or a snapshot if those entries are purged or the subscriber is too far behind.
     async fn read(&mut self, image: &Image) -> io::Result<()> {
-        let (from, applied) = (self.next.0, image.applied().0);
+        let from = self.next.0;
+        let applied = image.applied().0;
         let until = (applied + 1).min(from + MAX_FEED_ENTRIES);
         let is_far_behind = applied - from > MAX_FEED_REPLAY_ENTRIES;
         // While Raft installs a snapshot, the log ends before the image and may hold entries that were never committed.
@@ -102,7 +103,8 @@ impl FeedSubscriber {
 
     /// Waits for a new image, leader or voter list, or until a keep-alive is due. Returns `false` on shutdown.
     async fn wait(&mut self) -> bool {
-        let (leader_term, voters) = (self.quorum.leader_term(), self.quorum.other_voters());
+        let leader_term = self.quorum.leader_term();
+        let voters = self.quorum.other_voters();
         let keep_alive = FEED_KEEPALIVE;
         tokio::select! {
             biased;

@@ -55,7 +55,8 @@ impl ReplicatedState for ImageState {
 /// Encodes an image for a Raft snapshot or a backup.
 pub(super) fn encode_image(image: &Image) -> Bytes {
     let records: Vec<_> = snapshot::records(image).collect();
-    let (index, state_hash) = (image.applied().0, image.hash().0);
+    let index = image.applied().0;
+    let state_hash = image.hash().0;
     proto::Snapshot { index, chunk: codec::encode_chunk(&records), is_last: true, state_hash }.encode_to_vec().into()
 }
 

@@ -48,7 +48,8 @@ impl EndTxnMarker {
             return None;
         }
         let record = batch.records().ok()?.next()?.ok()?;
-        let (mut key, mut value) = (record.key?, record.value?);
+        let mut key = record.key?;
+        let mut value = record.value?;
         if key.len() < 4 || value.len() < 6 {
             return None;
         }
@@ -64,7 +65,8 @@ impl EndTxnMarker {
 
     /// Builds the control batch that contains this marker for the given producer.
     pub fn batch(self, id: ProducerId, epoch: ProducerEpoch, now: WallMillis) -> Batch {
-        let (mut key, mut value) = (Vec::with_capacity(4), Vec::with_capacity(6));
+        let mut key = Vec::with_capacity(4);
+        let mut value = Vec::with_capacity(6);
         key.put_i16(VERSION);
         key.put_i16(match self.outcome {
             TxnOutcome::Abort => ABORT,

@@ -100,7 +100,9 @@ impl Follower {
     /// Creates a follower without a leader from the log's current offsets.
     pub fn new(log: LogOffsets, high_watermark: Offset) -> Self {
         assert!(high_watermark <= log.end, "log end {} is below the high watermark {high_watermark}", log.end);
-        let (leadership, matched_epoch, phase) = (None, None, Phase::Detached);
+        let leadership = None;
+        let matched_epoch = None;
+        let phase = Phase::Detached;
         Self { log, high_watermark, leadership, matched_epoch, phase, rejections: 0, needs_fresh_copy: false }
     }
 
@@ -337,7 +339,8 @@ impl Follower {
         let is_unclean = self.missed_unclean_election(leadership.unclean_epoch, epochs);
         if to < self.high_watermark && !is_unclean {
             self.phase = Phase::Faulted;
-            let (leader, leader_epoch) = (leadership.leader, leadership.leader_epoch);
+            let leader = leadership.leader;
+            let leader_epoch = leadership.leader_epoch;
             let high_watermark = self.high_watermark;
             let fault = ReplicaFault::TruncationBelowHighWatermark { leader, leader_epoch, to, high_watermark };
             return effects.push(FollowerEffect::Fault(fault));
@@ -348,7 +351,8 @@ impl Follower {
         // log.
         let lacks_records = is_unclean && to < epochs.compacted_to();
         let restarts = to < self.log.log_start || lacks_records;
-        let (from, high_watermark) = (if restarts { self.log.log_start } else { to }, self.high_watermark);
+        let from = if restarts { self.log.log_start } else { to };
+        let high_watermark = self.high_watermark;
         if from < high_watermark {
             effects.push(FollowerEffect::WarnCommittedTruncated { from, diverged_at: to, high_watermark });
         }

@@ -111,7 +111,8 @@ impl Leader {
         now: Millis,
         effects: &mut LeaderEffects,
     ) -> Self {
-        let (log, high_watermark) = (replica.log(), replica.high_watermark());
+        let log = replica.log();
+        let high_watermark = replica.high_watermark();
         let local = assignment.replica(me);
         assert!(local.in_isr, "broker {me} was made leader without being in the ISR");
         let mut leader = Self {
@@ -515,7 +516,9 @@ impl Leader {
         let flushed = self.is_flushed(stays);
         self.attempt += 1;
         self.proposal_state = ProposalState::InFlight;
-        let (attempt, leader_epoch, partition_epoch) = (self.attempt, self.leader_epoch, self.partition_epoch);
+        let attempt = self.attempt;
+        let leader_epoch = self.leader_epoch;
+        let partition_epoch = self.partition_epoch;
         let proposal = IsrProposal { attempt, leader_epoch, partition_epoch, isr, lagging, flushed };
         effects.push(LeaderEffect::ProposeIsr(proposal));
     }

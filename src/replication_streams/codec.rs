@@ -206,7 +206,8 @@ impl FrameDecoder {
         if self.message_bytes.is_none()
             && let Some(mut prefix) = self.take(PREFIX_BYTES)
         {
-            let (is_compressed, length) = (prefix.get_u8() != 0, prefix.get_u32() as usize);
+            let is_compressed = prefix.get_u8() != 0;
+            let length = prefix.get_u32() as usize;
             if is_compressed || length > MAX_REPLICATION_MESSAGE_BYTES {
                 return Err(MalformedFrame("a message is compressed or too large"));
             }

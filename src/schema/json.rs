@@ -114,7 +114,8 @@ impl<'de> Visitor<'de> for JsonVisitor {
 
     /// A repeated key keeps its first position and its last value, as in Java's parsers.
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Json, A::Error> {
-        let (mut members, mut positions) = (Vec::<(String, Json)>::new(), BTreeMap::new());
+        let mut members = Vec::<(String, Json)>::new();
+        let mut positions = BTreeMap::new();
         while let Some((key, value)) = access.next_entry::<String, Json>()? {
             let position = *positions.entry(key.clone()).or_insert(members.len());
             match members.get_mut(position) {

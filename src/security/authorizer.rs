@@ -181,7 +181,8 @@ fn acls_of<'a>(acls: &'a Acls, pattern: &Acl, principal: &str) -> impl Iterator<
 /// resource pattern, and after the ACLs of all earlier patterns.
 fn lower_bound(resource_type: ResourceType, pattern_type: PatternType, name: &str) -> Acl {
     let name = if name.is_empty() { Arc::default() } else { name.into() };
-    let (principal, host) = (Arc::default(), Arc::default());
+    let principal = Arc::default();
+    let host = Arc::default();
     Acl { resource_type, pattern_type, name, principal, host, operation: Operation::All, effect: Effect::Deny }
 }
 

@@ -39,7 +39,8 @@ enum Rule {
 impl PrincipalMapper {
     /// Parses comma-separated rules, each either `DEFAULT` or `RULE:pattern/replacement/[LU]`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (mut rules, mut rest) = (Vec::new(), text.trim());
+        let mut rules = Vec::new();
+        let mut rest = text.trim();
         while !rest.is_empty() {
             let invalid = || format!("expected a rule at {rest:?}");
             let (rule, after) = match rest.strip_prefix("DEFAULT") {
@@ -52,7 +53,8 @@ impl PrincipalMapper {
                         Some(("U", after)) => (str::to_uppercase, after),
                         _ => (str::to_owned, after),
                     };
-                    let (pattern, replacement) = (compile(pattern)?, replacement.to_owned());
+                    let pattern = compile(pattern)?;
+                    let replacement = replacement.to_owned();
                     (Rule::Replace { pattern, replacement, convert_case }, after)
                 }
             };
@@ -103,7 +105,8 @@ fn compile(pattern: &str) -> Result<Regex, String> {
 /// Substitutes regex capture groups into the replacement text of a mapping rule. As in Java, `$10` means group 1
 /// followed by `0` unless there are ten groups. As in Kafka, a reference to a missing group is literal text.
 fn expand(replacement: &str, groups: &Captures<'_>) -> Option<String> {
-    let (mut name, mut rest) = (Vec::new(), replacement.as_bytes());
+    let mut name = Vec::new();
+    let mut rest = replacement.as_bytes();
     while let [first, after @ ..] = rest {
         rest = after;
         match (first, after) {
@@ -144,7 +147,8 @@ fn subject(certificate: &[u8]) -> Option<String> {
 }
 
 fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
-    let (oid, value) = (attribute.attr_type().to_id_string(), attribute.attr_value());
+    let oid = attribute.attr_type().to_id_string();
+    let value = attribute.attr_value();
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == oid).map(|(_, keyword)| *keyword);
     let text = match value.tag() {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String => String::from_utf8(value.data.to_vec()).ok(),

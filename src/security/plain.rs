@@ -8,7 +8,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 /// Returns `None` if the message is malformed, or if the client asks to act as another user.
 pub fn parse(message: &[u8]) -> Option<(&str, &str)> {
     let mut fields = str::from_utf8(message).ok()?.split('\0');
-    let (authorization_id, user, password) = (fields.next()?, fields.next()?, fields.next()?);
+    let authorization_id = fields.next()?;
+    let user = fields.next()?;
+    let password = fields.next()?;
     let is_complete = !user.is_empty() && !password.is_empty() && fields.next().is_none();
     (is_complete && (authorization_id.is_empty() || authorization_id == user)).then_some((user, password))
 }

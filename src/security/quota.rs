@@ -49,7 +49,8 @@ struct BucketKey {
 /// name separately: `user=<default>` gives every user a bucket, which all of that user's client ids share.
 pub(crate) fn select(quotas: &Quotas, kind: QuotaKind, user: &str, client_id: &str) -> Option<AppliedQuota> {
     let choices = |name: &str| [Some(QuotaName::Named(name.into())), Some(QuotaName::Default), None];
-    let (users, client_ids) = (choices(user), choices(client_id));
+    let users = choices(user);
+    let client_ids = choices(client_id);
     let mut entities = users.iter().flat_map(|user| {
         client_ids.iter().map(|client_id| QuotaEntity { user: user.clone(), client_id: client_id.clone() })
     });

@@ -147,7 +147,8 @@ impl ScramServer {
         let credential = lookup(&user);
         let nonce = format!("{client_nonce}{}", to_nonce(random));
         let reply = format!("r={nonce},s={},i={}", STANDARD.encode(&credential.salt), credential.iterations);
-        let (header, transcript) = (format!("n,{authorization_id},"), format!("{bare},{reply}"));
+        let header = format!("n,{authorization_id},");
+        let transcript = format!("{bare},{reply}");
         Ok((Self { mechanism, user, header, nonce, transcript }, reply.into_bytes()))
     }
 
@@ -169,7 +170,8 @@ impl ScramServer {
             return Err(ScramError::WrongNonce);
         }
         let transcript = format!("{},{without_proof}", self.transcript);
-        let (proof, signature) = (decode(proof)?, sign(self.mechanism, &credential.stored_key, transcript.as_bytes()));
+        let proof = decode(proof)?;
+        let signature = sign(self.mechanism, &credential.stored_key, transcript.as_bytes());
         let stored_key = hash(self.mechanism, &xor(&proof, &signature));
         if proof.len() != signature.len() || !is_equal(&stored_key, &credential.stored_key) {
             return Err(ScramError::WrongProof);

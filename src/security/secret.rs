@@ -64,7 +64,10 @@ impl ClusterSecret {
     pub fn parse(bytes: &[u8]) -> Result<Self, SecretError> {
         let text = str::from_utf8(bytes).ok().and_then(|text| text.trim_end().strip_suffix(END));
         let text = text.filter(|text| text.ends_with('\n')).ok_or(SecretError::Incomplete)?;
-        let (mut peer_secrets, mut ca_certificate, mut ca_key, mut password) = (Vec::new(), None, None, None);
+        let mut peer_secrets = Vec::new();
+        let mut ca_certificate = None;
+        let mut ca_key = None;
+        let mut password = None;
         let lines = (1..).zip(text.lines().map(str::trim));
         for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
             let invalid = || SecretError::InvalidLine(number);

@@ -91,7 +91,8 @@ impl Logins {
             // The client never sees this salt, so the decoy needs no secret.
             (mechanism, credential.unwrap_or_else(|| scram::decoy_credential(image.users(), mechanism, &[], user)))
         });
-        let (turn, password) = (self.0.queue.wait_for_turn(from).await?, password.to_owned());
+        let turn = self.0.queue.wait_for_turn(from).await?;
+        let password = password.to_owned();
         let check = move || {
             let _turn = turn;
             credentials.iter().any(|(mechanism, credential)| scram::verify_password(credential, *mechanism, &password))

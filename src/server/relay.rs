@@ -24,7 +24,7 @@ use crate::metadata::limits::MAX_SECURITY_NAME_BYTES;
 use crate::peer_transport::Lane;
 
 /// The size of the header that opens such a connection, and of the reply. It fits the longest principal.
-const MAX_RELAY_HEADER_BYTES: usize = 4 * super::MAX_SECURITY_NAME_BYTES;
+const MAX_RELAY_HEADER_BYTES: usize = 4 * MAX_SECURITY_NAME_BYTES;
 
 const READY: u8 = 0;
 

@@ -90,7 +90,9 @@ impl ServerTls {
             let hint = "write each rule as RULE:pattern/replacement/[LU] or DEFAULT, without look-around";
             in_listener(TlsError::new(format!("ssl.principal.mapping.rules is invalid: {problem}"), hint))
         })?;
-        let (world, listener, failed_reloads) = (world.clone(), listener.to_owned(), AtomicU64::new(0));
+        let world = world.clone();
+        let listener = listener.to_owned();
+        let failed_reloads = AtomicU64::new(0);
         let source = Arc::new(Source { world, listener, settings, mapper, generated, failed_reloads });
         let files = source.settings.read_files(&*source.world.disk);
         let loaded = files.and_then(|files| source.load(files)).map_err(in_listener)?;
@@ -177,7 +179,8 @@ impl Source {
     /// certificate has expired or is not valid yet, so that the listener keeps its current certificate.
     fn load_replacement(&self, files: StoreFiles, previous: &StoreFiles) -> Result<Loaded, TlsError> {
         let is_new_key = files.key_store != previous.key_store;
-        let (loaded, now) = (self.load(files)?, self.world.clock.now());
+        let loaded = self.load(files)?;
+        let now = self.world.clock.now();
         if is_new_key && loaded.validity.is_some_and(|(start, end)| now < start || end < now) {
             return Err(TlsError::new("the new certificate has expired or is not valid yet", "check its dates"));
         }
@@ -186,7 +189,8 @@ impl Source {
 
     /// Logs that the listener's certificate expires soon or has expired, once for each threshold in `WARNING_DAYS`.
     fn warn_about_expiry(&self, expiry: WallMillis, last_warning: &mut Option<(WallMillis, i64)>) {
-        let (listener, remaining_ms) = (&self.listener, expiry.0.saturating_sub(self.world.clock.now().0));
+        let listener = &self.listener;
+        let remaining_ms = expiry.0.saturating_sub(self.world.clock.now().0);
         let Some(days) = WARNING_DAYS.into_iter().find(|days| remaining_ms <= days * DAY_MS) else { return };
         if last_warning.replace((expiry, days)) == Some((expiry, days)) {
             return;
@@ -201,12 +205,14 @@ impl Source {
 }
 
 async fn reload(source: Arc<Source>, current: watch::Sender<Loaded>) {
-    let (worker, listener) = (source.world.executor.worker("tls-reload"), &source.listener);
+    let worker = source.world.executor.worker("tls-reload");
+    let listener = &source.listener;
     let read_files = || {
         let source = source.clone();
         worker.call(move || source.settings.read_files(&*source.world.disk))
     };
-    let (mut last_warning, mut last_error) = (None, None);
+    let mut last_warning = None;
+    let mut last_error = None;
     loop {
         let (previous, validity) = {
             let current = current.borrow();

@@ -169,7 +169,8 @@ struct Transport {
 
 impl Transport {
     fn new(socket: Connection) -> Self {
-        let (socket, unread) = (Some(socket), BytesMut::new());
+        let socket = Some(socket);
+        let unread = BytesMut::new();
         Self { socket, unread, may_read_ahead: false, has_backlog: false, handshake_allowance: None }
     }
 

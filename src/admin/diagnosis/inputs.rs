@@ -38,7 +38,8 @@ impl Inputs {
     }
 
     pub fn finding(&self, severity: &str, kind: &str, sentence: String) -> Finding {
-        let (severity, kind) = (severity.to_owned(), kind.to_owned());
+        let severity = severity.to_owned();
+        let kind = kind.to_owned();
         Finding { severity, kind, subject: self.subject.clone(), sentence, ..Default::default() }
     }
 

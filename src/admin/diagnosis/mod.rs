@@ -67,7 +67,8 @@ impl Subject {
 
     /// Lists the values whose history the explanation needs.
     fn watches(&self, inputs: &Inputs) -> Vec<Watch> {
-        let (nodes, topics) = (inputs.image.nodes(), inputs.image.topics());
+        let nodes = inputs.image.nodes();
+        let topics = inputs.image.topics();
         let down = nodes.iter().filter(|node| inputs.sees_cluster && !node.is_active()).take(MAX_EXPLAINED_CAUSES);
         let down = down.map(|node| Watch::NodeState(node.id));
         let draining = nodes.iter().filter(|node| node.draining).map(|node| Watch::Draining(node.id));
@@ -125,7 +126,8 @@ impl Subject {
 
 impl AdminServices {
     pub(super) async fn diagnose(&self, caller: Caller, subject: Subject) -> Result<Explanation, Status> {
-        let (state, image) = (self.state()?, self.image()?);
+        let state = self.state()?;
+        let image = self.image()?;
         let permit = state.explanations.try_acquire(&caller.principal)?;
         let may_read = |name: &str| caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, name);
         let mut inputs = Inputs {
@@ -155,11 +157,14 @@ impl AdminServices {
 
     async fn ask_leader(&self, caller: &Caller, image: &Image, subject: &Subject) -> Option<FollowersReply> {
         let Subject::Partition(name, index) = subject else { return None };
-        let (state, topic) = (self.state().ok()?, image.topics().named(name)?);
+        let state = self.state().ok()?;
+        let topic = image.topics().named(name)?;
         let leader = image.nodes().get(topic.partition(*index)?.state.leader?)?;
-        let (cluster_id, topic_id) = (state.services.cluster.id.0.0.to_vec().into(), topic.id.0.0.to_vec().into());
+        let cluster_id = state.services.cluster.id.0.0.to_vec().into();
+        let topic_id = topic.id.0.0.to_vec().into();
         let request = FollowersRequest { cluster_id, topic_id, partition: index.0 };
-        let (network, address) = (Arc::clone(&state.network), leader.registration.peer_address.clone());
+        let network = Arc::clone(&state.network);
+        let address = leader.registration.peer_address.clone();
         let ask = move || async move {
             let call = |channel| async move { LeaderLogsClient::new(channel).followers(request).await };
             let peer = Peer::new(network, address, Lane::CatchUp);
@@ -172,7 +177,8 @@ impl AdminServices {
         if search.watches.is_empty() {
             return Timeline::default();
         }
-        let (principal, latest) = (search.caller.principal.clone(), Instant::now() + EXPLAIN_SEARCH_DEADLINE);
+        let principal = search.caller.principal.clone();
+        let latest = Instant::now() + EXPLAIN_SEARCH_DEADLINE;
         let sees_cluster = search.caller.may_on_cluster(&search.image, Operation::Describe);
         let query = move |reader: Reader| async move {
             // The search time starts here, because frozen controllers delay the choice of a reader.
@@ -256,7 +262,8 @@ impl Search {
         segment: &Segment,
         deadline: Instant,
     ) -> Result<Option<(Timeline, Arc<Image>)>, Status> {
-        let (mut replay, mut found) = (reader.replay_segment(segment), Timeline::default());
+        let mut replay = reader.replay_segment(segment);
+        let mut found = Timeline::default();
         let mut last = None;
         while let Some(step) = replay.next().await? {
             match step {

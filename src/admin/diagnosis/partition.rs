@@ -21,8 +21,11 @@ fn is_under_min_isr(image: &Image, (topic, _, partition): Located<'_>) -> bool {
 
 pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
     let (topic, index, partition) = located;
-    let (name, watch) = (format!("{}-{index}", topic.name), Watch::Leader(topic.id, index));
-    let (since, event, state) = (inputs.since_because(&watch), inputs.events(&watch).first(), &partition.state);
+    let name = format!("{}-{index}", topic.name);
+    let watch = Watch::Leader(topic.id, index);
+    let since = inputs.since_because(&watch);
+    let event = inputs.events(&watch).first();
+    let state = &partition.state;
     let mut findings = Vec::new();
     if let Some(leader) = state.leader {
         let led = inputs.finding(INFO, "leader", format!("{name} is led by node {leader}{since}."));
@@ -179,7 +182,8 @@ pub(super) fn explain_groups(inputs: &Inputs, groups: &[(Problem, Affected)]) ->
             Problem::ReplicaImpaired(id) => ("replica_impaired", format!("node {id} {IMPAIRMENT}"), vec![*id]),
             Problem::Behind(id) => ("behind", format!("node {id} has not caught up"), vec![*id]),
         };
-        let (number, verb) = (count(*partitions, "partition"), if *partitions == 1 { "is" } else { "are" });
+        let number = count(*partitions, "partition");
+        let verb = if *partitions == 1 { "is" } else { "are" };
         let condition = if matches!(problem, Problem::ReplicaImpaired(_)) { "impaired" } else { "under-replicated" };
         let sentence = match (problem, *under_min_isr) {
             (Problem::NoLeader(..), _) => format!("{number} {verb} without a leader: {cause}."),

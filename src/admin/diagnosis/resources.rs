@@ -22,11 +22,14 @@ pub(super) fn explain_lost_quorum(inputs: &Inputs) -> Option<Finding> {
 }
 
 pub(super) fn explain_cluster(inputs: &Inputs) -> Vec<Finding> {
-    let (image, quorum, mut findings) = (&*inputs.image, &inputs.quorum, Vec::new());
+    let image = &*inputs.image;
+    let quorum = &inputs.quorum;
+    let mut findings = Vec::new();
     if let Some(leader) = quorum.leader {
         let is_applied = image.cluster().controller.is_some_and(|it| it.node.0 == leader);
         let since = if is_applied { inputs.since(&Watch::Controller) } else { String::new() };
-        let (voters, spare) = (count(quorum.voters.len() as u64, "voter"), quorum.failure_tolerance);
+        let voters = count(quorum.voters.len() as u64, "voter");
+        let spare = quorum.failure_tolerance;
         let sentence = format!(
             "Node {leader} {} the active controller{since}. The quorum has {voters}, and can lose {spare}.",
             verb_before(&since)
@@ -67,9 +70,11 @@ fn explain_state(inputs: &Inputs, id: NodeId) -> Finding {
 
 /// Explains why a node avoids new load.
 fn explain_load(inputs: &Inputs, node: &Node) -> Vec<Finding> {
-    let (id, mut findings) = (node.id, Vec::new());
+    let id = node.id;
+    let mut findings = Vec::new();
     if node.draining {
-        let (watch, hint) = (Watch::Draining(id), format!("to end this, run `dohle node undrain {id}`"));
+        let watch = Watch::Draining(id);
+        let hint = format!("to end this, run `dohle node undrain {id}`");
         let event = inputs.events(&watch).first();
         let who = event.map(by).filter(|by| !by.is_empty()).map(|by| format!(", as requested{by}"));
         let since = inputs.since(&watch);
@@ -86,7 +91,9 @@ fn explain_load(inputs: &Inputs, node: &Node) -> Vec<Finding> {
 
 /// Returns no findings if the cluster does not know the node.
 pub(super) fn explain_node(inputs: &Inputs, id: NodeId) -> Vec<Finding> {
-    let (image, quorum, mut findings) = (&*inputs.image, &inputs.quorum, Vec::new());
+    let image = &*inputs.image;
+    let quorum = &inputs.quorum;
+    let mut findings = Vec::new();
     if image.nodes().last_registration(id).is_some() {
         findings.push(explain_state(inputs, id));
     } else if image.nodes().is_allocated_only(id) {
@@ -228,7 +235,8 @@ fn explain_risks(inputs: &Inputs, topic: &Topic) -> Vec<Finding> {
 
 /// Reports who set a dynamic setting, and when.
 pub(super) fn explain_setting(inputs: &Inputs, watch: &Watch) -> Finding {
-    let (event, timeline) = (inputs.events(watch).first(), &inputs.timeline);
+    let event = inputs.events(watch).first();
+    let timeline = &inputs.timeline;
     let limit = timeline.limit.as_deref().unwrap_or("the metadata history does not show the change");
     let sentence = match (event, timeline.horizon) {
         (Some(event), _) => format!("at {}{}", event.time.to_rfc3339(), by(event)),

@@ -46,7 +46,8 @@ pub(super) async fn describe(session: RelaySession, request: DescribeGroupReques
 
 /// Returns the age of the first unconsumed record in each partition that the caller may read.
 async fn fetch_lag_seconds(session: &RelaySession, group: &GroupView, ends: &EndOffsets) -> LagSeconds {
-    let (mut seconds, mut behind) = (LagSeconds::new(), Vec::new());
+    let mut seconds = LagSeconds::new();
+    let mut behind = Vec::new();
     for partition in group.committed.keys() {
         if session.caller.may(&session.image, Operation::Read, ResourceType::Topic, &partition.topic) {
             match lag(group, partition, ends) {
@@ -128,7 +129,8 @@ pub(super) fn to_details(group: &GroupView, ends: &EndOffsets, seconds: &LagSeco
     }
     let partitions: BTreeSet<&TopicPartition> = ends.keys().chain(group.committed.keys()).collect();
     let partition = |key: &TopicPartition| {
-        let (committed, end) = (group.committed.get(key).copied(), ends.get(key).copied().flatten());
+        let committed = group.committed.get(key).copied();
+        let end = ends.get(key).copied().flatten();
         let mut members = owners.get(key).into_iter().flatten().copied().map(to_member);
         PartitionLag {
             topic: key.topic.to_string(),

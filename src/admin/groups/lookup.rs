@@ -36,7 +36,8 @@ pub(super) fn ensure_inactive(group: &GroupView) -> Result<(), Status> {
     if let Some(more) = group.members.len().checked_sub(MAX_LISTED).filter(|more| *more > 0) {
         members.push(format!("{more} more"));
     }
-    let (id, members) = (group.id.escape_debug(), members.join(", "));
+    let id = group.id.escape_debug();
+    let members = members.join(", ");
     let message = format!("group {id} has active members: {members}\nhint: stop these consumers, then try again");
     Err(Status::failed_precondition(message))
 }

@@ -30,7 +30,8 @@ pub(super) async fn run(session: RelaySession, mut request: ResetGroupRequest) -
         false => find(&session, &request.group).await?,
     };
     group.as_ref().map_or(Ok(()), ensure_inactive)?;
-    let (is_new_group, is_share_group) = (group.is_none(), group.as_ref().is_some_and(GroupView::is_share_group));
+    let is_new_group = group.is_none();
+    let is_share_group = group.as_ref().is_some_and(GroupView::is_share_group);
     let committed = group.map(|group| group.committed).unwrap_or_default();
     let selected = find_partitions(&session, &request, &committed).await?;
     let ranges = session.cluster.fetch_ranges(&selected, to_reset_target(target), RELAY_RETRY_TIMEOUT).await?;
@@ -97,7 +98,8 @@ async fn execute(
         let partition = TopicPartition::new(&Text::from(change.topic.as_str()), PartitionIndex(change.partition));
         (partition, Offset(change.after))
     };
-    let (group, offsets): (_, BTreeMap<_, _>) = (Text::from(group), changes.iter().map(offset).collect());
+    let group = Text::from(group);
+    let offsets: BTreeMap<_, _> = changes.iter().map(offset).collect();
     let commit = async |coordinator: &Coordinator| match is_share_group {
         true => coordinator.restart_at(&group, offsets.clone()).await,
         false => coordinator.commit(&group, offsets.clone()).await,
@@ -128,7 +130,8 @@ async fn find_partitions(
 
 /// Returns the partitions that `selector` names. `count` is the topic's number of partitions, if the topic exists.
 pub(super) fn select(selector: &PartitionSelector, count: Option<i32>) -> Result<Vec<TopicPartition>, Status> {
-    let (topic, name) = (Text::from(selector.topic.as_str()), selector.topic.escape_debug());
+    let topic = Text::from(selector.topic.as_str());
+    let name = selector.topic.escape_debug();
     let all = 0..count.ok_or_else(|| Status::not_found(format!("topic {name} does not exist")))?;
     if let Some(index) = selector.partitions.iter().find(|index| !all.contains(*index)) {
         return Err(Status::not_found(format!("topic {name} has no partition {index}")));
@@ -152,6 +155,7 @@ fn plan(
              --to-latest or --to-offset instead"
         )));
     };
-    let (topic, partition) = (partition.topic.to_string(), partition.index.0);
+    let topic = partition.topic.to_string();
+    let partition = partition.index.0;
     Ok(OffsetChange { topic, partition, before, after, lag: log.end - after })
 }

@@ -63,7 +63,8 @@ impl Listing {
         is_registration: bool,
         changes: impl Fn() -> I,
     ) -> Result<(), Status> {
-        let (mut summary, mut current) = (Summary::default(), self.view.current());
+        let mut summary = Summary::default();
+        let mut current = self.view.current();
         summary.is_registration = is_registration;
         for kind in changes().filter_map(|kind| self.view.authorize(&current, kind)) {
             if self.view.selects(&kind) {
@@ -82,7 +83,8 @@ impl Listing {
         self.flush().await?;
         entry.summary = summary.render(entry.origin.as_ref().map_or("", |origin| origin.reason.as_str()));
         entry.change_count = summary.count;
-        let (mut sequence, mut bytes) = (0, 0);
+        let mut sequence = 0;
+        let mut bytes = 0;
         for kind in self.expand.then(&changes).into_iter().flatten() {
             if bytes >= MAX_LOG_MESSAGE_BYTES {
                 let part = MetadataLogEntry { changes: std::mem::take(&mut entry.changes), ..entry.clone() };
@@ -91,7 +93,8 @@ impl Listing {
             }
             let Some(kind) = self.view.authorize(&current, kind).filter(|it| self.view.selects(it)) else { continue };
             sequence += 1;
-            let (timestamp_ms, applied_index) = (entry.timestamp_ms, entry.index);
+            let timestamp_ms = entry.timestamp_ms;
+            let applied_index = entry.index;
             let event = Event { sequence, timestamp_ms, applied_index, kind: Some(kind) };
             bytes += event.encoded_len();
             entry.changes.push(event);

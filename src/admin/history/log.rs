@@ -105,8 +105,10 @@ impl LogQuery {
     async fn list(&mut self) -> Result<(), Status> {
         let MetadataLogRequest { since_ms, until_ms, first_index, last_index, .. } = self.request;
         let mut items = self.open(since_ms, first_index.map(|index| index.saturating_sub(1)), false);
-        let (since, until) = (since_ms.unwrap_or(i64::MIN), until_ms.unwrap_or(i64::MAX));
-        let (first, last) = (first_index.unwrap_or(0), last_index.unwrap_or(u64::MAX));
+        let since = since_ms.unwrap_or(i64::MIN);
+        let until = until_ms.unwrap_or(i64::MAX);
+        let first = first_index.unwrap_or(0);
+        let last = last_index.unwrap_or(u64::MAX);
         let mut known_until = None;
         loop {
             match items.next().await.ok_or_else(stopping)?? {
@@ -142,10 +144,14 @@ impl LogQuery {
         let mut images = self.listing.view.images.clone();
         let mut items: Items = stream::pending().boxed();
         let mut connect_at = (!max_delay.is_zero()).then(Instant::now);
-        let (mut compare_at, mut flush_at, mut skip_through, mut has_started) = (None, None, self.position, false);
+        let mut compare_at = None;
+        let mut flush_at = None;
+        let mut skip_through = self.position;
+        let mut has_started = false;
         let mut last_failure: Option<Instant> = None;
         loop {
-            let (local, now) = (Arc::clone(&images.borrow_and_update()), Instant::now());
+            let local = Arc::clone(&images.borrow_and_update());
+            let now = Instant::now();
             let delay = if expects_history { max_delay } else { Duration::ZERO };
             compare_at = (local.applied() > self.position).then(|| compare_at.unwrap_or(now + delay));
             flush_at = self.listing.run.is_some().then(|| flush_at.unwrap_or(now + EXPANSION_MERGE_DELAY));

@@ -15,7 +15,8 @@ pub(super) async fn image_at(reader: &Reader, time: Option<WallMillis>) -> Resul
         return Err(before_start(segments.first().map(|it| it.start).unwrap_or_default()));
     };
     let mut replay = reader.replay_segment(&segments[position]);
-    let (mut state, mut known_until) = (None, segments[position].start);
+    let mut state = None;
+    let mut known_until = segments[position].start;
     while let Some(step) = replay.next().await? {
         match step {
             Step::Snapshot { image, .. } => state = Some(image),
@@ -26,7 +27,8 @@ pub(super) async fn image_at(reader: &Reader, time: Option<WallMillis>) -> Resul
     let state = state.ok_or_else(|| Status::unavailable("the controller sent an empty history"))?;
     if let Some(next) = segments.get(position + 1).filter(|it| !it.follows(state.applied()) && time > Some(known_until))
     {
-        let (from, to) = (known_until.to_rfc3339(), next.start.to_rfc3339());
+        let from = known_until.to_rfc3339();
+        let to = next.start.to_rfc3339();
         return Err(Status::invalid_argument(format!(
             "the history has a gap from {from} to {to}\nhint: choose a time outside the gap"
         )));

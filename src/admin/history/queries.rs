@@ -44,7 +44,8 @@ impl AdminServices {
         if request.since_ms.zip(request.until_ms).is_some_and(|(since, until)| since > until) {
             return Err(Status::invalid_argument("the start is later than the end\nhint: swap --since and --until"));
         }
-        let (state, base) = (self.state()?, self.image()?);
+        let state = self.state()?;
+        let base = self.image()?;
         if !has_loaded_metadata(&base, state.services.broker.as_ref()) {
             return Err(Status::unavailable(
                 "this node has not loaded the metadata yet\nhint: use another node with --admin",
@@ -53,12 +54,15 @@ impl AdminServices {
         let view = self.view(caller, request.topic.clone())?;
         let view = View { node: request.node_id, include_routine: request.include_routine, ..view };
         let permit = state.listings.try_acquire(&view.caller.principal)?;
-        let (history, followers) = (self.history()?, state.followers.clone());
+        let history = self.history()?;
+        let followers = state.followers.clone();
         let committed = if request.only_new { None } else { history.commit_index().await };
         let (sender, mut receiver) = mpsc::channel(2);
-        let (expand, merge_expansions) = (request.expand, request.merge_isr_expansions);
+        let expand = request.expand;
+        let merge_expansions = request.merge_isr_expansions;
         let listing = Listing { view, sender: sender.clone(), expand, merge_expansions, run: None };
-        let (clock, position) = (Arc::clone(&state.clock), base.applied());
+        let clock = Arc::clone(&state.clock);
+        let position = base.applied();
         let thread = if request.only_new { &state.live_thread } else { &state.listing_thread };
         let task = move || async move {
             let _permit = permit;
@@ -83,17 +87,20 @@ impl AdminServices {
         caller: Caller,
         request: MetadataDiffRequest,
     ) -> Result<Replies<MetadataLogReply>, Status> {
-        let (from, to) = (self.past_time(request.from_ms)?, self.past_time(request.to_ms)?);
+        let from = self.past_time(request.from_ms)?;
+        let to = self.past_time(request.to_ms)?;
         if to.is_some_and(|to| from.is_none_or(|from| from > to)) {
             return Err(Status::invalid_argument("the first time is later than the second\nhint: swap them"));
         }
-        let (principal, now) = (caller.principal.clone(), self.state()?.clock.now());
+        let principal = caller.principal.clone();
+        let now = self.state()?.clock.now();
         let view = self.view(caller, request.topic)?;
         let query = move |reader: Reader, sender| async move {
             reader.wait_for_acls(&view.caller).await?;
             let start = WallMillis(range(&reader).start_ms);
             let from = from.map(|from| from.max(start));
-            let (old, new) = (image_at(&reader, from).await?, image_at(&reader, to).await?);
+            let old = image_at(&reader, from).await?;
+            let new = image_at(&reader, to).await?;
             let mut listing = Listing { view, sender, expand: true, merge_expansions: false, run: None };
             listing.send(MetadataLogReply { range: Some(range(&reader)), ..Default::default() }).await?;
             listing.add_difference(&old, &new, to.unwrap_or(now).0, true).await
@@ -106,7 +113,8 @@ impl AdminServices {
         caller: Caller,
         request: MetadataAtRequest,
     ) -> Result<Replies<MetadataState>, Status> {
-        let (time, principal) = (self.past_time(request.timestamp_ms)?, caller.principal.clone());
+        let time = self.past_time(request.timestamp_ms)?;
+        let principal = caller.principal.clone();
         let view = self.view(caller, request.topic)?;
         let query = move |reader: Reader, sender: mpsc::Sender<MetadataState>| async move {
             reader.wait_for_acls(&view.caller).await?;
@@ -138,7 +146,9 @@ impl AdminServices {
 }
 
 fn cluster_state(view: &View, image: &Image) -> MetadataState {
-    let (index, nodes, cluster) = (image.applied().0, convert::nodes(image), image.cluster());
+    let index = image.applied().0;
+    let nodes = convert::nodes(image);
+    let cluster = image.cluster();
     if !view.caller.may_on_cluster(&view.current(), Operation::Describe) {
         let nodes = nodes.into_iter().filter(|node| node.is_broker && node.state() != proto::NodeState::Fenced);
         return MetadataState { index, nodes: nodes.map(convert::public_node).collect(), ..Default::default() };
@@ -150,7 +160,8 @@ fn cluster_state(view: &View, image: &Image) -> MetadataState {
 
 /// Returns the partitions of all visible topics. Each message has a bounded size, and is built when it is needed.
 fn partition_states<'a>(view: &'a View, image: &'a Image) -> impl Iterator<Item = MetadataState> + 'a {
-    let (topics, current) = (image.topics().iter_by_name(), view.current());
+    let topics = image.topics().iter_by_name();
+    let current = view.current();
     let visible =
         topics.filter(move |it| view.caller.may(&current, Operation::Describe, ResourceType::Topic, &it.name));
     let mut all = visible.flat_map(move |topic| convert::matching_partitions(image, topic, proto::Condition::Any));

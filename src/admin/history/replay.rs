@@ -58,7 +58,8 @@ impl Segment {
 
 impl From<&proto::HistorySegment> for Segment {
     fn from(it: &proto::HistorySegment) -> Self {
-        let (start, previous_end) = (WallMillis(it.start_ms), WallMillis(it.previous_end_ms));
+        let start = WallMillis(it.start_ms);
+        let previous_end = WallMillis(it.previous_end_ms);
         Self { id: it.id, bytes: it.bytes, previous_end, start, index: MetadataIndex(it.index), is_gap: it.is_gap }
     }
 }
@@ -171,8 +172,11 @@ impl Reader {
             let listing = peer.call(HISTORY_READ_TIMEOUT, call).await;
             (voter.node, peer, listing)
         });
-        let (mut calls, deadline) = (calls.collect::<FuturesUnordered<_>>(), Instant::now() + HISTORY_LIST_TIMEOUT);
-        let (mut found, mut errors, mut is_current) = (Vec::new(), String::new(), false);
+        let mut calls = calls.collect::<FuturesUnordered<_>>();
+        let deadline = Instant::now() + HISTORY_LIST_TIMEOUT;
+        let mut found = Vec::new();
+        let mut errors = String::new();
+        let mut is_current = false;
         loop {
             let next =
                 if is_current { timeout_at(deadline, calls.next()).await.ok().flatten() } else { calls.next().await };
@@ -236,7 +240,8 @@ impl Reader {
     }
 
     fn start(&self, segments: &[Segment], follow: bool) -> Replay {
-        let (reader, segments) = (self.clone(), segments.iter().cloned().collect());
+        let reader = self.clone();
+        let segments = segments.iter().cloned().collect();
         Replay { reader, segments, position: 0, decoder: SegmentDecoder::default(), follow, last: None, behind: None }
     }
 
@@ -259,7 +264,8 @@ fn count_entries(segments: &[proto::HistorySegment], last: u64) -> u64 {
     let ends = segments.iter().skip(1).map(|next| next.previous_index).chain([last]);
     let mut ranges: Vec<_> = segments.iter().zip(ends).collect();
     ranges.sort_by_key(|(segment, _)| segment.index);
-    let (mut counted_through, mut count) = (BTreeMap::new(), 0);
+    let mut counted_through = BTreeMap::new();
+    let mut count = 0;
     for (segment, end) in ranges {
         let counted = counted_through.entry(&segment.cluster_id).or_insert(0);
         count += end.saturating_sub(segment.index.max(*counted));
@@ -344,7 +350,8 @@ impl Replay {
     }
 
     fn corrupt(&self, segment: &Segment, reason: &str) -> Status {
-        let (node, id) = (self.reader.node, segment.id);
+        let node = self.reader.node;
+        let id = segment.id;
         warn!(event = "history.segment_corrupt", %node, segment = id, reason, "read a corrupt history segment");
         Status::data_loss(format!(
             "a segment of the metadata history on node {node} is corrupt: {reason}\nhint: delete \

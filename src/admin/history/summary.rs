@@ -85,7 +85,8 @@ impl Summary {
         ];
         let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
         let counts = counts.map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many }));
-        let (items, counts) = (self.items.join("; "), counts.collect::<Vec<_>>().join(", "));
+        let items = self.items.join("; ");
+        let counts = counts.collect::<Vec<_>>().join(", ");
         match (items.is_empty(), counts.is_empty()) {
             (true, _) if self.count == 1 => format!("{}{reason}", self.first),
             (false, false) => format!("{items}{reason}: {counts}"),

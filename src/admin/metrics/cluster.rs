@@ -110,10 +110,9 @@ impl LedPartition<'_> {
     }
 }
 
-fn write_replicas(image: &Image, node_id: NodeId, out: &mut Exposition) {
+fn write_replicas<'a>(image: &'a Image, node_id: NodeId, out: &mut Exposition) {
     let configs = image.configs();
-    let led = |(topic, index, partition): (_, _, _)| {
-        let (topic, partition): (&Topic, &Partition) = (topic, partition);
+    let led = |(topic, index, partition): (&'a Topic, _, &'a Partition)| {
         let min_isr = partition.effective_min_isr(configs.min_insync_replicas(topic.id));
         (partition.state.leader == Some(node_id)).then_some(LedPartition { topic, index, partition, min_isr })
     };

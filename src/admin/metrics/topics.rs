@@ -55,7 +55,8 @@ fn write_cluster(image: &Image, out: &mut Exposition) {
     out.gauge("kafka_brokers", "Brokers that are not fenced.").value(brokers().count());
     let mut info = out.gauge("kafka_broker_info", "Always 1. The address is that of the broker's first listener.");
     for (node, listener) in brokers().filter_map(|node| Some((node, node.registration.listeners.first()?))) {
-        let (host, port) = (&listener.host, listener.port);
+        let host = &listener.host;
+        let port = listener.port;
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         info.sample(&[("id", &node.id), ("address", &address)], 1);
     }

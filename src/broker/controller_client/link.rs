@@ -124,7 +124,8 @@ impl ControllerLink {
             origin: Some(encode_origin(origin)),
             command: Some(encode_command(command).expect("a broker should only submit commands that can be encoded")),
         };
-        let (mut retries, mut is_retry) = (Retries::new(timeout), false);
+        let mut retries = Retries::new(timeout);
+        let mut is_retry = false;
         loop {
             match self.try_submit(&request, retries.remaining()?).await {
                 // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
@@ -445,7 +446,9 @@ pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
         "ReportLogs" => "the node reported its logs for partitions without a leader",
         _ => "",
     };
-    let (principal, api, reason) = ("broker".to_owned(), api.to_owned(), reason.to_owned());
+    let principal = "broker".to_owned();
+    let api = api.to_owned();
+    let reason = reason.to_owned();
     RecordOrigin { principal, api, reason, ..RecordOrigin::default() }
 }
 

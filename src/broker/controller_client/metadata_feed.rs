@@ -260,7 +260,8 @@ impl Broker {
     ///
     /// This is for frequent requests that must also be served without a controller.
     pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
-        let (broker, called_at) = (self.clone(), self.0.context.now());
+        let broker = self.clone();
+        let called_at = self.0.context.now();
         async move {
             let refreshed_at = &broker.0.metadata_refreshed_at;
             if called_at.ms_since(Millis(refreshed_at.load(Ordering::Acquire))) >= METADATA_REFRESH_INTERVAL_MS {

@@ -44,10 +44,13 @@ pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {
     let epoch = register(&broker, previous_epoch).await;
     broker.0.epoch.send_replace(Some(epoch));
     info!(event = "broker.registered", node = %broker.node(), %epoch, "registered with the controller");
-    let (mut strays, mut stalled) = (broker.0.log_dirs.watch_strays(), broker.0.log_dirs.watch_stalled());
+    let mut strays = broker.0.log_dirs.watch_strays();
+    let mut stalled = broker.0.log_dirs.watch_stalled();
     let mut sessions: BTreeMap<String, Task> = BTreeMap::new();
-    let (mut images, mut was_unfenced) = (broker.0.image.subscribe(), false);
-    let (mut offline, mut full) = (broker.0.partitions.watch_offline(), broker.0.context.full_log_dirs.watch());
+    let mut images = broker.0.image.subscribe();
+    let mut was_unfenced = false;
+    let mut offline = broker.0.partitions.watch_offline();
+    let mut full = broker.0.context.full_log_dirs.watch();
     let mut stopping = broker.0.stopping.subscribe();
     let mut membership = broker.0.link.watch_membership();
     loop {
@@ -99,7 +102,8 @@ async fn register(broker: &Broker, previous_epoch: Option<BrokerEpoch>) -> Broke
         previous_epoch,
         registration: broker.0.registration.clone(),
     });
-    let (mut last_error, mut duplicate_since) = (String::new(), None);
+    let mut last_error = String::new();
+    let mut duplicate_since = None;
     loop {
         match broker.0.link.submit(&request, &broker_origin("Register"), COMMAND_TIMEOUT).await {
             Ok((Reply::Registered { epoch }, _)) => return epoch,
@@ -308,7 +312,8 @@ async fn maintain_session(broker: Broker, address: String, epoch: BrokerEpoch, p
 /// Runs one session with a controller, until the broker stops or the session fails.
 async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_address: &str) -> Result<(), String> {
     let (sender, messages) = mpsc::channel(MAX_QUEUED_SESSION_MESSAGES);
-    let (cluster_id, node_id) = (broker.0.link.cluster().encode(), broker.node().0);
+    let cluster_id = broker.0.link.cluster().encode();
+    let node_id = broker.node().0;
     let hello = proto::Hello { cluster_id, node_id, broker_epoch: epoch.0, peer_address: peer_address.to_owned() };
     send(&sender, Message::Hello(hello)).await?;
     let outgoing = stream::unfold(messages, |mut messages| async move {

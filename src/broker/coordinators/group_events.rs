@@ -109,11 +109,13 @@ fn estimate_bytes(event: &GroupEvent) -> usize {
 pub(super) fn log_event(event: &GroupEvent, suppressed: u64) {
     let GroupEvent { group, cause, generation, duration_ms, .. } = event;
     let group = &group[..group.floor_char_boundary(MAX_GROUP_EVENT_TEXT_BYTES)];
-    let (reason, client_reason) = (cause.reason.code_and_text().0, cause.client_reason.as_deref());
+    let reason = cause.reason.code_and_text().0;
+    let client_reason = cause.client_reason.as_deref();
     let label = cause.member.as_ref();
-    let (member, host) = (label.map(|it| it.id.as_str()), label.map(|it| it.host.as_str()));
-    let (client_id, instance_id) =
-        (label.map(|it| it.client_id.as_str()), label.and_then(|it| it.instance_id.as_deref()));
+    let member = label.map(|it| it.id.as_str());
+    let host = label.map(|it| it.host.as_str());
+    let client_id = label.map(|it| it.client_id.as_str());
+    let instance_id = label.and_then(|it| it.instance_id.as_deref());
     match event.kind {
         GroupEventKind::MemberJoined => info!(
             event = "group.member_joined",

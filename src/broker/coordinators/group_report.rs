@@ -26,7 +26,8 @@ impl Broker {
     /// Unlike DescribeGroups, this does not wait for a commit, because the commit may be what is stuck.
     pub(crate) async fn report_group(&self, id: Text) -> Result<Option<GroupReport>, ErrorCode> {
         let shard = self.coordinator::<GroupCoordinatorShard>(&id)?;
-        let (context, partition) = (Arc::clone(&self.0.groups.shared), Arc::clone(&shard.partition));
+        let context = Arc::clone(&self.0.groups.shared);
+        let partition = Arc::clone(&shard.partition);
         let report = shard.submit(move |groups, env| {
             Reply::now(groups.diagnose(&id).map(|Reply { response, after }| GroupReport {
                 now: env.now,

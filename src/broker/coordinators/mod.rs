@@ -87,7 +87,9 @@ impl<C: ShardStateMachine> Coordinators<C> {
     fn new_shard(&self, partition: Arc<Partition>, image: watch::Receiver<Arc<Image>>) -> Arc<Shard<C>> {
         partition.set_has_coordinator(true);
         let watch = Watch::new(partition.index.0.unsigned_abs(), &self.updates);
-        let (context, shared, alarm) = (self.context.clone(), self.shared.clone(), self.alarm.clone());
+        let context = self.context.clone();
+        let shared = self.shared.clone();
+        let alarm = self.alarm.clone();
         Arc::new(Shard::new(partition, context, shared, image, watch, alarm))
     }
 

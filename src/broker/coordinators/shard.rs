@@ -112,7 +112,8 @@ impl<C: ShardStateMachine> Shard<C> {
         watch: Arc<Watch>,
         alarm: Arc<Alarm>,
     ) -> Self {
-        let (state, committed) = (std::sync::Mutex::new(ShardState::new()), Mutex::default());
+        let state = std::sync::Mutex::new(ShardState::new());
+        let committed = Mutex::default();
         let is_advance_queued = AtomicBool::new(false);
         let replay_lock = Mutex::default();
         Self { partition, context, shared, image, watch, alarm, is_advance_queued, replay_lock, state, committed }
@@ -122,7 +123,8 @@ impl<C: ShardStateMachine> Shard<C> {
     /// Panics and stops the node if the lock is poisoned, because the state machine may be inconsistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, ShardState<C>> {
         self.state.lock().unwrap_or_else(|_| {
-            let (name, index) = (&self.partition.name, self.partition.index);
+            let name = &self.partition.name;
+            let index = self.partition.index;
             let reason = format!("a panic left the coordinator of {name}-{index} in an inconsistent state");
             self.context.world.executor.failure().report(reason.clone());
             panic!("{reason}")
@@ -238,7 +240,8 @@ impl<C: ShardStateMachine> Shard<C> {
 
     /// Applies a batch's records from offset `from` on. Undecodable records are skipped so that loading can finish.
     fn replay_batch(&self, machine: &mut C, batch: &Batch, from: Offset) {
-        let (header, producer) = (batch.header(), batch.header().producer_id);
+        let header = batch.header();
+        let producer = batch.header().producer_id;
         if let Some(marker) = EndTxnMarker::from_batch(batch) {
             return machine.replay_marker(header.base_offset, producer, marker.outcome == TxnOutcome::Commit);
         }

@@ -44,7 +44,7 @@ use crate::replication_rules::leader::Acks;
 
 /// The limits of one batch of dead letters. A record that does not fit gets a dead letter without its key and value.
 const MAX_DEAD_LETTER_BATCH_RECORDS: usize = 1_000;
-const MAX_DEAD_LETTER_BATCH_BYTES: usize = super::MAX_PEER_MESSAGE_BYTES / 2;
+const MAX_DEAD_LETTER_BATCH_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 
 /// The minimum interval between two log messages about the dead letters of one group.
 const SHARE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -163,9 +163,11 @@ async fn send(
         found => found?,
     };
     let Destination { topic, index, leader, max_bytes, is_compacted } = destination;
-    let (reader, replica) = (source.reader(), Arc::clone(&source));
+    let reader = source.reader();
+    let replica = Arc::clone(&source);
     let writer = BatchWriter { source, group: group.clone(), now: broker.world().clock.now(), max_bytes, is_compacted };
-    let (copies, all) = (config.copies_records, letters.clone());
+    let copies = config.copies_records;
+    let all = letters.clone();
     let batch = task::read_unless_stalled(broker, &replica, reader.call(move || writer.build(&all, copies))).await;
     let batch = batch.map_err(|error| Failure::Temporary(format!("failed to read the records: {error}")))?;
     letters.truncate(batch.header().count.unsigned_abs() as usize);
@@ -251,7 +253,8 @@ struct BatchWriter {
 impl BatchWriter {
     /// Builds a batch for a non-empty prefix of `letters`. Blocks on disk I/O.
     fn build(&self, letters: &[DeadLetter], copies_records: bool) -> Result<Batch, PartitionError> {
-        let (log, first) = (self.source.log_ends(), Offset(letters[0].offset));
+        let log = self.source.log_ends();
+        let first = Offset(letters[0].offset);
         let from = first.max(log.log_start);
         if !copies_records || from >= log.end {
             return Ok(self.fill(letters, std::iter::empty().peekable()));
@@ -270,7 +273,8 @@ impl BatchWriter {
     }
 
     fn fill(&self, letters: &[DeadLetter], mut records: Peekable<impl Iterator<Item = Record>>) -> Batch {
-        let (mut builder, partition) = (BatchBuilder::new(), self.source.index.to_string());
+        let mut builder = BatchBuilder::new();
+        let partition = self.source.index.to_string();
         let overhead = OVERHEAD_BYTES + 2 * self.source.name.len() + self.group.len();
         for letter in letters {
             while records.next_if(|record| record.offset.0 < letter.offset).is_some() {}
@@ -283,7 +287,8 @@ impl BatchWriter {
                 }
                 (key, value) = (None, None); // the record is too large for the dead-letter topic
             }
-            let (offset, count) = (letter.offset.to_string(), letter.delivery_count.to_string());
+            let offset = letter.offset.to_string();
+            let count = letter.delivery_count.to_string();
             // A compacted topic would reject the whole batch if one record had no key.
             let key =
                 key.or_else(|| self.is_compacted.then(|| format!("{}-{partition}-{offset}", self.source.name).into()));

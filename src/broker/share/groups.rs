@@ -179,9 +179,11 @@ impl ShareGroup {
         key: PartitionKey,
         change: impl FnOnce(&mut ShareWindow, DeliveryLimits) -> T,
     ) -> Option<T> {
-        let (limits, partition) = (state.config.limits, state.partitions.get_mut(&key)?);
+        let limits = state.config.limits;
+        let partition = state.partitions.get_mut(&key)?;
         let window = partition.window.as_mut()?;
-        let (start, next) = (window.start(), window.next_offset(limits));
+        let start = window.start();
+        let next = window.next_offset(limits);
         let result = change(window, limits);
         if window.next_offset(limits).is_some_and(|now| next.is_none_or(|before| now < before)) {
             partition.watches.take().for_each(|watch| watch.fire());

@@ -64,7 +64,8 @@ fn group_by_leader(
     broker: &Broker,
     reminders: BTreeSet<(Text, PartitionKey)>,
 ) -> BTreeMap<NodeId, Vec<PendingDeadLetters>> {
-    let (image, mut by_leader) = (broker.image(), BTreeMap::<_, Vec<_>>::new());
+    let image = broker.image();
+    let mut by_leader = BTreeMap::<_, Vec<_>>::new();
     for (group, (topic, partition)) in reminders {
         let assigned = image.topics().get(TopicId(topic)).and_then(|it| it.partition(PartitionIndex(partition)));
         let Some(leader) = assigned.and_then(|assigned| assigned.state.leader) else { continue };

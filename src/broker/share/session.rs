@@ -93,7 +93,8 @@ impl Broker {
     /// before it unlocks `groups`, or the task may end.
     pub(super) fn find_or_start_group(&self, groups: &mut GroupTable, id: &Text) -> Arc<ShareGroup> {
         let (group, _) = groups.entry(id.detached()).or_insert_with_key(|id| {
-            let (image, events) = (self.image(), Arc::clone(&self.0.shares.events));
+            let image = self.image();
+            let events = Arc::clone(&self.0.shares.events);
             let config = ShareConfig::resolve(id, &image, self.settings());
             let group = Arc::new(ShareGroup::new(id.clone(), config, image.applied(), events));
             let task =
@@ -210,7 +211,8 @@ impl ShareSession {
             if !session.partitions.contains_key(&key) {
                 let slot = Arc::clone(&self.broker.0.shares.partition_slots).try_acquire_owned();
                 let _slot = slot.or(Err(ErrorCode::ShareSessionLimitReached))?;
-                let (log_watch, window_watch) = (Watch::new(0, &session.changes), Watch::new(0, &session.changes));
+                let log_watch = Watch::new(0, &session.changes);
+                let window_watch = Watch::new(0, &session.changes);
                 session.partitions.insert(key, SessionPartition { log_watch, window_watch, _slot });
                 // The offsets may have been reset since the window was loaded. If so, this write fails and discards it.
                 self.group.schedule_write(&mut state, key, None);
@@ -240,7 +242,8 @@ impl ShareSession {
         batches: &[AcknowledgementBatch],
     ) -> Result<Confirmation, PartitionError> {
         let epoch = replica.require_leader()?;
-        let (key, mut state) = ((replica.topic.0, replica.index.0), self.group.lock());
+        let key = (replica.topic.0, replica.index.0);
+        let mut state = self.group.lock();
         let is_current = state.partitions.get(&key).is_some_and(|partition| partition.leader_epoch == epoch);
         if !is_current || !state.config.may_renew && batches.iter().any(|it| it.acknowledge_types.contains(&RENEW)) {
             return Err(PartitionError::Coordinator { code: ErrorCode::InvalidRecordState });
@@ -266,7 +269,8 @@ impl ShareSession {
         (max_bytes, at_least_one): (usize, bool),
     ) -> Result<Option<Acquisition>, PartitionError> {
         let Some((spec, watch)) = self.plan_read(replica, demand, (max_bytes, at_least_one))? else { return Ok(None) };
-        let (key, from) = ((replica.topic.0, replica.index.0), spec.offset.0);
+        let key = (replica.topic.0, replica.index.0);
+        let from = spec.offset.0;
         let (batches, gap_end) = match replica.fetch(&spec, Some(&watch)) {
             Ok(mut fetched) => {
                 if !fetched.try_load() {
@@ -286,7 +290,8 @@ impl ShareSession {
         if !is_current || self.state(&mut state).is_none() {
             return Ok(None);
         }
-        let (lock, spans) = (self.new_lock(&state.config), batches.iter().map(|(span, _)| *span).collect::<Vec<_>>());
+        let lock = self.new_lock(&state.config);
+        let spans = batches.iter().map(|(span, _)| *span).collect::<Vec<_>>();
         let ranges = self.group.change_window(&mut state, key, |window, limits| {
             window.skip(from, gap_end);
             let ranges = window.acquire(Lock { is_pending: true, ..lock }, from, &spans, demand, limits);
@@ -315,12 +320,15 @@ impl ShareSession {
         demand: Demand,
         (max_bytes, at_least_one): (usize, bool),
     ) -> Result<Option<(FetchSpec, Arc<Watch>)>, PartitionError> {
-        let (key, leader_epoch) = ((replica.topic.0, replica.index.0), replica.require_leader()?);
-        let (now, mut state) = (self.broker.0.context.now(), self.group.lock());
+        let key = (replica.topic.0, replica.index.0);
+        let leader_epoch = replica.require_leader()?;
+        let now = self.broker.0.context.now();
+        let mut state = self.group.lock();
         let Some(entry) = self.state(&mut state).and_then(|session| session.partitions.get(&key)) else {
             return Ok(None);
         };
-        let (log_watch, window_watch) = (Arc::clone(&entry.log_watch), Arc::clone(&entry.window_watch));
+        let log_watch = Arc::clone(&entry.log_watch);
+        let window_watch = Arc::clone(&entry.window_watch);
         let ShareConfig { limits, isolation, .. } = state.config;
         let partition = self.broker.track_partition(&self.group, &mut state, replica, leader_epoch);
         let partition = partition.ok_or(PartitionError::Coordinator { code: ErrorCode::UnknownServerError })?;
@@ -333,7 +341,8 @@ impl ShareSession {
         let wanted =
             partition.record_bytes.map_or(usize::MAX, |size| size.saturating_mul(demand.records as usize * 5 / 4));
         let max_bytes = max_bytes.min(wanted.clamp(MIN_SHARE_READ_BYTES, MAX_SHARE_READ_BYTES));
-        let (offset, leader_epoch) = (Offset(offset), Some(partition.leader_epoch));
+        let offset = Offset(offset);
+        let leader_epoch = Some(partition.leader_epoch);
         let spec = FetchSpec { offset, max_bytes, at_least_one, leader_epoch, last_fetched_epoch: None, isolation };
         Ok(Some((spec, log_watch)))
     }

@@ -58,7 +58,8 @@ impl ShardStateMachine for ShareCoordinatorShard {
     type ReplayError = DecodeError;
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
-        let (Moment { now, wall }, mut reminders) = (step.moment, Vec::new());
+        let Moment { now, wall } = step.moment;
+        let mut reminders = Vec::new();
         let outcome = action(self, &mut Env { now, wall, image: step.image, log: step.log, reminders: &mut reminders });
         step.context.push(reminders);
         outcome
@@ -126,7 +127,8 @@ impl Broker {
             topics: topics.collect(),
             ..Default::default()
         };
-        let (count, response) = (request.topics.len(), self.call_share_coordinator(group, request).await?);
+        let count = request.topics.len();
+        let response = self.call_share_coordinator(group, request).await?;
         let results = response.results.into_iter().flat_map(|topic| topic.partitions).map(|result| {
             let read::PartitionResult { error_code, state_epoch, start_offset, offset_epoch, .. } = result;
             let state_batches = convert_batches!(result.state_batches => StateBatch);
@@ -160,7 +162,8 @@ impl Broker {
             topics: topics.collect(),
             ..Default::default()
         };
-        let (count, response) = (request.topics.len(), self.call_share_coordinator(group, request).await?);
+        let count = request.topics.len();
+        let response = self.call_share_coordinator(group, request).await?;
         collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
     }
 
@@ -173,7 +176,8 @@ impl Broker {
     ) -> Option<Vec<ErrorCode>> {
         let state_epoch = reset.map_or(CREATE, |version| version.0);
         let topics = offsets.into_iter().map(|((topic_id, partition), start)| {
-            let (start_offset, offset_epoch) = (start.offset.0, start.epoch.0);
+            let start_offset = start.offset.0;
+            let offset_epoch = start.epoch.0;
             let data =
                 initialize::PartitionData { partition, state_epoch, start_offset, offset_epoch, ..Default::default() };
             initialize::InitializeStateData { topic_id, partitions: vec![data], ..Default::default() }
@@ -183,7 +187,8 @@ impl Broker {
             topics: topics.collect(),
             ..Default::default()
         };
-        let (count, response) = (request.topics.len(), self.call_share_coordinator(group, request).await?);
+        let count = request.topics.len();
+        let response = self.call_share_coordinator(group, request).await?;
         collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
     }
 

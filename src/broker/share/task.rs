@@ -79,7 +79,8 @@ fn sweep(broker: &Broker, group: &ShareGroup) -> bool {
     let mut deposed: Vec<_> = group.lock().partitions.iter().map(to_entry).collect();
     deposed.retain(|(_, epoch, replica)| replica.epoch_if_leader() != Some(*epoch));
 
-    let (now, mut state) = (broker.0.context.now(), group.lock());
+    let now = broker.0.context.now();
+    let mut state = group.lock();
     refresh_config(broker, group, &mut state);
     group.release(&mut state, |lock| lock.expires_at <= now && !Mutant::ShareLocksNeverExpire.is_enabled());
     for (key, epoch, _) in deposed {
@@ -129,7 +130,8 @@ type Waiters = Vec<oneshot::Sender<()>>;
 
 /// Returns the state of the partitions to write next, and the requests that wait for each.
 fn take_changes(state: &mut GroupState) -> (Vec<(PartitionKey, StoredState)>, Vec<Waiters>) {
-    let (mut states, mut waiters) = (Vec::new(), Vec::new());
+    let mut states = Vec::new();
+    let mut waiters = Vec::new();
     while states.len() < MAX_SHARE_STATE_REQUEST_PARTITIONS
         && let Some(key) = state.dirty.pop_front()
     {
@@ -138,7 +140,8 @@ fn take_changes(state: &mut GroupState) -> (Vec<(PartitionKey, StoredState)>, Ve
             continue;
         };
         (partition.is_dirty, partition.is_writing) = (false, true);
-        let (state_epoch, leader_epoch) = (partition.state_epoch, partition.leader_epoch.0);
+        let state_epoch = partition.state_epoch;
+        let leader_epoch = partition.leader_epoch.0;
         states
             .push((key, StoredState { state_epoch, leader_epoch, start_offset, state_batches, ..Default::default() }));
         waiters.push(std::mem::take(&mut partition.waiters));
@@ -209,7 +212,8 @@ async fn load_partitions(broker: &Broker, group: &ShareGroup) {
 /// every partition made progress, or `None` if a coordinator is unavailable.
 async fn load(broker: &Broker, group: &ShareGroup, partitions: &[Unloaded]) -> Option<bool> {
     let states = broker.read_share_state(&group.id, partitions.iter().map(|(key, epoch, _)| (*key, *epoch))).await?;
-    let (mut missing, mut is_complete) = (Vec::new(), true);
+    let mut missing = Vec::new();
+    let mut is_complete = true;
     for ((key, epoch, replica), stored) in partitions.iter().zip(states) {
         let stored = stored.and_then(|stored| validate(group, replica, *epoch, stored));
         let mut state = group.lock();
@@ -275,7 +279,8 @@ async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded
     let members = broker.describe_share_group(&group.id).await?.members;
     let subscribed: BTreeSet<&str> =
         members.iter().flat_map(|member| &member.subscribed_topic_names).map(|name| name.as_str()).collect();
-    let (reset, mut offsets) = (group.lock().config.offset_reset, Vec::new());
+    let reset = group.lock().config.offset_reset;
+    let mut offsets = Vec::new();
     for (key, epoch, replica) in missing.iter().filter(|(.., replica)| subscribed.contains(&*replica.name)) {
         let offset = find_start_offset(broker, replica, reset).await;
         offsets.extend(offset.ok().map(|offset| (*key, StartPosition { offset, epoch: *epoch })));

@@ -40,7 +40,8 @@ impl CompactionQueue {
 
     /// Queues a log for compaction, replacing any earlier entry for it.
     pub(crate) fn enqueue(&mut self, partition: &Arc<Partition>, dirty_ppm: u32) {
-        let (topic, index) = (partition.topic, partition.index);
+        let topic = partition.topic;
+        let index = partition.index;
         self.queued.retain(|(_, other, at), _| (*other, *at) != (topic, index));
         self.queued.insert((Reverse(dirty_ppm), topic, index), Arc::downgrade(partition));
     }
@@ -79,9 +80,11 @@ async fn compact(
     let key_bytes = key_bytes / disks;
     let bytes_per_second = (settings.double(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
     let mut obsolete = Vec::new();
-    let (topic, index) = (&partition.name, partition.index);
+    let topic = &partition.name;
+    let index = partition.index;
     let started = {
-        let (broker, partition) = (broker.clone(), Arc::clone(&partition));
+        let broker = broker.clone();
+        let partition = Arc::clone(&partition);
         let begin = move || {
             let Some(dirty_range) = partition.dirty_range()? else { return Ok(None) };
             // `begin_compaction` requires that the recovery point has been checkpointed.
@@ -126,7 +129,8 @@ async fn compact(
 }
 
 fn log_failure(partition: &Partition, error: &dyn Display) {
-    let (topic, index) = (&partition.name, partition.index);
+    let topic = &partition.name;
+    let index = partition.index;
     if !partition.is_removed() {
         warn!(event = "log.compaction_failed", topic = %topic, partition = %index, %error, "log compaction failed");
     }

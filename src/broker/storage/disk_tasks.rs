@@ -53,7 +53,8 @@ pub(crate) async fn run(broker: Broker) {
 }
 
 async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
-    let (queue, workers) = (broker.0.partitions.queue(disk), &broker.0.disks[disk]);
+    let queue = broker.0.partitions.queue(disk);
+    let workers = &broker.0.disks[disk];
     let mut has_discarded = true; // the last run may have left some
     loop {
         if has_discarded {
@@ -74,7 +75,8 @@ async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
         has_discarded = batch.has_discarded;
         {
             let applied = broker.0.applied.lock().await;
-            let (partitions, image) = (Arc::clone(&broker.0.partitions), Arc::clone(&applied));
+            let partitions = Arc::clone(&broker.0.partitions);
+            let image = Arc::clone(&applied);
             broker.0.openers[0].call(move || partitions.install(&image, batch)).await;
         }
         broker.publish(None, &ChangedTopics::default());
@@ -134,7 +136,8 @@ async fn maintain_logs(broker: Broker, disk: DiskIndex) {
 /// Returns the work that a round of maintenance has found for other workers.
 fn start_follow_ups(broker: &Broker, outcome: &mut MaintenanceOutcome) -> Vec<BoxFuture<'static, ()>> {
     let mut tasks = Vec::new();
-    let (unflushed, handle) = (std::mem::take(&mut outcome.unflushed), broker.clone());
+    let unflushed = std::mem::take(&mut outcome.unflushed);
+    let handle = broker.clone();
     if !unflushed.is_empty() {
         // One flush at a time, so that a large number of idle logs cannot delay the flushes that clients wait for.
         tasks.push(Box::pin(async move {
@@ -154,7 +157,8 @@ fn start_follow_ups(broker: &Broker, outcome: &mut MaintenanceOutcome) -> Vec<Bo
 
 /// Marks the disk as stalled while a call exceeds its deadline. Takes no partition lock and does no I/O itself.
 async fn watch_disk(broker: Broker, disk: DiskIndex) {
-    let (log_dirs, dir) = (&broker.0.log_dirs, &broker.0.log_dirs.dirs()[disk]);
+    let log_dirs = &broker.0.log_dirs;
+    let dir = &broker.0.log_dirs.dirs()[disk];
     let deadline = broker.settings().number(key!("dohle.log.dir.stall.timeout.ms"));
     let deadline = Duration::from_millis(deadline.unsigned_abs());
     let tick = MAX_WATCHDOG_TICK.min(deadline / MIN_TICKS_PER_DEADLINE);

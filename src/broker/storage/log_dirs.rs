@@ -401,7 +401,8 @@ impl LogDirs {
             }
             for partition in self.replicas_on(disk).iter().filter(|partition| !partition.is_removed()) {
                 if let Err(error) = self.close(partition) {
-                    let (topic, index) = (&partition.name, partition.index);
+                    let topic = &partition.name;
+                    let index = partition.index;
                     warn!(event = "log.close_failed", %topic, partition = %index, %error, "failed to close a log");
                 }
             }
@@ -416,7 +417,8 @@ impl LogDirs {
         if self.failure_reason(partition).is_none() {
             partition.wait_for_disk_calls();
         }
-        let (end, bytes) = (partition.end_with_epoch(), partition.size());
+        let end = partition.end_with_epoch();
+        let bytes = partition.size();
         self.update_used(partition, |entry| {
             (entry.user, entry.end, entry.bytes) = (User::None, Some(end), Some(bytes))
         });
@@ -572,7 +574,8 @@ fn read_disks(
     paths: &[PathBuf],
     meta: &DirMeta,
 ) -> Result<(Vec<Dir>, Vec<scan::DiskContents>), LogError> {
-    let (mut dirs, mut disks) = (Vec::new(), Vec::new());
+    let mut dirs = Vec::new();
+    let mut disks = Vec::new();
     let mut first_failure = None;
     for (disk, path) in paths.iter().enumerate() {
         let mut dir = Dir::new(world, path);

@@ -64,7 +64,8 @@ impl Broker {
 
 /// Carries out the requested moves, for as long as the broker runs.
 pub(crate) async fn run(broker: Broker) {
-    let (mut requests, mut stalled) = (broker.0.log_moves.subscribe(), broker.0.log_dirs.watch_stalled());
+    let mut requests = broker.0.log_moves.subscribe();
+    let mut stalled = broker.0.log_dirs.watch_stalled();
     let mut running: BTreeMap<PartitionKey, LogMove> = BTreeMap::new();
     let mut tasks = FuturesUnordered::new();
     loop {
@@ -116,7 +117,9 @@ impl Mover {
     async fn run_and_report(self) -> PartitionKey {
         let LogMove { partition, target, .. } = &self.request;
         if partition.log_dir() != *target {
-            let (topic, index, to) = (&*partition.name, partition.index, target.display());
+            let topic = &*partition.name;
+            let index = partition.index;
+            let to = target.display();
             info!(event = "log_move.started", topic, partition = %index, %to, "moving a replica to another directory");
             match self.run().await {
                 Ok(true) => info!(event = "log_move.completed", topic, partition = %index, %to, "moved a replica"),
@@ -136,7 +139,8 @@ impl Mover {
 
     /// Returns whether the replica was moved, or false if the move was canceled.
     async fn run(&self) -> Result<bool, MoveError> {
-        let (LogMove { partition, target, .. }, log_dirs) = (self.request.clone(), Arc::clone(&self.broker.0.log_dirs));
+        let LogMove { partition, target, .. } = self.request.clone();
+        let log_dirs = Arc::clone(&self.broker.0.log_dirs);
         // An earlier move may have left a copy under the log's name on the target, which must be deleted first.
         self.broker.0.partitions.queue(log_dirs.check_target(&target, 0)?).wait_until_idle().await;
         let worker = self.broker.world().executor.disk_worker("log-move", &target);
@@ -147,7 +151,8 @@ impl Mover {
                 break Ok(false);
             }
             let rate = self.broker.image().configs().throttle_rate(self.broker.node(), THROTTLE_KEY);
-            let (mover, max_bytes) = (self.clone(), rate.unwrap_or(u64::MAX).clamp(1, MAX_LOG_MOVE_STEP_BYTES));
+            let mover = self.clone();
+            let max_bytes = rate.unwrap_or(u64::MAX).clamp(1, MAX_LOG_MOVE_STEP_BYTES);
             let step;
             (step, relocation) = worker.call(move || (mover.step(&mut relocation, max_bytes), relocation)).await;
             match step {
@@ -187,7 +192,8 @@ impl Mover {
     }
 
     fn finish(&self, relocation: Relocation) {
-        let (partition, broker) = (&self.request.partition, &self.broker);
+        let partition = &self.request.partition;
+        let broker = &self.broker;
         let disk = broker.0.log_dirs.disk_of(partition);
         broker.0.log_dirs.finish_move(relocation, |error| broker.fail_log_dir(disk, &error.to_string()));
         // The target may have failed, and its replicas gone offline, just before this replica arrived.

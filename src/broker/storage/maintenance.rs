@@ -88,7 +88,9 @@ impl LogMaintenance {
         let due = self.take_due(now);
         let later = self.obsolete.split_off(&(now, u64::MAX));
         let removable: Vec<DeletedFiles> = std::mem::replace(&mut self.obsolete, later).into_values().collect();
-        let (disk, intervals, worker) = (self.disk, self.intervals, Arc::clone(&self.worker));
+        let disk = self.disk;
+        let intervals = self.intervals;
+        let worker = Arc::clone(&self.worker);
         async move {
             let job = move || {
                 removable.into_iter().for_each(remove);
@@ -208,7 +210,8 @@ fn recheck_damage(broker: &Broker, partition: &Arc<Partition>) -> Option<Duratio
 
 fn expire(partition: &Arc<Partition>) -> bool {
     partition.enforce_retention().unwrap_or_else(|error| {
-        let (topic, index) = (&partition.name, partition.index);
+        let topic = &partition.name;
+        let index = partition.index;
         warn!(
             event = "log.maintenance_failed",
             topic = %topic,
@@ -224,7 +227,8 @@ fn dirty_ratio(partition: &Arc<Partition>) -> Option<(Arc<Partition>, u32)> {
     match partition.dirty_range() {
         Ok(range) => range.map(|range| (Arc::clone(partition), range.dirty_ppm())),
         Err(error) => {
-            let (topic, index) = (&partition.name, partition.index);
+            let topic = &partition.name;
+            let index = partition.index;
             warn!(event = "log.compaction_failed", topic = %topic, partition = %index, %error, "log compaction failed");
             None
         }
@@ -232,7 +236,8 @@ fn dirty_ratio(partition: &Arc<Partition>) -> Option<(Arc<Partition>, u32)> {
 }
 
 fn delete_segments(partition: &Partition, start: Offset) -> Option<(DeletedFiles, Duration)> {
-    let (topic, index) = (&partition.name, partition.index);
+    let topic = &partition.name;
+    let index = partition.index;
     match partition.remove_segments(start) {
         Ok((obsolete, delay)) => {
             info!(event = "log.segments_deleted", topic = %topic, partition = %index, %start, "deleted old segments");

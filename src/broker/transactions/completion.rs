@@ -94,7 +94,8 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
     if !shard.wait_for_commit(epoch, after).await {
         return; // the next coordinator finds out whether the decision was committed
     }
-    let (mut pause, mut semaphore) = (MIN_MARKER_BACKOFF, &permits.first);
+    let mut pause = MIN_MARKER_BACKOFF;
+    let mut semaphore = &permits.first;
     // Stop when the leader epoch changes, because another leader may have overwritten the commit or abort decision.
     while shard.is_leader_in(epoch) {
         let attempt = {
@@ -143,7 +144,8 @@ async fn send_markers(broker: &Broker, marker: &TransactionMarker, partitions: V
 
 /// Groups partitions by leader, and sets aside those that are absent or have no leader.
 fn group_by_leader(image: &Image, partitions: Vec<PartitionId>) -> (Attempt, BTreeMap<NodeId, Vec<PartitionId>>) {
-    let (mut attempt, mut by_leader) = (Attempt::default(), BTreeMap::<_, Vec<_>>::new());
+    let mut attempt = Attempt::default();
+    let mut by_leader = BTreeMap::<_, Vec<_>>::new();
     for id @ (topic, index) in partitions {
         let partition = image.topics().get(topic).and_then(|topic| topic.partition(index));
         match partition.map(|partition| partition.state.leader) {

@@ -62,7 +62,8 @@ impl Broker {
     pub(in crate::broker) async fn end_hanging(&self, transactions: Vec<LocalTransaction>, if_uncertain: IfUncertain) {
         for part in transactions.chunks(MAX_TRANSACTIONS_PER_REQUEST) {
             let (known, have_all_responded) = self.query_coordinators(part, false).await;
-            let (mut ended, mut unknown) = (Vec::new(), Vec::new());
+            let mut ended = Vec::new();
+            let mut unknown = Vec::new();
             for (position, transaction @ (partition, open)) in (0..).zip(part) {
                 match known.get(&position) {
                     Some(Some(outcome)) if outcome.is_commit || partition.is_in_own_epoch(open.first_offset) => {
@@ -113,7 +114,8 @@ impl Broker {
             CheckTransactionsRequest { cluster_id: self.cluster_id_bytes(), transactions, confirm_leadership };
         let replies = join_all(leaders.into_iter().map(|node| self.send_check(node, request.clone()))).await;
 
-        let (mut coordinators, mut known) = (BTreeSet::new(), BTreeMap::new());
+        let mut coordinators = BTreeSet::new();
+        let mut known = BTreeMap::new();
         for reply in replies.into_iter().flatten() {
             coordinators.extend(reply.coordinators);
             known.extend(reply.known.into_iter().map(|transaction| (transaction.position, transaction.outcome)));

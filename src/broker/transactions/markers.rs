@@ -86,7 +86,8 @@ impl Broker {
         let topics = join_all(request.topics.into_iter().map(
             async |WritableTxnMarkerTopic { name, partition_indexes, topic_id, .. }| {
                 let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
-                    let (id, index) = (TopicId(topic_id), PartitionIndex(partition_index));
+                    let id = TopicId(topic_id);
+                    let index = PartitionIndex(partition_index);
                     let written = match if_hanging.then(|| self.find_partition(&name, (id, index))) {
                         None => self.append_marker(&name, (id, index), marker).await,
                         Some(Ok(partition)) => Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await,

@@ -151,7 +151,8 @@ impl Sender {
 
     fn request_producer_id(&mut self) {
         self.is_init_in_flight = true;
-        let (cluster, timeout) = (self.cluster.clone(), self.options.request_timeout);
+        let cluster = self.cluster.clone();
+        let timeout = self.options.request_timeout;
         self.events.push(Box::pin(async move {
             let result = init_producer_id(&cluster, timeout).await;
             if result.is_err() {
@@ -277,7 +278,8 @@ impl Sender {
         if !part.error_code.is_error() {
             return Ok(Offset(part.base_offset));
         }
-        let (node, epoch) = (part.current_leader.leader_id, part.current_leader.leader_epoch);
+        let node = part.current_leader.leader_id;
+        let epoch = part.current_leader.leader_epoch;
         let endpoint = response.node_endpoints.iter().find(|endpoint| endpoint.node_id == node);
         let address = endpoint.map(|endpoint| (endpoint.host.as_str(), endpoint.port));
         self.cluster.apply_hint(partition, node, epoch, address);

@@ -130,7 +130,8 @@ fn check_upgrade(
     request: &ConsumerGroupHeartbeatRequest,
     group: &ClassicGroup,
 ) -> Result<(), consumer::GroupError> {
-    let (size, max_size) = (group.members().len(), env.settings.consumer.max_size);
+    let size = group.members().len();
+    let max_size = env.settings.consumer.max_size;
     let reject = |reason: &str| Err(upgrade_error(&request.group_id, reason));
     if size == 0 {
         Ok(())

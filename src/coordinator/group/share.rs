@@ -125,7 +125,8 @@ impl ShareGroup {
         client: ClientInfo<'_>,
         request: &ShareGroupHeartbeatRequest,
     ) -> Result<Reply<ShareGroupHeartbeatResponse>, GroupError> {
-        let (id, max_size) = (request.member_id.detached(), env.settings.share.max_size);
+        let id = request.member_id.detached();
+        let max_size = env.settings.share.max_size;
         if !self.members.contains_key(&id) && request.member_epoch != JOIN_EPOCH {
             let message = format!("Member {id} is not a member of group {}.", self.id);
             return Err(GroupError::new(ErrorCode::UnknownMemberId, message));
@@ -295,7 +296,9 @@ impl ShareGroup {
             session_deadline: member.expires_at,
             action_deadline: None,
         });
-        let (state, generation, member_count) = (self.state_name(), self.metadata.epoch, self.members.len());
+        let state = self.state_name();
+        let generation = self.metadata.epoch;
+        let member_count = self.members.len();
         Diagnosis { protocol: "share", state, generation, member_count, ..Default::default() }.with_members(members)
     }
 }

@@ -9,7 +9,8 @@ use crate::coordinator::LogRecord;
 
 impl Context<'_> {
     pub(super) fn delete_subject(&self) -> Result<Outcome, Response> {
-        let (subject, is_permanent) = (self.subject(Action::Delete)?, self.request.flag("permanent"));
+        let subject = self.subject(Action::Delete)?;
+        let is_permanent = self.request.flag("permanent");
         let (deleted, live): (Vec<_>, Vec<_>) = self.versions(subject, true)?.partition(|it| it.is_deleted);
         if is_permanent && !live.is_empty() {
             let message = format!("Subject '{subject}' was not deleted first before being permanently deleted");
@@ -28,7 +29,8 @@ impl Context<'_> {
     }
 
     pub(super) fn delete_version(&self) -> Result<Outcome, Response> {
-        let (subject, is_permanent) = (self.subject(Action::Delete)?, self.request.flag("permanent"));
+        let subject = self.subject(Action::Delete)?;
+        let is_permanent = self.request.flag("permanent");
         let version = self.version(subject, is_permanent || self.request.version != Some(LATEST))?;
         let name = format!("Subject '{subject}' Version {}", version.number);
         if is_permanent && !version.is_deleted {

@@ -39,7 +39,8 @@ impl<'a> Context<'a> {
     /// If another registry gave the id to several schemas, the `subject` parameter selects one. Otherwise the first
     /// subject by name does, because compaction can change the order of the records.
     fn find_schema(&self) -> Result<&'a Version, Response> {
-        let (registry, request) = (self.registry, self.request);
+        let registry = self.registry;
+        let request = self.request;
         let (name, mut versions): (&dyn std::fmt::Display, &mut dyn Iterator<Item = &'a Version>) = match request.route
         {
             Route::GetSchemaByGuid => (&request.guid, &mut registry.versions_with_guid(&request.guid)),
@@ -85,7 +86,8 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn list_schemas(&self) -> Result<Response, Response> {
-        let (include_deleted, is_latest_only) = (self.request.flag("deleted"), self.request.flag("latestOnly"));
+        let include_deleted = self.request.flag("deleted");
+        let is_latest_only = self.request.flag("latestOnly");
         let versions = self.readable_subjects()?.flat_map(|subject| {
             let mut versions = self.registry.versions(subject).filter(move |it| include_deleted || !it.is_deleted);
             let latest = versions.next_back();

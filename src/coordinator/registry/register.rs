@@ -180,7 +180,8 @@ impl<'a> Context<'a> {
             message.references.sort();
             message.references.dedup();
         }
-        let (id, version) = (message.id.filter(|&id| id > 0), message.version.filter(|&number| number > 0));
+        let id = message.id.filter(|&id| id > 0);
+        let version = message.version.filter(|&number| number > 0);
         let mut content = Content::new(message);
         let schema = self.parse(&content)?.or_else(invalid_schema)?;
         let original_text = std::mem::replace(&mut content.text, schema.print(is_normalized));
@@ -237,8 +238,10 @@ impl<'a> Context<'a> {
         };
         let mut reasons = Vec::new();
         for version in versions.iter().take(count) {
-            let (old, old_name) = (self.parse_version(version)?, format!("version {}", version.number));
-            let (new, old) = ((new, "the new schema"), (&old, &*old_name));
+            let old = self.parse_version(version)?;
+            let old_name = format!("version {}", version.number);
+            let new = (new, "the new schema");
+            let old = (&old, &*old_name);
             for (name, reader, writer) in [("BACKWARD", new, old), ("FORWARD", old, new)] {
                 if direction == name || direction == "FULL" {
                     let found = reader.0.check_reads(writer.0, &mut self.budget.borrow_mut()).map_err(too_much_work)?;

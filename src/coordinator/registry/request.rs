@@ -127,7 +127,8 @@ impl Request {
         let Some(&(_, pattern, route, name)) = endpoints.find(|endpoint| endpoint.0 == method) else {
             return fail(405, "HTTP 405 Method Not Allowed");
         };
-        let (query, guid) = (parse_query(query)?, String::new());
+        let query = parse_query(query)?;
+        let guid = String::new();
         let mut request =
             Self { route, name, subject: None, version: None, id: 0, guid, wants_text: false, is_dry_run, query, body };
         for (expected, segment) in pattern.split('/').zip(path.split('/')) {
@@ -208,7 +209,8 @@ fn parse_query(query: &str) -> Result<Vec<(String, String)>, Response> {
 
 fn percent_decode(text: &str) -> Result<String, Response> {
     let decode = || {
-        let (mut input, mut output) = (text.bytes(), Vec::new());
+        let mut input = text.bytes();
+        let mut output = Vec::new();
         while let Some(byte) = input.next() {
             let mut digit = || char::from(input.next()?).to_digit(16);
             output.push(if byte == b'%' { u8::try_from(digit()? * 16 + digit()?).ok()? } else { byte });

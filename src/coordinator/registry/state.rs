@@ -377,7 +377,8 @@ fn decode_version(key: &Key, value: &[u8]) -> Result<Version, serde_json::Error>
     else {
         return Err(serde_json::Error::custom("a schema record needs a subject, a version, an id and a schema"));
     };
-    let (guid, is_deleted) = (message.guid.as_deref().map(Arc::from), message.deleted == Some(true));
+    let guid = message.guid.as_deref().map(Arc::from);
+    let is_deleted = message.deleted == Some(true);
     let content = Arc::new(Content::new(message));
     Ok(Version { subject: subject.into(), number, id, guid, fingerprint: content.fingerprint(), content, is_deleted })
 }

@@ -26,7 +26,8 @@ impl TxnCoordinatorShard {
         let producer =
             ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
         let outcome = if request.committed { TxnOutcome::Commit } else { TxnOutcome::Abort };
-        let (txn, bumps_epoch) = (self.get(id)?, version >= MIN_EPOCH_BUMP_VERSION);
+        let txn = self.get(id)?;
+        let bumps_epoch = version >= MIN_EPOCH_BUMP_VERSION;
         let attempt =
             if bumps_epoch { txn.validate_end(producer, outcome)? } else { txn.validate_end_v1(producer, outcome)? };
         match attempt {

@@ -41,7 +41,8 @@ pub(super) fn draw_latency(state: &LabState, canvas: &mut Canvas<'_>, area: Rect
             canvas.buffer[(x, y)].set_symbol(BARS[(eighths - row * 8).min(8)]).set_style(style);
         }
         if let Some((node, fault)) = sample.fault {
-            let (label, room) = (format!("▲ {node} {fault} "), usize::from(axis.right() - x));
+            let label = format!("▲ {node} {fault} ");
+            let room = usize::from(axis.right() - x);
             let label = if label.chars().count() <= room { &label } else { "▲" };
             canvas.buffer.set_string(x, axis.y, label, node_style(node));
         }
@@ -70,7 +71,8 @@ pub(super) fn draw_counts(state: &LabState, canvas: &mut Canvas<'_>, area: Rect)
         |count: u64| (format_count(count), tone_style(if count == 0 { Tone::Good } else { Tone::Bad }).bold());
     let plain = |count: u64| (format_count(count), Style::new());
     let pause = if counts.failures == 0 { "-".to_owned() } else { format_pause(counts.longest_pause) };
-    let (members, lag) = (counts.group_members, plain(counts.group_lag));
+    let members = counts.group_members;
+    let lag = plain(counts.group_lag);
     let mut rows = vec![
         ("acknowledged".to_owned(), (format_count(counts.acknowledged), BOLD)),
         ("lost".to_owned(), anomaly(counts.lost)),

@@ -21,7 +21,8 @@ pub(super) fn draw_nodes(state: &LabState, canvas: &mut Canvas<'_>, mut area: Re
 }
 
 fn draw_node(state: &LabState, node: &NodeStatus, canvas: &mut Canvas<'_>, area: Rect) {
-    let (colour, is_wide) = (node_style(node.id), area.width >= WIDE_CARD);
+    let colour = node_style(node.id);
+    let is_wide = area.width >= WIDE_CARD;
     let (border, title) = match state.selected == Some(node.id) {
         true => (BorderType::Thick, colour.bold().reversed()),
         false => (BorderType::Rounded, colour.bold()),

@@ -151,7 +151,8 @@ fn draw_help(canvas: &mut Canvas<'_>, screen: Rect) {
         "acknowledged record is read exactly once and in order.",
     ];
     let lines: Vec<Line<'_>> = HELP.into_iter().map(key).chain(notes.map(|note| Line::styled(note, MUTED))).collect();
-    let (width, height) = (66, lines.len() as u16 + 4);
+    let width = 66;
+    let height = lines.len() as u16 + 4;
     let area = Rect::new((screen.width - width) / 2, (screen.height - height) / 2, width, height);
     canvas.buffer.set_style(screen, MUTED.not_bold().not_reversed());
     canvas.draw(Clear, area);

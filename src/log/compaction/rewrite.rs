@@ -188,7 +188,8 @@ impl Rewrite {
             let is_latest = key.is_some_and(|key| map.get(key).is_none_or(|last| offset >= last));
             offset >= self.end || is_latest && (has_value || !have_tombstones_expired)
         };
-        let (mut kept, mut tombstones) = (0, 0);
+        let mut kept = 0;
+        let mut tombstones = 0;
         unpacked.for_each(|record| {
             let is_kept = should_keep(record.offset, record.key, record.has_value);
             kept += i32::from(is_kept);

@@ -153,7 +153,8 @@ impl SegmentDir {
         let mut next = base;
         while let Some(header) = scan.header().map_err(LogError::io(&path))? {
             let header = header.map_err(|defect| {
-                let (path, position) = (path.clone(), scan.position());
+                let path = path.clone();
+                let position = scan.position();
                 LogError::Corrupt { path, position, reason: defect.to_string() }
             })?;
             next = header.next_offset();

@@ -85,7 +85,8 @@ impl Log {
 
     /// Deletes the snapshots outside the log's offset range, whose producer state is stale.
     pub(crate) fn remove_snapshots_outside(&mut self) -> Result<(), LogError> {
-        let (first, end) = (self.segments.first().map_or(self.log_start, Segment::base), self.log_end);
+        let first = self.segments.first().map_or(self.log_start, Segment::base);
+        let end = self.log_end;
         self.remove_snapshots(|at| at < first || at > end)
     }
 

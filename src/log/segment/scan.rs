@@ -117,7 +117,8 @@ impl BatchScanner {
 
     /// Reads the entire current batch.
     pub(crate) fn bytes(&mut self, header: &BatchHeader) -> io::Result<Bytes> {
-        let (at, size) = (self.position, header.size());
+        let at = self.position;
+        let size = header.size();
         if size <= BUFFER_BYTES {
             return Ok(Bytes::copy_from_slice(self.window(at, size)?));
         }

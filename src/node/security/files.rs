@@ -75,7 +75,9 @@ pub(super) fn write_client_files(
     secret: &ClusterSecret,
     stage: SecurityStage,
 ) -> io::Result<()> {
-    let (ca_path, client_path, pem) = (data_dir.join(CA_FILE), data_dir.join(CLIENT_FILE), secret.ca_pem());
+    let ca_path = data_dir.join(CA_FILE);
+    let client_path = data_dir.join(CLIENT_FILE);
+    let pem = secret.ca_pem();
     let old_ca = disk.read(&ca_path)?;
     let is_new_ca = old_ca.as_ref().is_none_or(|old| old != pem.as_bytes());
     let is_obsolete = is_new_ca && old_ca.is_some() && stage == SecurityStage::Open;
@@ -90,7 +92,8 @@ pub(super) fn write_client_files(
 /// Returns `properties` with `pem` as the value of its `ssl.truststore.certificates` entry, if it has one.
 fn replace_certificates(properties: &[u8], pem: &str) -> Vec<u8> {
     let entry = format!("{TRUST_KEY}={}\n", pem.trim_end().replace('\n', "\\n"));
-    let (mut result, mut is_continuation) = (Vec::new(), false);
+    let mut result = Vec::new();
+    let mut is_continuation = false;
     for line in properties.split_inclusive(|byte| *byte == b'\n') {
         let starts_entry = line.trim_ascii_start().starts_with(TRUST_KEY.as_bytes());
         if starts_entry {

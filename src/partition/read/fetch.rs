@@ -125,7 +125,8 @@ impl FetchResult {
 
     fn read_range(&mut self, read: fn(&dyn File, &mut [u8], u64) -> io::Result<usize>) -> io::Result<()> {
         let ReadLocation::File(range, next) = &self.records else { return Ok(()) };
-        let (mut buffer, size) = (vec![0; range.length], range.length);
+        let mut buffer = vec![0; range.length];
+        let size = range.length;
         if read(&*range.file, &mut buffer, range.position)? < size {
             return Err(truncated_error());
         }

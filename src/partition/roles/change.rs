@@ -155,7 +155,8 @@ impl PartitionInner {
                 return Ok(());
             }
         }
-        let (context, now) = (&partition.context, partition.context.now());
+        let context = &partition.context;
+        let now = partition.context.now();
         self.wake_follower_readers(after);
         match target_role {
             TargetRole::Lead(assignment) => {

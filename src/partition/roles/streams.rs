@@ -131,7 +131,9 @@ impl Partition {
         let marks = state.watermarks();
         let Role::Leading(leader) = &mut state.role else { return Ok(None) };
         let Some(open) = leader.streams.iter_mut().find(|open| open.id == stream) else { return Ok(None) };
-        let (leader_epoch, base_offset, until) = (leader.core.leader_epoch(), open.sent_end, state.log.log_end());
+        let leader_epoch = leader.core.leader_epoch();
+        let base_offset = open.sent_end;
+        let until = state.log.log_end();
         if marks == open.sent && base_offset >= until {
             open.is_queued = false;
             return Ok(None);

@@ -124,7 +124,8 @@ impl Partition {
         if let Some(watch) = watch {
             state.watches.arm(watch);
         }
-        let (log_start, log_end) = (state.log.log_start(), state.log.log_end());
+        let log_start = state.log.log_start();
+        let log_end = state.log.log_end();
         let truncations = state.truncations;
         ReplayRange { log_start, high_watermark: state.role.high_watermark(), log_end, truncations }
     }
@@ -172,7 +173,8 @@ impl PartitionInner {
     }
 
     fn check_size(&self, batch: &Batch) -> Result<(), PartitionError> {
-        let (bytes, max) = (batch.size(), self.settings.max_message_bytes);
+        let bytes = batch.size();
+        let max = self.settings.max_message_bytes;
         if bytes > max { Err(RecordError::TooLarge { bytes, limit: max }.into()) } else { Ok(()) }
     }
 }

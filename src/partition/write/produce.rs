@@ -62,7 +62,8 @@ impl Partition {
             } else {
                 let bytes: usize = batches.iter().map(Batch::size).sum();
                 if state.parked.bytes + bytes > MAX_PARKED_BYTES {
-                    let (leader, reason) = (state.leader_hint, NotLeaderReason::TooManyParked);
+                    let leader = state.leader_hint;
+                    let reason = NotLeaderReason::TooManyParked;
                     return Err(PartitionError::NotLeader { leader, reason });
                 }
                 state.parked.bytes += bytes;
@@ -261,7 +262,8 @@ impl PartitionInner {
     /// reject those retries permanently. A producer whose state has merely expired is rejected too, but its retry finds
     /// the leader.
     pub(crate) fn check_order(&self, batch: &Batch) -> Result<(), PartitionError> {
-        let (header, committed) = (batch.header(), self.role.as_leader(self.leader_hint)?.high_watermark());
+        let header = batch.header();
+        let committed = self.role.as_leader(self.leader_hint)?.high_watermark();
         let verdict = self.producers.check(&[batch_info(batch)], committed);
         let is_unknown =
             header.has_producer() && header.base_sequence > 0 && !self.producers.contains(header.producer_id);
@@ -320,7 +322,8 @@ impl PartitionInner {
     fn on_failed_append(&mut self, error: &LogError, partition: &Arc<Partition>, after: &mut PostUnlock) {
         match error {
             LogError::Io { path, source } => {
-                let (path, source) = (path.clone(), io::Error::new(source.kind(), source.to_string()));
+                let path = path.clone();
+                let source = io::Error::new(source.kind(), source.to_string());
                 after.effect(PartitionEffect::DiskFailed(Arc::clone(partition), LogError::Io { path, source }));
                 self.failure_reported = true;
             }

@@ -122,7 +122,8 @@ impl Partition {
 
     /// Returns the open transactions that have not written to this partition for a while, if this replica leads it.
     pub(crate) fn old_transactions(&self) -> Vec<UnendedTransaction> {
-        let (now, state) = (self.context.now(), self.lock());
+        let now = self.context.now();
+        let state = self.lock();
         match state.role {
             Role::Leading(_) => state.producers.idle_transactions(now, OLD_TRANSACTION_IDLE_MS),
             _ => Vec::new(),

@@ -271,8 +271,11 @@ impl DecisionLoop {
     /// Builds a Raft entry from waiting commands until it is full. Each command sees the effects of earlier commands.
     fn build_entry(&self, waiting: &mut VecDeque<PendingCommand>) -> PendingEntry {
         let image = Image::clone(&self.image.borrow());
-        let (records, origins, replies) = (Vec::new(), Vec::new(), Vec::new());
-        let (state_hash, started_at) = (image.hash(), Instant::now());
+        let records = Vec::new();
+        let origins = Vec::new();
+        let replies = Vec::new();
+        let state_hash = image.hash();
+        let started_at = Instant::now();
         let mut entry = PendingEntry { state_hash, image, records, origins, replies, bytes: 0, started_at };
         let controllers = self.quorum.levels();
         while entry.bytes < MAX_ENTRY_BYTES

@@ -95,7 +95,8 @@ impl LeaderBalancer {
         }
         info!(event = "leaders.rebalanced", partitions = partitions.len(), "started electing preferred leaders");
         let request = ElectLeaders { kind: ElectionKind::Preferred, partitions: Some(partitions) };
-        let (command, origin) = (Command::ElectLeaders(request), internal_origin("RebalanceLeaders"));
+        let command = Command::ElectLeaders(request);
+        let origin = internal_origin("RebalanceLeaders");
         // If the command fails, the next check selects the same partitions.
         if let Err(error) = self.controller.submit(command, origin).await {
             warn!(event = "leaders.rebalance_failed", %error, "failed to elect preferred leaders");

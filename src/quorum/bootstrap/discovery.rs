@@ -121,7 +121,8 @@ pub(crate) struct Bootstrap {
 impl Bootstrap {
     pub fn new(me: LocalNode, state: BootstrapState, persist: PersistPlan) -> Self {
         let started_empty = state == BootstrapState::Empty;
-        let (persist, state) = (Arc::new(persist), Arc::new(watch::Sender::new(state)));
+        let persist = Arc::new(persist);
+        let state = Arc::new(watch::Sender::new(state));
         Self { me, persist, state, started_empty, early_caller: Arc::default(), older_caller: watch::Sender::new(None) }
     }
 

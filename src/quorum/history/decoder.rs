@@ -76,7 +76,8 @@ impl SegmentDecoder {
                     Arc::make_mut(&mut self.image).apply_without_hash(index, &records).map_err(invalid_data)?;
                     self.has_snapshot = part.is_last;
                     if part.is_last {
-                        let (time, image) = (WallMillis(header.start_ms), Arc::clone(&self.image));
+                        let time = WallMillis(header.start_ms);
+                        let image = Arc::clone(&self.image);
                         return Ok(Some(Step::Snapshot { time, image, is_gap: header.is_gap }));
                     }
                 }

@@ -31,7 +31,8 @@ pub(super) fn encode(content: Content, out: &mut Vec<u8>) {
 /// Removes the first frame from `buffer`. Returns `None` if the buffer does not hold all of it yet.
 pub(super) fn decode(buffer: &mut BytesMut) -> io::Result<Option<Content>> {
     let Some(mut prefix) = buffer.get(..PREFIX_BYTES) else { return Ok(None) };
-    let (length, checksum) = (prefix.get_u32() as usize, prefix.get_u32());
+    let length = prefix.get_u32() as usize;
+    let checksum = prefix.get_u32();
     if length > MAX_PEER_MESSAGE_BYTES {
         return Err(invalid_data("a frame is too long"));
     }
@@ -54,7 +55,8 @@ pub(super) fn encode_snapshot(image: &Image, out: &mut Vec<u8>) {
         let mut chunk: Vec<MetadataRecord> = records.by_ref().take(MAX_SNAPSHOT_FRAME_RECORDS).collect();
         chunk.iter_mut().for_each(redact);
         is_last = records.peek().is_none();
-        let (index, chunk) = (image.applied().0, codec::encode_chunk(&chunk));
+        let index = image.applied().0;
+        let chunk = codec::encode_chunk(&chunk);
         encode(Content::Snapshot(proto::Snapshot { index, chunk, is_last, state_hash: 0 }), out);
     }
 }

@@ -73,7 +73,8 @@ impl HistoryStore {
             retention_ms: config.number(key!("dohle.metadata.history.retention.ms")),
             retention_bytes: config.number(key!("dohle.metadata.history.retention.bytes")).unsigned_abs(),
         };
-        let (worker, reads) = (world.executor.worker("history"), Arc::new(Semaphore::new(MAX_HISTORY_READS)));
+        let worker = world.executor.worker("history");
+        let reads = Arc::new(Semaphore::new(MAX_HISTORY_READS));
         let store = Self { settings, worker, listing: watch::Sender::default(), reads, errors: Arc::default() };
         let clock = Arc::clone(&world.clock);
         let recorder = Recorder { store: store.clone(), quorum, log, image, clock, is_failing: false };
@@ -83,7 +84,8 @@ impl HistoryStore {
     /// Returns the size of the files, the time at which the history starts, and the number of errors so far.
     pub fn stats(&self) -> (u64, Option<i64>, u64) {
         let listing = self.listing.borrow();
-        let (bytes, oldest) = (listing.segments.iter().map(|it| it.bytes).sum(), listing.segments.first());
+        let bytes = listing.segments.iter().map(|it| it.bytes).sum();
+        let oldest = listing.segments.first();
         (bytes, oldest.map(|it| it.start_ms), self.errors.load(Ordering::Relaxed))
     }
 
@@ -163,11 +165,14 @@ impl Recorder {
     async fn record(&mut self) -> io::Result<Infallible> {
         let settings = self.store.settings.clone();
         let mut segments = self.store.worker.call(move || Segments::open(settings)).await?;
-        let (mut next, mut checked_at) = (segments.next_index(), Instant::now());
+        let mut next = segments.next_index();
+        let mut checked_at = Instant::now();
         loop {
             self.store.listing.send_replace(segments.listing());
-            let (image, now) = (Arc::clone(&self.image.borrow_and_update()), self.clock.now());
-            let (applied, last) = (image.applied().0, segments.last_index());
+            let image = Arc::clone(&self.image.borrow_and_update());
+            let now = self.clock.now();
+            let applied = image.applied().0;
+            let last = segments.last_index();
             let is_rolled_back = (1..last).contains(&applied) && self.log.end().0 <= last && self.quorum.is_fresh();
             if checked_at.elapsed() >= HISTORY_CHECK_INTERVAL {
                 let elapsed_ms = std::mem::replace(&mut checked_at, Instant::now()).elapsed().as_millis() as i64;

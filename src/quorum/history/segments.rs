@@ -33,7 +33,7 @@ const HISTORY_EXPIRY_SPEEDUP: i64 = 24;
 const HISTORY_CLOCK_TOLERANCE_MS: i64 = 10_000;
 
 /// The history leaves this much of its disk free, or a tenth of a small disk. That is more than a log directory needs.
-const HISTORY_MIN_FREE_BYTES: u64 = 4 * super::MIN_FREE_BYTES;
+const HISTORY_MIN_FREE_BYTES: u64 = 4 * MIN_FREE_BYTES;
 
 /// A full disk does not shrink the history below this size. Deleting more would free little space, and would let a
 /// producer erase the history.
@@ -106,8 +106,11 @@ struct Tail {
 
 impl Tail {
     fn new(file: Arc<dyn File>, header: &proto::HistorySegment, snapshot_bytes: u64) -> Self {
-        let (last_index, time_ms, max_time_ms) = (header.index, header.start_ms, header.start_ms);
-        let (unverified_ms, next_image) = (None, None);
+        let last_index = header.index;
+        let time_ms = header.start_ms;
+        let max_time_ms = header.start_ms;
+        let unverified_ms = None;
+        let next_image = None;
         Self { file, snapshot_bytes, last_index, time_ms, max_time_ms, unverified_ms, next_image, age_ms: 0 }
     }
 
@@ -158,7 +161,9 @@ impl Segments {
     /// Reads a segment up to its first invalid frame, and cuts it there. Returns `None` if its snapshot is incomplete.
     fn recover(&self, segment: &mut proto::HistorySegment) -> io::Result<Option<Tail>> {
         let file = self.settings.disk.open(&self.settings.path(segment.id), OpenMode::Write)?;
-        let (mut buffer, mut position, mut valid) = (BytesMut::new(), 0, 0);
+        let mut buffer = BytesMut::new();
+        let mut position = 0;
+        let mut valid = 0;
         let mut tail: Option<Tail> = None;
         let is_corrupt = loop {
             let Ok(content) = frame::decode(&mut buffer) else { break true };
@@ -244,7 +249,8 @@ impl Segments {
                 return self.skip_to(image, now);
             }
             tail.advance(&entry);
-            let (file, mut bytes) = (Arc::clone(&tail.file), Vec::new());
+            let file = Arc::clone(&tail.file);
+            let mut bytes = Vec::new();
             frame::encode(Content::Entry(entry), &mut bytes);
             self.make_room(bytes.len() as u64)?;
             let segment = self.segments.last_mut().expect("the newest segment should never be deleted");
@@ -260,7 +266,8 @@ impl Segments {
 
     /// Continues the history at `image` after a gap, because the entries before it are not available.
     pub fn skip_to(&mut self, image: &Image, now: WallMillis) -> io::Result<()> {
-        let (last_index, index) = (self.last_index(), image.applied().0);
+        let last_index = self.last_index();
+        let index = image.applied().0;
         self.start_segment(image, now.0, true)?;
         if self.segments.len() > 1 {
             warn!(event = "history.gap", last_index, index, "continued the metadata history after a gap");
@@ -330,11 +337,13 @@ impl Segments {
         loop {
             let space = self.settings.disk.space(&self.settings.dir)?;
             let is_low = space.free.saturating_sub(bytes) < HISTORY_MIN_FREE_BYTES.min(space.total / 10);
-            let (used, limit) = (self.segments.iter().map(|it| it.bytes).sum::<u64>(), self.settings.retention_bytes);
-            let (has_old, min_kept) =
-                (self.segments.len() > 1, HISTORY_MIN_KEPT_BYTES.min(limit / HISTORY_SEGMENTS_PER_RETENTION));
+            let used = self.segments.iter().map(|it| it.bytes).sum::<u64>();
+            let limit = self.settings.retention_bytes;
+            let has_old = self.segments.len() > 1;
+            let min_kept = HISTORY_MIN_KEPT_BYTES.min(limit / HISTORY_SEGMENTS_PER_RETENTION);
             if has_old && used + bytes > limit {
-                let (segment, end_ms) = (self.segments[0].id, self.segments[1].previous_end_ms);
+                let segment = self.segments[0].id;
+                let end_ms = self.segments[1].previous_end_ms;
                 let age_ms = self.tail.as_ref().map_or(0, |tail| tail.time_ms.saturating_sub(end_ms));
                 if age_ms < self.settings.retention_ms {
                     warn!(

@@ -183,7 +183,8 @@ impl SessionMonitor {
         if self.image.borrow().nodes().get(node).is_some_and(Node::is_fenced) {
             return None;
         }
-        let (network, address) = (Arc::clone(&self.network), current.address.to_string());
+        let network = Arc::clone(&self.network);
+        let address = current.address.to_string();
         Some(Box::pin(async move {
             sleep(delay).await;
             (node, stream, probe_port(network, address).await)
@@ -276,7 +277,8 @@ impl SessionMonitor {
         } else {
             warn!(event = "node.fencing", %node, %epoch, %reason, "started fencing a node that failed");
         }
-        let (failovers, detected_at) = (self.failovers.clone(), Instant::now());
+        let failovers = self.failovers.clone();
+        let detected_at = Instant::now();
         Some(Box::pin(async move {
             match decided.await {
                 Ok(Ok(_)) => failovers.record(reason, silent + detected_at.elapsed()),
@@ -347,7 +349,8 @@ pub(crate) struct OpenSession {
 
 impl Drop for OpenSession {
     fn drop(&mut self) {
-        let (node, stream) = (self.info.node, self.info.stream);
+        let node = self.info.node;
+        let stream = self.info.stream;
         if let Some(permit) = self.permit.take() {
             permit.send(SessionEvent::Closed { node, stream, graceful: self.graceful });
         }
@@ -407,7 +410,8 @@ impl<S: Stream<Item = Result<proto::SessionRequest, Status>> + Unpin> Session<S>
 
     async fn on_hello(&mut self, hello: proto::Hello) -> Result<SessionEvent, Status> {
         self.cluster.check_peer(&hello.cluster_id).map_err(Status::failed_precondition)?;
-        let (node, epoch) = (NodeId(hello.node_id), BrokerEpoch(hello.broker_epoch));
+        let node = NodeId(hello.node_id);
+        let epoch = BrokerEpoch(hello.broker_epoch);
         let info = StreamInfo { node, stream: self.stream, epoch, address: hello.peer_address.into() };
         let permit = self.events.clone().reserve_owned().await;
         let permit = permit.map_err(|_| Status::unavailable("the controller is shutting down"))?;

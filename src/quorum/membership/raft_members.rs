@@ -109,7 +109,8 @@ impl Quorum {
         let progress_of = |(id, member): (&RaftId, &Member)| {
             if *id == self.me {
                 let last = metrics.last_log_index.map(MetadataIndex);
-                let (member, last_contact) = (Member::clone(&self.myself), Some(Duration::ZERO));
+                let member = Member::clone(&self.myself);
+                let last_contact = Some(Duration::ZERO);
                 return MemberProgress { member, is_voter: is_voter(id), last, last_contact };
             }
             let matching = metrics.replication.as_ref().and_then(|all| all.get(id)?.as_ref());
@@ -193,7 +194,8 @@ impl Quorum {
 
     /// Waits until the other voters or their addresses differ from `since`. Returns `false` if Raft has stopped.
     pub(crate) async fn other_voters_changed(&self, since: &[PeerVoter]) -> bool {
-        let (mut metrics, mut moves) = (self.raft.server_metrics(), self.connections.watch_addresses());
+        let mut metrics = self.raft.server_metrics();
+        let mut moves = self.connections.watch_addresses();
         let is_same = |now: Vec<PeerVoter>| {
             now.len() == since.len() && now.iter().zip(since).all(|(a, b)| a.id == b.id && a.address == b.address)
         };

@@ -134,7 +134,9 @@ impl Quorum {
         let raft = Raft::new(me, Arc::new(config), connections.clone(), log.clone(), machine);
         let raft = Runtime::scope(world.entropy.next_u64(), raft).await;
         let raft = raft.map_err(|error| QuorumError::Start(error.to_string()))?;
-        let (myself, max_level, freshness) = (Arc::new(myself), FeatureLevel::MAX, Arc::default());
+        let myself = Arc::new(myself);
+        let max_level = FeatureLevel::MAX;
+        let freshness = Arc::default();
         let quorum = Self { cluster, me, myself, raft, log, connections, max_level, freshness, _timers: None };
         let timers = timers::run(quorum.clone(), tuning, Arc::clone(&world.entropy));
         Ok(Self { _timers: Some(Arc::new(world.executor.spawn("quorum.timers", Box::pin(timers)))), ..quorum })
@@ -475,7 +477,8 @@ impl Quorum {
     ///
     /// Waits for the replies about as long as a write takes, because a lost election costs several writes.
     async fn is_behind_an_earlier_candidate(&self, dead: RaftId) -> bool {
-        let (voters, own) = (self.other_voters(), self.log.vote_and_last_id().1);
+        let voters = self.other_voters();
+        let own = self.log.vote_and_last_id().1;
         let earlier = voters.iter().filter(|voter| voter.id != dead && voter.id < self.me);
         let replies: FuturesUnordered<_> = earlier.map(|voter| self.request_pre_vote(voter)).collect();
         let is_shorter = replies.any(|reply| ready(reply.is_some_and(|reply| reply.last_log_id > own)));
@@ -498,7 +501,8 @@ impl Quorum {
 
     /// Transfers leadership to a voter for which `may_lead` returns true. Returns whether there was such a voter.
     pub(crate) async fn transfer_leadership_to(&self, may_lead: impl Fn(RaftId) -> bool) -> bool {
-        let (leader_term, mut members) = (self.leader_term(), self.progress());
+        let leader_term = self.leader_term();
+        let mut members = self.progress();
         members.retain(|it| may_lead(it.member.raft_id()));
         let Some(target) = transfer_target(self.me, &members).filter(|_| leader_term.is_leader) else { return false };
         // This fails only if Raft has already stopped.

@@ -161,11 +161,13 @@ fn decode_slot(slot: &[u8]) -> Option<(u64, AckedState)> {
         return None;
     }
     let (mut head, rest) = slot.split_at(HEADER_BYTES);
-    let (magic, checksum) = (head.get_u32(), head.get_u32());
+    let magic = head.get_u32();
+    let checksum = head.get_u32();
     if magic != MAGIC || checksum != crc32c::crc32c(&slot[CHECKSUMMED_OFFSET..]) {
         return None;
     }
-    let (sequence, length) = (head.get_u64(), head.get_u32());
+    let sequence = head.get_u64();
+    let length = head.get_u32();
     let hard_state = proto::HardState::decode(rest.get(..length as usize)?).ok()?;
     let vote = hard_state.vote.map(codec::decode_vote);
     let last = hard_state.last_log_id.map(codec::decode_log_id);

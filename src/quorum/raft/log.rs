@@ -170,7 +170,8 @@ impl RaftLog {
         let (batch, waiters, acked, truncation, written_end) = {
             let mut inner = self.lock();
             inner.flush_scheduled = false;
-            let (batch, waiters) = (std::mem::take(&mut inner.pending), std::mem::take(&mut inner.waiters));
+            let batch = std::mem::take(&mut inner.pending);
+            let waiters = std::mem::take(&mut inner.waiters);
             (batch, waiters, inner.acked_state(), inner.truncation.take(), inner.tail.end)
         };
         let result = self.write(batch, acked, truncation);
@@ -215,7 +216,8 @@ impl RaftLog {
         let store = Arc::clone(&self.store);
         self.worker
             .call(move || {
-                let (mut entries, mut bytes) = (Vec::new(), 0);
+                let mut entries = Vec::new();
+                let mut bytes = 0;
                 for index in from..until {
                     let Some(value) = store.read(Table::Log, &index.to_be_bytes())? else { break };
                     bytes += value.len();
@@ -237,7 +239,8 @@ impl RaftLog {
                 let mut entries = Vec::new();
                 let mut next = from;
                 while next < until {
-                    let (first, last) = (next.to_be_bytes(), (until - 1).to_be_bytes());
+                    let first = next.to_be_bytes();
+                    let last = (until - 1).to_be_bytes();
                     let rows = store.scan(Table::Log, &first..=&last, MAX_RAFT_READ_ENTRIES)?;
                     if rows.is_empty() {
                         break;
@@ -446,7 +449,8 @@ impl LogTail {
     fn between(&self, from: u64, until: u64) -> impl Iterator<Item = &(EntryOf<Types>, usize)> {
         let start = self.start();
         let offset = |index: u64| usize::try_from(index.clamp(start, self.end) - start).unwrap_or(usize::MAX);
-        let (from, until) = (offset(from), offset(until));
+        let from = offset(from);
+        let until = offset(until);
         self.entries.range(from..until.max(from))
     }
 

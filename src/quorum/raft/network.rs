@@ -123,7 +123,8 @@ impl RaftConnections {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = codec::encode_vote_request(to, request, &self.sender);
         // Triple the timeout: while there is no leader, pre-vote replies are the only way to measure a slow link.
-        let (timeout, sent_at) = (3 * self.timeouts.lock().request(Instant::now()), Instant::now());
+        let timeout = 3 * self.timeouts.lock().request(Instant::now());
+        let sent_at = Instant::now();
         let bytes = request.encoded_len();
         let send = |mut client: RaftPeerClient| async move { client.pre_vote(request).await };
         let reply = self.call(peer, timeout, bytes, send).await?;
@@ -246,7 +247,8 @@ impl RaftNetworkV2<Types> for MemberClient {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = codec::encode_vote_request(self.to, &request, &self.connections.sender);
         // A voter syncs its disk twice before it replies, so use the longest timeout that openraft allows.
-        let (peer, max_wait) = (self.peer(), option.soft_ttl());
+        let peer = self.peer();
+        let max_wait = option.soft_ttl();
         let bytes = request.encoded_len();
         let send = |mut client: RaftPeerClient| async move { client.vote(request).await };
         let reply = self.connections.call(&peer, max_wait, bytes, send).await?;
@@ -267,7 +269,8 @@ impl RaftNetworkV2<Types> for MemberClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let message = codec::encode_transfer(self.to, &request, &self.connections.sender);
-        let (peer, max_wait) = (self.peer(), option.soft_ttl());
+        let peer = self.peer();
+        let max_wait = option.soft_ttl();
         let bytes = message.encoded_len();
         let send = |mut client: RaftPeerClient| async move { client.transfer(message).await };
         let reply = self.connections.call(&peer, max_wait, bytes, send).await?;

@@ -142,7 +142,8 @@ impl SnapshotStore {
     }
 
     async fn write(&self, snapshot: SnapshotOf<Types, Bytes>) -> io::Result<()> {
-        let (store, last_index) = (Arc::clone(&self.store), Arc::clone(&self.last_index));
+        let store = Arc::clone(&self.store);
+        let last_index = Arc::clone(&self.last_index);
         let save = move || {
             let last = snapshot.meta.last_log_id.map_or(0, |id| id.index());
             if last_index.fetch_max(last, Ordering::Relaxed) > last {

@@ -56,7 +56,8 @@ pub(crate) struct Timeouts {
 
 impl Timeouts {
     pub fn new(heartbeat_interval: Duration, min_election: Duration, min_request: Duration, now: Instant) -> Self {
-        let (peak, timer_start) = ((Duration::ZERO, now), now);
+        let peak = (Duration::ZERO, now);
+        let timer_start = now;
         Self {
             heartbeat_interval,
             min_election,

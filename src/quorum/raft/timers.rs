@@ -61,7 +61,8 @@ struct Timers {
 impl Timers {
     /// Sends heartbeats as the leader, and steps down once a quorum stops acknowledging them.
     async fn lead(&self, term: u64) {
-        let (quorum, elected_at) = (&self.quorum, Instant::now());
+        let quorum = &self.quorum;
+        let elected_at = Instant::now();
         let mut ticks = interval(Duration::from_millis(self.tuning.heartbeat_ms));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

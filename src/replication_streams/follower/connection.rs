@@ -186,7 +186,8 @@ impl LeaderConnection {
     }
 
     fn on_opened(&mut self, result: &proto::OpenResult) -> Result<(), MalformedFrame> {
-        let (opened, epochs) = (frames::decode_open_result(result)?, frames::decode_epochs(result)?);
+        let opened = frames::decode_open_result(result)?;
+        let epochs = frames::decode_epochs(result)?;
         self.opens_in_flight = self.opens_in_flight.saturating_sub(1);
         let found = match opened {
             OpenResponse::Ok { .. } => self.streams.get(&result.handle).cloned(),
@@ -208,7 +209,8 @@ impl LeaderConnection {
     }
 
     fn on_data(&mut self, data: proto::Data) {
-        let (handle, bytes) = (data.handle, data.records.len());
+        let handle = data.handle;
+        let bytes = data.records.len();
         if let Some((stream, partition)) = self.streams.get(&handle).cloned()
             && let Err(error) = append_records(stream, &partition, data)
         {

@@ -149,7 +149,8 @@ impl FollowerLane {
         let Ok(Some(Ok(proto::LeaderFrame { frame: Some(LeaderMessage::Hello(hello_ack)) }))) = first else {
             return Err(DialError::NoHelloAck);
         };
-        let (wanted, found) = (self.route.leader, NodeId(hello_ack.node_id));
+        let wanted = self.route.leader;
+        let found = NodeId(hello_ack.node_id);
         if wanted != found || hello_ack.broker_epoch < target.leader_broker_epoch.0 {
             return Err(DialError::WrongBroker { address: target.address.clone(), wanted, found });
         }

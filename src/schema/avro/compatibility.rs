@@ -149,7 +149,8 @@ impl<'a> Checker<'a> {
         self.verdicts.insert(comparison, Verdict::Compatible);
         let names_match = self.names_match(reader, writer)?
             || self.report("NAME_MISMATCH", |checker| {
-                let (reader, writer) = (checker.reader.describe(reader), checker.writer.describe(writer));
+                let reader = checker.reader.describe(reader);
+                let writer = checker.writer.describe(writer);
                 format!(
                     "the reader's type {reader} has neither the name of the writer's type {writer} nor an alias for it"
                 )

@@ -140,8 +140,11 @@ impl<'a> Encoder<'a> {
             self.write_count(index);
             return self.encode_value(branches[index], value, depth);
         }
-        let (start, path_length, in_default) = (self.output.len(), self.path.len(), self.in_default);
-        let (mut encoding, mut failure) = (None, None);
+        let start = self.output.len();
+        let path_length = self.path.len();
+        let in_default = self.in_default;
+        let mut encoding = None;
+        let mut failure = None;
         for (index, &branch) in branches.iter().enumerate() {
             self.write_count(index);
             match self.encode_value(branch, value, depth) {

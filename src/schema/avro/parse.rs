@@ -78,7 +78,8 @@ impl Parser {
     }
 
     fn parse_union(&mut self, items: &[Json], namespace: NamespaceId, depth: usize) -> Result<TypeId, SchemaError> {
-        let (mut branches, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut branches = Vec::new();
+        let mut seen = BTreeSet::new();
         for item in items {
             let id = self.parse_type(item, namespace, depth)?;
             let Type { kind, name, .. } = &self.schema.types[id];
@@ -156,7 +157,8 @@ impl Parser {
             (Kind::Float | Kind::Double, Some(Json::String(text))) => Some(parse_quoted_number(text)?),
             (_, default) => default.cloned(),
         };
-        let (doc, properties) = (optional_text(json, "doc").map(str::to_owned), properties(json, &FIELD_KEYS));
+        let doc = optional_text(json, "doc").map(str::to_owned);
+        let properties = properties(json, &FIELD_KEYS);
         Ok(Field { name: name.to_owned(), type_id, doc, default, order, aliases: aliases(json)?, properties })
     }
 
@@ -283,8 +285,10 @@ fn invalid(problem: &str, subject: &str) -> SchemaError {
 
 /// Replaces each `//` and `/* */` comment with a space, because Java's parser allows comments.
 fn strip_comments(text: &str) -> String {
-    let (mut output, mut characters) = (String::with_capacity(text.len()), text.chars());
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut output = String::with_capacity(text.len());
+    let mut characters = text.chars();
+    let mut in_string = false;
+    let mut is_escaped = false;
     while let Some(mut character) = characters.next() {
         if character == '/' && !in_string {
             let rest = characters.as_str();

@@ -93,7 +93,8 @@ impl Printer<'_> {
             _ => {}
         }
         self.write_properties(&definition.properties);
-        let (mut aliases, mut alias_bytes) = (Vec::new(), 0);
+        let mut aliases = Vec::new();
+        let mut alias_bytes = 0;
         for alias in &definition.aliases {
             let alias = self.qualify(alias, name.namespace);
             alias_bytes += alias.len();

@@ -43,7 +43,8 @@ pub(super) fn compile(documents: &[(&str, Json)]) -> Result<Model> {
     let default_draft = draft_of(&documents[0].1).unwrap_or(7);
     let mut roots = Vec::new();
     for (name, json) in documents {
-        let (uri, resource) = (join_uri("", name.trim_end_matches('#')), compiler.resources.len());
+        let uri = join_uri("", name.trim_end_matches('#'));
+        let resource = compiler.resources.len();
         compiler.resources_by_uri.insert(uri.clone(), resource);
         compiler.resources.push(Resource { uri, json, draft: draft_of(json).unwrap_or(default_draft) });
         roots.push(compiler.compile_schema(json, resource)?);
@@ -148,7 +149,8 @@ impl<'a> Compiler<'a> {
         let (address, anchor) = id.split_once('#').unwrap_or((id, ""));
         if !address.is_empty() {
             self.budget.spend((parent.uri.len() + address.len()) / 8)?;
-            let (uri, draft) = (join_uri(&parent.uri, address), draft_of(json).unwrap_or(parent.draft));
+            let uri = join_uri(&parent.uri, address);
+            let draft = draft_of(json).unwrap_or(parent.draft);
             if is_root {
                 self.resources[resource].uri.clone_from(&uri);
             } else {
@@ -279,7 +281,8 @@ impl<'a> Compiler<'a> {
     fn add_identifier(&mut self, parts: &mut Parts<'a>, keyword: &str, value: &'a Json) -> Result<()> {
         match keyword {
             "$ref" | "$dynamicRef" | "$recursiveRef" => {
-                let (uri, node) = (self.parse_text(value)?, self.add(Node::new(Kind::AllOf, vec![])));
+                let uri = self.parse_text(value)?;
+                let node = self.add(Node::new(Kind::AllOf, vec![]));
                 self.references.push(Reference { node, resource: parts.resource, uri, is_dynamic: keyword != "$ref" });
                 parts.all_of.insert(0, node);
             }

@@ -58,7 +58,8 @@ impl JsonSchema {
         let text = str::from_utf8(payload).map_err(|error| SchemaError(format!("the record is not UTF-8: {error}")))?;
         serde_json::from_str::<IgnoredAny>(text)
             .map_err(|error| SchemaError(format!("the record is not valid JSON: {error}")))?;
-        let (mut in_string, mut is_escaped) = (false, false);
+        let mut in_string = false;
+        let mut is_escaped = false;
         let mut line = text.to_owned();
         line.retain(|character| {
             in_string ^= character == '"' && !is_escaped;

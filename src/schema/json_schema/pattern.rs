@@ -55,7 +55,9 @@ fn compile(pattern: &str, budget: &mut Budget) -> Result<Option<(Regex, usize)>,
 
 /// Translates ECMAScript's syntax into that of the `regex` crate.
 fn translate(pattern: &str) -> String {
-    let (mut output, mut characters, mut in_class) = (String::new(), pattern.chars(), false);
+    let mut output = String::new();
+    let mut characters = pattern.chars();
+    let mut in_class = false;
     while let Some(character) = characters.next() {
         match character {
             '\\' => match characters.next() {

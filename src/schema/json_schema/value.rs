@@ -38,7 +38,8 @@ pub(super) fn compare_numbers(left: &Number, right: &Number) -> Ordering {
 
 /// Divides in decimal, so that 0.3 is a multiple of 0.1. `divisor` must be positive.
 pub(super) fn is_multiple(number: &Number, divisor: &Number) -> bool {
-    let ((digits, exponent), (divisor, divisor_exponent)) = (to_decimal(number), to_decimal(divisor));
+    let (digits, exponent) = to_decimal(number);
+    let (divisor, divisor_exponent) = to_decimal(divisor);
     // The divisor has at most 64 bits, so further powers of ten add no factor that it contains.
     let shift = (exponent - divisor_exponent).min(64);
     digits == 0 || (shift >= 0 && (0..shift).fold(digits % divisor, |rest, _| rest * 10 % divisor) == 0)

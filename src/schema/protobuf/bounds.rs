@@ -22,8 +22,11 @@ const MESSAGE_COST: usize = 24;
 /// then cannot disagree with this function about where a token ends.
 pub(super) fn sanitize_text(text: &str, budget: &mut Budget) -> Result<String> {
     let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_' || it == '.';
-    let (mut rest, mut output) = (text.trim_start_matches('\u{feff}'), String::new());
-    let (mut closers, mut previous, mut name_bytes) = (Vec::new(), "", 0);
+    let mut rest = text.trim_start_matches('\u{feff}');
+    let mut output = String::new();
+    let mut closers = Vec::new();
+    let mut previous = "";
+    let mut name_bytes = 0;
     // In an `extensions` statement, the parser copies the options to each range.
     let mut ranges = 0;
     while let Some(first) = rest.chars().next() {
@@ -76,7 +79,8 @@ pub(super) fn escape_non_ascii(text: &str) -> String {
 
 /// Returns the length of the string literal at the start of `text`, including its quotes.
 pub(super) fn string_length(text: &str) -> Option<usize> {
-    let (bytes, mut position) = (text.as_bytes(), 1);
+    let bytes = text.as_bytes();
+    let mut position = 1;
     loop {
         match *bytes.get(position)? {
             b'\n' => return None,

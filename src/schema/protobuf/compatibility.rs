@@ -16,7 +16,8 @@ pub(super) fn check_reads(
     budget: &mut Budget,
 ) -> Result<Vec<Incompatibility>> {
     let mut checker = Checker::default();
-    let (package, writer_package) = (reader.package_name(), writer.package_name());
+    let package = reader.package_name();
+    let writer_package = writer.package_name();
     if package != writer_package {
         checker.report("PACKAGE_CHANGED", format!("the reader's package is '{package}', not '{writer_package}'"));
     }
@@ -99,14 +100,17 @@ impl Checker {
                 _ => "FIELD_NUMERIC_LABEL_CHANGED",
             },
         };
-        let (field, read, written) = (describe(reader), describe_type(reader), describe_type(writer));
+        let field = describe(reader);
+        let read = describe_type(reader);
+        let written = describe_type(writer);
         self.report(rule, format!("{field} is '{read}' in the reader and '{written}' in the writer"));
     }
 
     fn compare_oneofs(&mut self, reader: &MessageDescriptor, writer: &MessageDescriptor) {
         let writer_oneofs: BTreeMap<_, _> = writer.oneofs().map(|it| (it.name().to_owned(), it)).collect();
         for oneof in reader.oneofs().filter(|it| !it.is_synthetic()) {
-            let (name, existing) = (oneof.full_name(), writer_oneofs.get(oneof.name()).filter(|it| !it.is_synthetic()));
+            let name = oneof.full_name();
+            let existing = writer_oneofs.get(oneof.name()).filter(|it| !it.is_synthetic());
             for field in existing.iter().flat_map(|it| it.fields()) {
                 if reader.get_field(field.number()).and_then(|it| it.containing_oneof()).as_ref() != Some(&oneof) {
                     let description = format!("the reader's oneof '{name}' lacks the writer's {}", describe(&field));

@@ -86,8 +86,9 @@ impl Linker<'_> {
         // `prost-reflect` can take exponential time to follow public imports, so it gets only direct ones.
         self.exports.insert(name.to_owned(), None);
         let public: BTreeSet<_> = file.public_dependencies.drain(..).collect();
-        let (mut visible, mut exported, mut seen) =
-            (BTreeSet::new(), BTreeSet::from([name.to_owned()]), BTreeSet::new());
+        let mut visible = BTreeSet::new();
+        let mut exported = BTreeSet::from([name.to_owned()]);
+        let mut seen = BTreeSet::new();
         for (index, import) in (0..).zip(&file.dependencies) {
             ensure(seen.insert(import), || format!("{name} imports {import:?} twice"))?;
             let files = self.import(import)?;

@@ -51,7 +51,8 @@ impl ProtobufSchema {
         let text = printer::print(&source, pool, false)?;
         qualify_types(&mut source, &file)?;
 
-        let (mut interpreter, mut resolved_options) = (Interpreter::new(pool), Vec::new());
+        let mut interpreter = Interpreter::new(pool);
+        let mut resolved_options = Vec::new();
         source.walk(&mut |name, mut node| {
             let (kind, options) = node.options();
             resolved_options.push(options.as_mut().map(|it| interpreter.resolve(kind, name, it)).transpose()?);

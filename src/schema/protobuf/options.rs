@@ -29,7 +29,8 @@ struct Flags {
 
 /// Returns the value of `packed`, `allow_alias` or `map_entry`, in either form.
 pub(super) fn flag(options: &Options, name: &str) -> Option<bool> {
-    let (flags, written) = (Flags::decode(options.as_deref()?).ok()?, Written::decode(options.as_deref()?).ok()?);
+    let flags = Flags::decode(options.as_deref()?).ok()?;
+    let written = Written::decode(options.as_deref()?).ok()?;
     let written = written.options.iter().rfind(|it| written_name(it) == name);
     let encoded = if name == "map_entry" { flags.map_entry } else { flags.packed_or_allow_alias };
     written.map(|it| it.identifier_value() == "true").or(encoded)
@@ -63,11 +64,13 @@ impl<'a> Interpreter<'a> {
 
     /// Encodes each option that has a definition and a valid value in place, and returns only those options.
     pub(super) fn resolve(&mut self, kind: &str, scope: &str, options: &mut Vec<u8>) -> Result<Vec<u8>> {
-        let (message, written) = (options_type(self.pool, kind)?, Written::decode(&options[..]).map_err(invalid)?);
+        let message = options_type(self.pool, kind)?;
+        let written = Written::decode(&options[..]).map_err(invalid)?;
         if written.options.is_empty() {
             return Ok(options.clone());
         }
-        let (mut resolved, mut unresolved) = (Vec::new(), Written::default());
+        let mut resolved = Vec::new();
+        let mut unresolved = Written::default();
         for option in written.options {
             self.budget.spend(option.name.len() * (1 + scope.len() / 8))?;
             let text = self.to_text_format(scope, &option).unwrap_or_default();
@@ -112,7 +115,8 @@ pub(super) fn render(
     budget: &mut Budget,
 ) -> Result<Vec<(String, String)>> {
     let Some(encoded) = options.as_deref() else { return Ok(Vec::new()) };
-    let (written, mut rendered) = (Written::decode(encoded).map_err(invalid)?, Vec::new());
+    let written = Written::decode(encoded).map_err(invalid)?;
+    let mut rendered = Vec::new();
     if written.encoded_len() != encoded.len() {
         let message = options_type(pool, kind)?;
         bounds::check_encoded(Some(&message), &mut &*encoded, 0, false, budget)?;
@@ -204,7 +208,8 @@ fn format_aggregate(mut tokens: &str) -> String {
 
 /// Returns the value of a string literal that the parser has written with `escape_ascii`.
 fn unescape(literal: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut value) = (literal.strip_prefix('"')?.strip_suffix('"')?.bytes(), Vec::new());
+    let mut bytes = literal.strip_prefix('"')?.strip_suffix('"')?.bytes();
+    let mut value = Vec::new();
     while let Some(byte) = bytes.next() {
         value.push(match (byte, if byte == b'\\' { bytes.next()? } else { byte }) {
             (b'\\', b'x') => u8::from_str_radix(str::from_utf8(&[bytes.next()?, bytes.next()?]).ok()?, 16).ok()?,

@@ -15,7 +15,8 @@ const LAST_FIELD_NUMBER: i32 = (1 << 29) - 1;
 /// Prints a file that has been linked into `pool`. With `sort`, everything whose order has no meaning is sorted.
 pub(super) fn print(file: &File, pool: &DescriptorPool, sort: bool) -> Result<String> {
     let is_proto3 = file.syntax() == "proto3";
-    let (text, budget) = (String::new(), Budget::default());
+    let text = String::new();
+    let budget = Budget::default();
     let mut printer = Printer { pool, sort, is_proto3, text, depth: 0, starts_section: false, budget };
     printer.write_file(file)?;
     Ok(printer.text)

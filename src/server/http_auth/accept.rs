@@ -66,8 +66,9 @@ struct Server {
 /// Serves `routes` until the future is dropped, which closes all connections.
 pub(crate) async fn serve(mut listener: Box<dyn Listener>, gate: Arc<AdminGate>, routes: Router, port: PortKind) {
     let server = Server { handshakes: LazyReactor::new(&gate.world, "admin-tls"), gate, routes };
-    let (mut connections, mut on_probation, mut anonymous) =
-        (FuturesUnordered::new(), VecDeque::new(), VecDeque::new());
+    let mut connections = FuturesUnordered::new();
+    let mut on_probation = VecDeque::new();
+    let mut anonymous = VecDeque::new();
     let capacity = |max| server.gate.world.handshake_capacity(max);
     loop {
         let mut accept = Box::pin(accept(&mut *listener, port));
@@ -106,7 +107,8 @@ pub(super) async fn serve_requests(
     routes: Router,
     info: Arc<ConnectionInfo>,
 ) -> io::Result<()> {
-    let (address, unwritten) = (info.address, info.unwritten.clone());
+    let address = info.address;
+    let unwritten = info.unwritten.clone();
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&info));
         routes.clone().oneshot(request)

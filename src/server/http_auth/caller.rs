@@ -37,7 +37,8 @@ impl Caller {
 
     #[cfg(test)]
     pub(crate) fn local_operator() -> Self {
-        let (principal, address) = (Principal::anonymous(), SocketAddr::from(([127, 0, 0, 1], 0)));
+        let principal = Principal::anonymous();
+        let address = SocketAddr::from(([127, 0, 0, 1], 0));
         Self { principal, address, is_local_operator: true, acl_version: None, authorizer: None }
     }
 

@@ -241,7 +241,8 @@ impl AdminGate {
             Access::Cluster(operation) => caller.require_on_cluster(&image, operation)?,
             Access::SuperUser if caller.is_super_user() => {}
             Access::SuperUser => {
-                let (principal, address) = (&caller.principal, caller.address);
+                let principal = &caller.principal;
+                let address = caller.address;
                 if self.may_log_failure() {
                     warn!(event = "admin.super_user_required", %principal, %address, "rejected an admin request");
                 }
@@ -255,7 +256,8 @@ impl AdminGate {
     async fn authenticate(&self, Claim { connection, credentials }: &Claim) -> Result<Principal, Status> {
         let busy = |_| Status::unavailable("too many requests on this connection are waiting for a login");
         let waiting = (!connection.has_authenticated()).then(|| connection.waiting_logins.try_acquire());
-        let (_waiting, _turn) = (waiting.transpose().map_err(busy)?, connection.login_turn.lock().await);
+        let _waiting = waiting.transpose().map_err(busy)?;
+        let _turn = connection.login_turn.lock().await;
         let started_at = Instant::now();
         let outcome = match credentials {
             Credentials::Missing if connection.port == PortKind::Registry => {
@@ -312,7 +314,8 @@ impl AdminGate {
     }
 
     fn may_log_failure(&self) -> bool {
-        let (now, mut next) = (Instant::now(), self.next_failure_log.lock());
+        let now = Instant::now();
+        let mut next = self.next_failure_log.lock();
         let is_due = now >= *next;
         if is_due {
             *next = now + ADMIN_FAILURE_LOG_INTERVAL;

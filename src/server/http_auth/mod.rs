@@ -81,8 +81,8 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
         Err(status) => return to_http(&status),
     };
     let is_reserved = caller.is_local_operator || request.uri().path() == "/metrics";
-    let (budget, principal) =
-        (if is_reserved { &gate.reserved_responses } else { &gate.responses }, caller.principal.clone());
+    let budget = if is_reserved { &gate.reserved_responses } else { &gate.responses };
+    let principal = caller.principal.clone();
     let mut request = request.map(|body| recheck.clone().guard_request(body));
     // Only Dohle's own methods change metadata, and each of their requests is a single message.
     let response = if caller.authorizer.is_some() && request.uri().path().starts_with("/dohle.") {

@@ -44,7 +44,8 @@ pub(super) struct Recheck {
 
 impl Recheck {
     pub fn new(gate: Arc<AdminGate>, claim: Claim, access: Access) -> Self {
-        let (lock, images) = (gate.security.watch_admin_lock(), gate.images().cloned());
+        let lock = gate.security.watch_admin_lock();
+        let images = gate.images().cloned();
         Self { gate, claim: Arc::new(claim), access, lock, images, is_restricted: None }
     }
 

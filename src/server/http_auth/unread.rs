@@ -53,7 +53,8 @@ pub(super) struct ResponseBudget {
 
 impl ResponseBudget {
     pub fn new() -> Self {
-        let (total, share) = (MAX_UNREAD_LARGE_RESPONSES, MAX_UNREAD_LARGE_RESPONSES_PER_USER);
+        let total = MAX_UNREAD_LARGE_RESPONSES;
+        let share = MAX_UNREAD_LARGE_RESPONSES_PER_USER;
         Self {
             bytes: Limiter::new("bytes of unread responses", MAX_UNREAD_ADMIN_BYTES, MAX_UNREAD_ADMIN_BYTES_PER_USER),
             large_responses: Limiter::new("large unread responses", total, share),
@@ -83,7 +84,8 @@ impl UnwrittenFrames {
     /// Returns once a frame has stayed unwritten for `ADMIN_STALL_TIMEOUT`.
     pub async fn wait_for_stall(&self) {
         loop {
-            let (oldest, now) = (self.lock().keys().next().copied(), Instant::now());
+            let oldest = self.lock().keys().next().copied();
+            let now = Instant::now();
             let deadline = oldest.unwrap_or(now) + ADMIN_STALL_TIMEOUT;
             if deadline <= now {
                 return;
@@ -141,7 +143,8 @@ impl MeteredBody {
         if large.is_none() && data.len() >= LARGE_ADMIN_FRAME_BYTES {
             self.large = Arc::downgrade(large.insert(Arc::new(large_responses.try_acquire(&self.principal)?)));
         }
-        let (created_at, unwritten) = (Instant::now(), self.unwritten.clone());
+        let created_at = Instant::now();
+        let unwritten = self.unwritten.clone();
         *unwritten.lock().entry(created_at).or_default() += 1;
         Ok(Bytes::from_owner(MeteredFrame { data, created_at, unwritten, _bytes: bytes, _large: large }))
     }

@@ -103,7 +103,8 @@ impl ClientTable {
 
     /// Adds a connection to a client. Returns the key under which it is counted, and its number.
     fn add(&self, key: ClientKey, counters: Arc<Counters>) -> (ClientKey, u64) {
-        let (mut table, now) = (self.lock(), Instant::now());
+        let mut table = self.lock();
+        let now = Instant::now();
         if table.expired_at.is_none_or(|at| now - at >= EXPIRY_INTERVAL) {
             table.clients.retain(|_, it| !it.open.is_empty() || now - it.last_close < CLOSED_CLIENT_RETENTION);
             table.expired_at = Some(now);

@@ -175,7 +175,8 @@ impl Dispatcher {
                 ..
             })) => {
                 let (header, response) = api::api_versions::unsupported_version(correlation_id);
-                let (client, needs) = (self.client.clone(), api::api_versions::NEEDS);
+                let client = self.client.clone();
+                let needs = api::api_versions::NEEDS;
                 Ok(ApiResponse::Ready(RequestContext::new(client, header, needs).encode(&response)?))
             }
             Err(error) => Err(error),

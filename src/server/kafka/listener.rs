@@ -92,7 +92,8 @@ impl KafkaPort {
         security: NodeSecurity,
     ) -> Self {
         assert!(!reactors.is_empty(), "the Kafka port needs at least one reactor");
-        let (world, settings) = (broker.world(), broker.settings());
+        let world = broker.world();
+        let settings = broker.settings();
         let (open, closing) = watch::channel(());
         let names: Vec<String> = listeners.iter().map(|bound| bound.name.clone()).collect();
         let metrics = PortMetrics {
@@ -116,7 +117,9 @@ impl KafkaPort {
             listeners.into_iter().map(|BoundListener { name, is_address_guessed, protocol, tls, listener }| {
                 let quota = metrics.connection_quotas.for_listener(&name);
                 let context = Arc::new(shared.for_listener(name, is_address_guessed));
-                let (reactors, next, closing) = (reactors.to_vec(), AtomicUsize::new(1), closing.clone());
+                let reactors = reactors.to_vec();
+                let next = AtomicUsize::new(1);
+                let closing = closing.clone();
                 let acceptor = Arc::new(Acceptor { protocol, tls, reactors, next, quota, context, config, closing });
                 world
                     .executor
@@ -239,7 +242,8 @@ impl Acceptor {
     /// in progress finish first, so that a crowd of reconnecting clients does not evict them.
     async fn start_handshake(self: &Arc<Self>, accepted: Accepted, reactor: &dyn Reactor) {
         self.quota.wait_for_rate().await;
-        let (acceptor, from) = (Arc::clone(self), accepted.0);
+        let acceptor = Arc::clone(self);
+        let from = accepted.0;
         let capacity = self.context.world().handshake_capacity(MAX_CLIENT_HANDSHAKES);
         let slot = self.context.metrics.handshake_slots.acquire(from.ip(), capacity);
         let (on_start, started) = oneshot::channel::<()>();
@@ -276,7 +280,9 @@ impl Acceptor {
         let Some(slot) = slot else {
             return warn!(event = "kafka.too_many_connections", %from, "connection rejected: {MAX_PER_IP} reached");
         };
-        let (context, config, closing) = (self.context.clone(), self.config, self.closing.clone());
+        let context = self.context.clone();
+        let config = self.config;
+        let closing = self.closing.clone();
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
         let times = self.context.metrics.times.for_reactor(next);
         let make_task = move || -> LocalFuture {

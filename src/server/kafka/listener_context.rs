@@ -64,7 +64,8 @@ pub struct ListenerContext {
 impl ListenerContext {
     /// Creates the state that all listeners share. [`Self::for_listener`] derives each listener's context from it.
     pub fn new(broker: Broker, metrics: PortMetrics, security: NodeSecurity) -> Self {
-        let (executor, settings) = (&broker.world().executor, broker.settings());
+        let executor = &broker.world().executor;
+        let settings = broker.settings();
         let size = |key| usize::try_from(settings.number(key)).unwrap_or(0);
         let slots = size(key!("max.incremental.fetch.session.cache.slots"));
         let selector = settings.optional_text(key!("replica.selector.class"));

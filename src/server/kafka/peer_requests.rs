@@ -33,7 +33,8 @@ pub struct PeerRequestHandler {
 
 impl PeerRequestHandler {
     pub fn new(broker: Broker) -> Self {
-        let (clients, times) = (ClientTable::default(), RequestTimes::new(0));
+        let clients = ClientTable::default();
+        let times = RequestTimes::new(0);
         Self { broker, relay: None, schema_registry: None, clients, times, started_at: Instant::now() }
     }
 

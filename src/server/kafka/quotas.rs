@@ -388,7 +388,8 @@ impl Meter {
 
     fn open_accounts(&mut self) {
         let quotas = Arc::clone(&self.changes.borrow_and_update());
-        let (user, client_id) = (self.principal.name(), self.client_id.as_deref().unwrap_or_default());
+        let user = self.principal.name();
+        let client_id = self.client_id.as_deref().unwrap_or_default();
         let accounts = QuotaKind::VALUES.iter().filter_map(|kind| self.quotas.account(&quotas, *kind, user, client_id));
         self.accounts = accounts.collect();
         self.start_clock();

@@ -66,7 +66,8 @@ impl RequestContext {
     ) -> Result<ShareSession, ErrorCode> {
         let group = group.ok_or(ErrorCode::InvalidRequest)?;
         let broker = self.broker(&self.authorize_share_group(group)?);
-        let (member, owner) = (check_member_id(member)?, self.client.principal());
+        let member = check_member_id(member)?;
+        let owner = self.client.principal();
         rejection.map_or(Ok(()), Err)?;
         if epoch != OPEN_EPOCH {
             return broker.continue_share_session(group, member, owner, Some(epoch).filter(|it| *it != CLOSE_EPOCH));

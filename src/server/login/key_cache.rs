@@ -52,7 +52,8 @@ pub(super) struct KeyCache {
 
 impl KeyCache {
     pub fn start(world: &World, source: KeySource) -> Self {
-        let ((sender, keys), reload) = (watch::channel(None), Arc::new(Notify::new()));
+        let (sender, keys) = watch::channel(None);
+        let reload = Arc::new(Notify::new());
         let loader = KeyLoader { world: world.clone(), worker: world.executor.worker("oauth-keys"), source };
         let task = world.executor.spawn_essential("sasl.keys", Box::pin(loader.run(sender, Arc::clone(&reload))));
         Self { keys, reload, last_early_reload: Mutex::default(), clock: Arc::clone(&world.clock), _task: task }
@@ -122,7 +123,8 @@ impl KeyLoader {
         let document = match &self.source.location {
             KeyLocation::Https(uri) => self.download(uri).await?,
             KeyLocation::File(path) => {
-                let (disk, path) = (Arc::clone(&self.world.disk), path.clone());
+                let disk = Arc::clone(&self.world.disk);
+                let path = path.clone();
                 self.worker.call(move || read_file(&*disk, &path)).await?
             }
         };
@@ -132,7 +134,8 @@ impl KeyLoader {
     async fn download(&self, uri: &Uri) -> Result<Vec<u8>, LoadError> {
         let authority = uri.authority().ok_or("the URL has no host")?;
         let server_name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned())?;
-        let (world, options) = (self.world.clone(), self.source.tls_options.clone());
+        let world = self.world.clone();
+        let options = self.source.tls_options.clone();
         let config = self.worker.call(move || tls::client_config(&world, &options)).await?;
         let address = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(443));
         let stream = tls::connect(self.world.network.connect(&address).await?, config, server_name).await?;

@@ -25,7 +25,8 @@ pub(crate) fn service(handler: SetOnce<PeerRequestHandler>) -> ClientTrafficServ
 #[tonic::async_trait]
 impl ClientTraffic for ClientTrafficService {
     async fn measure(&self, request: Request<MeasureTrafficRequest>) -> Result<Response<BusiestClients>, Status> {
-        let (handler, request) = (self.0.get()?, request.into_inner());
+        let handler = self.0.get()?;
+        let request = request.into_inner();
         handler.broker().cluster_identity().check_peer(&request.cluster_id).map_err(Status::failed_precondition)?;
         let (min, max) = CLIENT_MEASUREMENT_TIME.into_inner();
         let duration = Duration::from_millis(request.duration_ms.into()).clamp(min, max);
@@ -40,7 +41,8 @@ impl ClientTraffic for ClientTrafficService {
         broker.cluster_identity().check_peer(&request.get_ref().cluster_id).map_err(Status::failed_precondition)?;
         let epoch = broker.epoch().ok_or_else(|| Status::unavailable("this broker has not registered yet"))?;
         // Only partitions have counters, because reactors would contend for those of a whole broker.
-        let (mut total, partitions) = (broker.traffic_of_deleted(), broker.partitions());
+        let mut total = broker.traffic_of_deleted();
+        let partitions = broker.partitions();
         for chunk in partitions.chunks(LOG_STATS_PARTITIONS_PER_YIELD) {
             chunk.iter().for_each(|partition| total += partition.traffic.counts());
             yield_now().await;

@@ -46,7 +46,8 @@ impl LeaderLogs for LeaderLogsService {
         let request = request.into_inner();
         let broker = self.0.get()?.broker_for(&request.cluster_id)?.clone();
         let ids = request.topic_ids.iter().filter_map(|id| Some(TopicId(Uuid(id.as_ref().try_into().ok()?))));
-        let (ids, image) = (ids.collect::<BTreeSet<_>>(), broker.image());
+        let ids = ids.collect::<BTreeSet<_>>();
+        let image = broker.image();
         let mut led = Vec::new();
         for topic in ids.into_iter().filter_map(|id| image.topics().get(id)) {
             let partitions = topic.partitions().filter(|(_, it)| it.state.leader == Some(broker.node()));

@@ -49,7 +49,8 @@ impl Peer for PeerService {
         &self,
         request: Request<CheckTransactionsRequest>,
     ) -> Result<Response<CheckTransactionsReply>, Status> {
-        let (request, handler) = (request.into_inner(), self.broker.get()?);
+        let request = request.into_inner();
+        let handler = self.broker.get()?;
         let broker = handler.broker_for(&request.cluster_id)?;
         broker.check_transactions(request).await.map(Response::new)
     }
@@ -58,7 +59,8 @@ impl Peer for PeerService {
         &self,
         request: Request<ResumeDeadLettersRequest>,
     ) -> Result<Response<ResumeDeadLettersReply>, Status> {
-        let (request, handler) = (request.into_inner(), self.broker.get()?);
+        let request = request.into_inner();
+        let handler = self.broker.get()?;
         handler.broker_for(&request.cluster_id)?.resume_dead_letters(&request.partitions)?;
         Ok(Response::new(ResumeDeadLettersReply {}))
     }

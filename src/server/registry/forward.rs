@@ -149,7 +149,8 @@ impl Forwarder {
         epoch: Option<LeaderEpoch>,
     ) -> Result<Response, Failure> {
         let _permit = self.acquire(operation).await;
-        let (peer, request) = (self.peer(address), self.encode(operation, epoch));
+        let peer = self.peer(address);
+        let request = self.encode(operation, epoch);
         let call = |channel| async move {
             RegistryLeaderClient::new(channel).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES).call(request).await
         };
@@ -190,7 +191,8 @@ impl Forwarder {
                 (OperationMessage::HasId(SubjectId { subject: subject.clone(), id: *id }), None)
             }
         };
-        let (cluster_id, leader_epoch) = (self.cluster.encode(), epoch.map(|epoch| epoch.0));
+        let cluster_id = self.cluster.encode();
+        let leader_epoch = epoch.map(|epoch| epoch.0);
         RegistryRequest { cluster_id, leader_epoch, caller, operation: Some(operation) }
     }
 }

@@ -153,7 +153,8 @@ impl Leader {
         };
         drop(turn);
         // A separate task waits for the commit, so that the change is logged even if the client disconnects.
-        let (shard, principal) = (Arc::clone(shard), caller.principal.clone());
+        let shard = Arc::clone(shard);
+        let principal = caller.principal.clone();
         let (sender, committed) = oneshot::channel();
         let commit = move || async move {
             if shard.commit(&snapshot).await {
@@ -167,8 +168,12 @@ impl Leader {
 
     /// Runs the state machine on a snapshot. Only a plain lookup by id is cheap enough to need no worker.
     async fn decide(&self, snapshot: &RegistrySnapshot, request: &Request, caller: &Caller) -> Outcome {
-        let (kind, image, now) = (request.kind(), self.broker.image(), self.broker.world().clock.now());
-        let (registry, request, caller) = (snapshot.registry.clone(), request.clone(), caller.clone());
+        let kind = request.kind();
+        let image = self.broker.image();
+        let now = self.broker.world().clock.now();
+        let registry = snapshot.registry.clone();
+        let request = request.clone();
+        let caller = caller.clone();
         let job = move || async move {
             Ok(catch_panic(async { access::handle(&registry, &request, now.0, &caller, &image) }).await)
         };

@@ -101,7 +101,8 @@ impl SchemaRegistry {
 
     /// Handles a REST request. `target` is the percent-encoded path and query.
     pub(crate) async fn call(&self, method: &str, target: &str, body: Bytes, caller: &Caller) -> Response {
-        let (rest, caller) = (RestRequest { method: method.into(), target: target.into(), body }, caller.clone());
+        let rest = RestRequest { method: method.into(), target: target.into(), body };
+        let caller = caller.clone();
         let response = self.run(move |registry| async move { registry.handle(rest, caller).await }).await;
         response.unwrap_or_else(|status| Response::error(codes::UNAVAILABLE, status.message()))
     }

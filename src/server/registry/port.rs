@@ -108,8 +108,8 @@ impl Handler {
             caller = login.admit().await.map_err(from_status)?;
         }
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
-        let (rest, principal) =
-            (RestRequest { method: head.method.to_string(), target, body }, caller.principal.clone());
+        let rest = RestRequest { method: head.method.to_string(), target, body };
+        let principal = caller.principal.clone();
         let Response { status, body } = self.registry.handle(rest, caller).await;
         Ok(login.meter(body, principal).map_or_else(from_status, |body| Response { status, body }))
     }
@@ -134,10 +134,12 @@ impl Handler {
             let permit = self.requests.try_acquire_many(principal, REGISTRY_REQUEST_OVERHEAD_BYTES + capacity);
             permit.map_err(from_status)
         };
-        let (mut bytes, mut permit) = (Vec::new(), acquire(0)?);
+        let mut bytes = Vec::new();
+        let mut permit = acquire(0)?;
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
             let frame = frame.map_err(|_| Response::error(400, "failed to read the body of the request"))?;
-            let (data, capacity) = (frame.into_data().unwrap_or_default(), bytes.capacity());
+            let data = frame.into_data().unwrap_or_default();
+            let capacity = bytes.capacity();
             if bytes.len() + data.len() > MAX_REGISTRY_BODY_BYTES {
                 return Err(Response::error(413, &format!("the request exceeds {MAX_REGISTRY_BODY_BYTES} bytes")));
             }

@@ -224,7 +224,8 @@ impl LogDirs {
         let failed = self.dirs.iter().filter(|dir| !dir.is_usable());
         let failed_directories: Vec<String> = failed.filter_map(|dir| Some(dir.id?.to_string())).collect();
         let has_failure = !failed_directories.is_empty();
-        let (disk, path) = (&*self.world.disk, self.data_dir.join(FILE));
+        let disk = &*self.world.disk;
+        let path = self.data_dir.join(FILE);
         let write = || {
             let boot_id = disk.boot_id()?.0.to_string();
             let file = SessionFile { broker_epoch: epoch.0, boot_id, clean: has_stopped, failed_directories };

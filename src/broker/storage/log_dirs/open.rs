@@ -132,14 +132,16 @@ impl LogDirs {
     /// Opens a log. A damaged one is opened only if it is the last copy. Any other is better copied from a leader,
     /// because it could win an election and then have gaps that its followers cannot get past.
     fn recover(&self, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, LogError> {
-        let (path, offsets) = (self.locate(entry).path, entry.offsets);
+        let path = self.locate(entry).path;
+        let offsets = entry.offsets;
         let params = RecoveryParams {
             shutdown: entry.shutdown,
             recovery_point: offsets.recovery_point,
             log_start: offsets.log_start,
             txn_indexes: offsets.txn_indexes,
         };
-        let (disk, now) = (self.dirs[entry.disk].disk(), self.world.clock.now());
+        let disk = self.dirs[entry.disk].disk();
+        let now = self.world.clock.now();
         let mut found = ProducerLoader::new(request.context.moment());
         let is_last_copy = request.assigned.is_only_copy(self.me);
         let mut opened = if is_last_copy {
@@ -160,7 +162,9 @@ impl LogDirs {
             opened.log.assume_compacted();
         }
         if let Some(cut) = &opened.truncated {
-            let (end, bytes, reason) = (cut.end, cut.bytes, &cut.reason);
+            let end = cut.end;
+            let bytes = cut.bytes;
+            let reason = &cut.reason;
             let partition = path.display();
             info!(event = "log.tail_truncated", %partition, %end, bytes, reason, "truncated an incomplete log tail");
         }
@@ -176,7 +180,8 @@ impl LogDirs {
     /// The log opens even if there is no room for the copy, because only an open log can free space.
     fn save_tail(&self, entry: &Entry, tail: InvalidTail) -> Result<(), LogError> {
         let dir = &self.dirs[entry.disk];
-        let (topic, partition) = (&*entry.name, entry.manifest.partition);
+        let topic = &*entry.name;
+        let partition = entry.manifest.partition;
         let bytes = tail.bytes;
 
         // The truncation frees the space of the copy again, but other logs need some in the meantime.
@@ -261,7 +266,8 @@ impl LogDirs {
             match self.info_of(entry).access {
                 // The size of a log on a disk that failed before this start is unknown, so it might fill another disk.
                 Access::Unreadable if !request.may_rebuild || entry.bytes.is_none() => {
-                    let (path, reason) = (dir.path.display(), dir.failure_reason().map_or("", |it| it));
+                    let path = dir.path.display();
+                    let reason = dir.failure_reason().map_or("", |it| it);
                     return Err(OpenError::Unusable(format!(
                         "the replica is unavailable because it is in {path}, a log directory that has failed: {reason}"
                     )));
@@ -288,7 +294,8 @@ impl LogDirs {
     }
 
     fn create_files(&self, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {
-        let (dir, path) = (&self.dirs[entry.disk], self.locate(entry).path);
+        let dir = &self.dirs[entry.disk];
+        let path = self.locate(entry).path;
         // The watchdog is about to fail a directory that has vanished, unless it is the last one.
         dir.check_present().map_err(|error| match self.usable().nth(1) {
             Some(_) => OpenError::Delayed(error.to_string()),

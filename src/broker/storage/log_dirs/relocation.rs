@@ -40,7 +40,8 @@ impl LogDirs {
     /// Starts moving a replica to the log directory `target`. Waits for a running flush.
     pub fn start_move(&self, partition: &Arc<Partition>, target: &Path) -> Result<Relocation, MoveError> {
         let to = self.check_target(target, 0)?;
-        let (name, tag) = (Arc::clone(&partition.name), self.world.entropy.uuid());
+        let name = Arc::clone(&partition.name);
+        let tag = self.world.entropy.uuid();
         let copy = LogCopy::new(&self.dirs[to].files, name, partition.index, tag);
         partition.set_moving(true);
         Ok(Relocation { copy, partition: Arc::clone(partition), to, spare: None, is_switched: false })
@@ -49,7 +50,8 @@ impl LogDirs {
     /// Copies up to `max_bytes` of the replica, and switches it over once the copy has caught up. Returns the number of
     /// bytes copied, or `None` if the replica has moved. Blocks on disk I/O.
     pub fn move_step(&self, relocation: &mut Relocation, max_bytes: u64) -> Result<Option<u64>, MoveError> {
-        let (target, partition) = (&self.dirs[relocation.to], &relocation.partition);
+        let target = &self.dirs[relocation.to];
+        let partition = &relocation.partition;
         target.check_usable()?;
         target.check_present()?;
         target.measure_space();
@@ -109,7 +111,8 @@ impl LogDirs {
     /// Ends a move. The caller must then settle the partition. `on_sync_failure` is called if the flush of a moved log
     /// fails. Blocks on disk I/O.
     pub fn finish_move(&self, mut relocation: Relocation, on_sync_failure: impl Fn(&LogError)) {
-        let (partition, target) = (&relocation.partition, &self.dirs[relocation.to]);
+        let partition = &relocation.partition;
+        let target = &self.dirs[relocation.to];
         let result = match relocation.is_switched {
             true => partition.flush(on_sync_failure),
             false => target.check_usable().and_then(|()| relocation.copy.delete()).map_err(PartitionError::from),

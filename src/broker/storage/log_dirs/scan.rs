@@ -188,7 +188,8 @@ impl Scan<'_> {
 
     /// Adds a directory that no checkpoint lists.
     fn add_unlisted(&mut self, found: &FoundLog, last_run: Option<&RunStamp>, meta: &DirMeta) -> Result<(), LogError> {
-        let (files, path) = (&self.dirs[found.disk].files, &found.log.path);
+        let files = &self.dirs[found.disk].files;
+        let path = &found.log.path;
         if files.is_vacant(path)? {
             return files.remove_all(path); // a crash interrupted its creation
         }
@@ -208,7 +209,8 @@ impl Scan<'_> {
         if !is_from_last_run {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
             let (log_start, recovery_point) = files.segment_range(path)?.unwrap_or_default();
-            let (high_watermark, cleaned_to) = (log_start, log_start);
+            let high_watermark = log_start;
+            let cleaned_to = log_start;
             let txn_indexes = TxnIndexCount::UNKNOWN;
             entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes };
             entry.distrust(LogState::Truncated);
@@ -226,7 +228,8 @@ impl Scan<'_> {
         match found.valid_manifest().filter(|_| found.has_identity_of(&entry)) {
             Some(manifest) => entry.manifest = manifest,
             None => {
-                let (path, topic_id) = (found.log.path.display(), entry.manifest.topic);
+                let path = found.log.path.display();
+                let topic_id = entry.manifest.topic;
                 // After a failure, the next start matches the directory by its name again.
                 let error = entry.manifest.write(&*self.dirs[found.disk].gate, &found.log.path).err();
                 let error = error.map(|error| error.to_string());

@@ -163,7 +163,8 @@ impl LogDirs {
     }
 
     fn run_step(&self, step: &Step, id: CopyId, entry: &Entry, touched: &mut Touched) -> Result<(), LogError> {
-        let (files, log) = (&self.dirs[entry.disk].files, self.locate(entry));
+        let files = &self.dirs[entry.disk].files;
+        let log = self.locate(entry);
         let (topic, index) = id.0;
         let parent = self.parent_of(entry);
         touched.insert(parent.path().to_owned(), parent);
@@ -261,7 +262,8 @@ impl LogDirs {
     }
 
     pub(super) fn locate(&self, entry: &Entry) -> PartitionDirEntry {
-        let (topic, partition) = (entry.name.to_string(), entry.manifest.partition);
+        let topic = entry.name.to_string();
+        let partition = entry.manifest.partition;
         PartitionDirEntry { path: self.parent_of(entry).partition_path(&topic, partition), topic, partition }
     }
 
@@ -282,7 +284,8 @@ impl LogDirs {
             wanted.map(|(id, entry)| (id, entry.clone())).collect()
         };
         for (id, entry) in unread {
-            let (files, path) = (&self.dirs[entry.disk].files, self.locate(&entry).path);
+            let files = &self.dirs[entry.disk].files;
+            let path = self.locate(&entry).path;
             let inspect =
                 || Ok::<_, LogError>((files.inspect(&path, entry.offsets.recovery_point)?, files.size_of(&path)?));
             match inspect() {
@@ -310,7 +313,8 @@ impl LogDirs {
 
     /// Publishes the list of strays and the sizes of deleted topics. Does no disk I/O.
     pub fn review(&self, image: &Image) {
-        let (mut strays, mut kept) = (Strays::new(), Kept::default());
+        let mut strays = Strays::new();
+        let mut kept = Kept::default();
         let mut catalog = self.catalog();
         let unused: BTreeSet<PartitionKey> =
             catalog.iter().filter(|(_, it)| it.is_free()).map(|(id, _)| id.0).collect();

@@ -38,7 +38,8 @@ pub(super) fn improve_locality(
     let to_racks = |name: &str| bits.get(name).copied().unwrap_or(0);
     let racks_of = |it: &TopicIdPartition| (spec.racks_of)(*it).into_iter().fold(0, |all, name| all | to_racks(name));
     let owners = assigned.iter().enumerate().flat_map(|(member, own)| own.iter().map(move |it| (*it, member)));
-    let (owners, mut budget): (BTreeMap<_, _>, _) = (owners.collect(), MAX_COMPARISONS);
+    let owners: BTreeMap<_, _> = owners.collect();
+    let mut budget = MAX_COMPARISONS;
     assigned.iter_mut().for_each(BTreeSet::clear);
     for units in pools.iter().flat_map(|pool| exchangeable_units(assignor, pool)) {
         let mut buckets = Buckets::new();
@@ -75,9 +76,11 @@ fn exchange(buckets: &mut Buckets, budget: &mut usize) -> Option<()> {
         .take(*budget)
         .inspect(|_| *budget -= 1)
         .find(|(one, other)| is_local(other.0, one.1) + is_local(one.0, other.1) > is_local(other.0, other.1))?;
-    let (mut left, mut right) = (buckets.remove(&one)?, buckets.remove(&other)?);
+    let mut left = buckets.remove(&one)?;
+    let mut right = buckets.remove(&other)?;
     let count = left.len().min(right.len());
-    let (mut to_right, mut to_left) = (left.split_off(left.len() - count), right.split_off(right.len() - count));
+    let mut to_right = left.split_off(left.len() - count);
+    let mut to_left = right.split_off(right.len() - count);
     to_right.iter_mut().zip(&mut to_left).for_each(|(a, b)| std::mem::swap(&mut a.owner, &mut b.owner));
     let results = [(one, left), (other, right), ((other.0, one.1), to_right), ((one.0, other.1), to_left)];
     for (key, units) in results.into_iter().filter(|(_, units)| !units.is_empty()) {

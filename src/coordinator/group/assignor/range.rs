@@ -10,7 +10,8 @@ pub(super) fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<
     for pool in pools {
         let members = sort_members(spec, &pool.members);
         for (topic, count) in &pool.topics {
-            let (quota, extra) = (count / members.len(), count % members.len());
+            let quota = count / members.len();
+            let extra = count % members.len();
             let mut next = 0;
             for (index, member) in members.iter().enumerate().take_while(|(index, _)| quota > 0 || *index < extra) {
                 let end = next + quota + usize::from(index < extra);

@@ -48,7 +48,8 @@ impl ClassicGroup {
             _ if !member.has_synced => (Some(AwaitedAction::Sync), self.sync_deadline),
             _ => (None, None),
         };
-        let (label, last_heard) = (member.label(id), member.last_heard);
+        let label = member.label(id);
+        let last_heard = member.last_heard;
         MemberStatus { label, action, last_heard, session_deadline: member.expires_at(), action_deadline }
     }
 }

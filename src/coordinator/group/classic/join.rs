@@ -79,7 +79,8 @@ impl ClassicGroup {
 
     /// Checks that storing the member from a JoinGroup request would not exceed the memory limit for group members.
     fn check_memory(&self, env: &Env<'_>, join: &JoinContext<'_>) -> Result<(), AppendError> {
-        let (request, instance) = (join.request, join.request.group_instance_id.as_ref());
+        let request = join.request;
+        let instance = join.request.group_instance_id.as_ref();
         let protocols = protocol_bytes(&request.protocols);
         if let Some(member) = self.members.get(&request.member_id) {
             return env.member_budget.admit_existing(protocol_bytes(&member.protocols), protocols);

@@ -19,7 +19,8 @@ use crate::metadata::Image;
 impl ConsumerGroup {
     /// Returns Kafka's name for the group's state, which admin clients display and filter by.
     pub(crate) fn state_name(&self) -> &'static str {
-        let (state, assignment_epoch) = (&self.state, self.state.assignment.epoch);
+        let state = &self.state;
+        let assignment_epoch = self.state.assignment.epoch;
         let mut members = state.members.values();
         if state.members.is_empty() {
             "Empty"
@@ -57,7 +58,8 @@ impl ConsumerGroup {
 }
 
 fn describe_member(id: &Text, member: &ConsumerMember, image: &Image) -> Described {
-    let (info, current) = (&member.info, &member.current);
+    let info = &member.info;
+    let current = &member.current;
     let owned: BTreeSet<TopicIdPartition> = current.owned().copied().collect();
     Described {
         member_id: id.clone(),

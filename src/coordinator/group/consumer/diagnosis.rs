@@ -75,7 +75,8 @@ impl ConsumerGroup {
 
     /// Returns the member's next step, or `None` if it has converged or is itself waiting for another member.
     fn awaited_action(&self, id: &Text, member: &ConsumerMember) -> Option<AwaitedAction> {
-        let (current, assignment_epoch) = (&member.current, self.state.assignment.epoch);
+        let current = &member.current;
+        let assignment_epoch = self.state.assignment.epoch;
         let is_blocked = || member.target.iter().any(|it| self.state.index.owner(it).is_some_and(|owner| owner != id));
         match current.state {
             _ if current.epoch == STATIC_LEAVE_EPOCH => Some(AwaitedAction::Return),

@@ -243,7 +243,8 @@ pub(crate) enum CommitPermission<'a> {
 impl CommitPermission<'_> {
     pub fn check(self, topic: TopicId, partition: PartitionIndex) -> Result<(), ErrorCode> {
         let Self::OwnedSince(member, epoch) = self else { return Ok(()) };
-        let (partition, current) = (TopicIdPartition { topic, partition }, &member.current);
+        let partition = TopicIdPartition { topic, partition };
+        let current = &member.current;
         let assigned_at = current.assigned.get(&partition).or_else(|| current.revoking.get(&partition));
         if assigned_at.is_some_and(|assigned_at| *assigned_at <= epoch) { Ok(()) } else { Err(stale_epoch(member)) }
     }

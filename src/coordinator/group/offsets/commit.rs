@@ -98,7 +98,8 @@ fn commit_topic(
         let error_code = commit.add(env, topic, &position, records).err().unwrap_or(ErrorCode::None);
         OffsetCommitResponsePartition { partition_index: partition.partition_index, error_code, ..Default::default() }
     };
-    let (name, topic_id) = (request.name.clone(), request.topic_id);
+    let name = request.name.clone();
+    let topic_id = request.topic_id;
     let partitions = request.partitions.iter().map(&mut respond).collect();
     OffsetCommitResponseTopic { name, topic_id, partitions, ..Default::default() }
 }
@@ -129,7 +130,8 @@ impl CommitContext<'_> {
         position: &PartitionOffset<'_>,
         records: &mut Vec<OffsetsRecord>,
     ) -> Result<(), ErrorCode> {
-        let (topic, index) = (topic?, PartitionIndex(position.partition));
+        let topic = topic?;
+        let index = PartitionIndex(position.partition);
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         self.permission?.check(topic.id, index)?;
         let metadata = position.metadata.filter(|text| !text.is_empty()).map(Text::detached).unwrap_or_default();

@@ -120,7 +120,9 @@ impl GroupCoordinatorShard {
         partitions: &[(Text, i32)],
     ) -> Result<(), AppendError> {
         let tombstone = |(topic, partition): &(Text, i32)| {
-            let (group, topic, partition) = (id.clone(), topic.clone(), *partition);
+            let group = id.clone();
+            let topic = topic.clone();
+            let partition = *partition;
             OffsetsRecord::OffsetCommit(OffsetCommitKey { group, topic, partition }, None)
         };
         write_in_chunks(partitions, |chunk| self.write(env, chunk.iter().map(tombstone).collect()).map(drop))
@@ -140,7 +142,8 @@ impl GroupCoordinatorShard {
         let Some(group) = self.by_id.get(id).filter(|it| !matches!(it.kind, GroupKind::Share(_))) else {
             return Ok(());
         };
-        let (now, retention_ms) = (env.wall, env.settings.offsets_retention_ms);
+        let now = env.wall;
+        let retention_ms = env.settings.offsets_retention_ms;
         let is_expired = |committed: &OffsetCommitValue| is_expired(group, committed, now, retention_ms);
         let mut expired = self.select_partitions(id, |_, _, committed| is_expired(committed));
         if !expired.is_empty() {

@@ -35,7 +35,8 @@ impl GroupCoordinatorShard {
         if records.is_empty() {
             return Reply { response, after: self.written_at(&request.group_id) };
         }
-        let (producer, epoch) = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
+        let producer = ProducerId(request.producer_id);
+        let epoch = ProducerEpoch(request.producer_epoch);
         let written = self.write_in_transaction(env, producer, epoch, records);
         if let Err(error) = written {
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
@@ -52,7 +53,8 @@ impl GroupCoordinatorShard {
         version: i16,
         request: &TxnOffsetCommitRequest,
     ) -> Result<CommitPermission<'_>, ErrorCode> {
-        let (member, generation) = (&request.member_id, request.generation_id);
+        let member = &request.member_id;
+        let generation = request.generation_id;
         if request.group_id.is_empty() {
             return Err(ErrorCode::InvalidGroupId);
         }

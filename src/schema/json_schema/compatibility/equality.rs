@@ -17,7 +17,8 @@ impl Equality {
     /// Visits each reachable pair once, and then passes differences on to the pairs that contain them. This needs no
     /// recursion, so it works for cycles and for chains of any length.
     pub(super) fn check(&mut self, left: Subschema<'_>, right: Subschema<'_>, budget: &mut Budget) -> Result<bool> {
-        let (mut unvisited, mut different) = (vec![(left.id, right.id)], Vec::new());
+        let mut unvisited = vec![(left.id, right.id)];
+        let mut different = Vec::new();
         let mut parents = BTreeMap::<Pair, Vec<Pair>>::new();
         while let Some(pair) = unvisited.pop() {
             if let Some(is_equal) = self.0.get(&pair) {

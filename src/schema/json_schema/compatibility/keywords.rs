@@ -84,7 +84,8 @@ impl<'a> Checker<'a> {
 
     /// Compares the keywords that have no subschemas.
     fn compare_assertions(&mut self, reader: Subschema<'a>, writer: Subschema<'a>, types: Types) {
-        let (lost, types) = (types & !reader.node().types, types & reader.node().types);
+        let lost = types & !reader.node().types;
+        let types = types & reader.node().types;
         if let Some(values) = reader.values()
             && writer.values().is_none_or(|written| written.keys().any(|text| !values.contains_key(text)))
         {
@@ -132,9 +133,12 @@ impl<'a> Checker<'a> {
     }
 
     fn compare_items(&mut self, reader: Subschema<'a>, writer: Subschema<'a>) -> Result {
-        let (read_count, written_count) = (reader.prefix_items().len(), writer.prefix_items().len());
+        let read_count = reader.prefix_items().len();
+        let written_count = writer.prefix_items().len();
         for index in 0..read_count.max(written_count) {
-            let (path, read, written) = ([Name("items"), Index(index)], reader.item(index), writer.item(index));
+            let path = [Name("items"), Index(index)];
+            let read = reader.item(index);
+            let written = writer.item(index);
             if index >= written_count {
                 self.compare_added(&path, read, written, ITEM_ADDED)?;
             } else if index >= read_count {
@@ -143,7 +147,8 @@ impl<'a> Checker<'a> {
                 self.compare_at(&path, read, written, ALL_TYPES)?;
             }
         }
-        let (read, written) = (reader.schema("items"), writer.schema("items"));
+        let read = reader.schema("items");
+        let written = writer.schema("items");
         if read_count == 0 {
             self.compare_at(&[Name("items")], read, written, ALL_TYPES)?;
         } else {
@@ -165,9 +170,11 @@ impl<'a> Checker<'a> {
 
     /// Compares the properties that one of the schemas lists by name.
     fn compare_properties(&mut self, reader: Subschema<'a>, writer: Subschema<'a>) -> Result {
-        let (read, written) = (reader.map("properties"), writer.map("properties"));
+        let read = reader.map("properties");
+        let written = writer.map("properties");
         for (name, id) in read {
-            let (path, counterpart) = ([Name("properties"), Name(name)], self.property(writer, name)?);
+            let path = [Name("properties"), Name(name)];
+            let counterpart = self.property(writer, name)?;
             if written.contains_key(name) {
                 self.compare_at(&path, reader.at(*id), counterpart, ALL_TYPES)?;
             } else {
@@ -175,7 +182,8 @@ impl<'a> Checker<'a> {
             }
         }
         for (name, id) in written {
-            let (path, mut is_additional) = ([Name("properties"), Name(name)], !read.contains_key(name));
+            let path = [Name("properties"), Name(name)];
+            let mut is_additional = !read.contains_key(name);
             for (pattern, pattern_id) in reader.map(PATTERNS) {
                 let matches = self.validator.find(pattern, name)?;
                 is_additional &= matches != Some(true);
@@ -193,9 +201,11 @@ impl<'a> Checker<'a> {
 
     /// Compares the properties that the writer allows through a pattern or through `additionalProperties`.
     fn compare_unlisted_properties(&mut self, reader: Subschema<'a>, writer: Subschema<'a>) -> Result {
-        let (read, written) = (reader.map(PATTERNS), writer.map(PATTERNS));
+        let read = reader.map(PATTERNS);
+        let written = writer.map(PATTERNS);
         for (pattern, id) in read {
-            let (path, schema) = ([Name(PATTERNS), Name(pattern)], reader.at(*id));
+            let path = [Name(PATTERNS), Name(pattern)];
+            let schema = reader.at(*id);
             if let Some(written_id) = written.get(pattern) {
                 self.compare_at(&path, schema, writer.at(*written_id), ALL_TYPES)?;
                 continue;
@@ -235,7 +245,8 @@ impl<'a> Checker<'a> {
             [("dependentRequired", "DEPENDENCY_ARRAY_ADDED"), ("dependentSchemas", "DEPENDENCY_SCHEMA_ADDED")]
         {
             for (name, id) in reader.map(keyword) {
-                let (path, read) = ([Name("dependencies"), Name(name)], reader.at(*id));
+                let path = [Name("dependencies"), Name(name)];
+                let read = reader.at(*id);
                 let written = writer.map(keyword).get(name).map(|id| writer.at(*id));
                 let rule = match written {
                     Some(written) if keyword == "dependentSchemas" => {

@@ -93,7 +93,8 @@ impl<'a> Checker<'a> {
             _ => {}
         }
         // A recursive schema leads back to this comparison for a smaller value, so induction lets us assume it.
-        let (start, had_failed) = (self.assumed.len(), std::mem::take(&mut self.has_failed));
+        let start = self.assumed.len();
+        let had_failed = std::mem::take(&mut self.has_failed);
         self.results.insert(key, Outcome::Compatible);
         self.assumed.push(key);
         self.descend(size(reader.node()) + size(writer.node()))?;
@@ -186,7 +187,8 @@ impl<'a> Checker<'a> {
 
     /// Compares two `oneOf`s. Their branches may overlap, because the writer has no value that matches two of its own.
     fn compare_one_ofs(&mut self, reader: Subschema<'a>, writer: Subschema<'a>, types: Types) -> Result {
-        let (mut containers, mut cursor) = (Vec::new(), 0);
+        let mut containers = Vec::new();
+        let mut cursor = 0;
         for branch in reader.children() {
             containers.push(search(writer, &mut cursor, |written| self.probe(written, branch, types))?);
         }
@@ -280,7 +282,8 @@ impl<'a> Checker<'a> {
             return Ok(true);
         }
         for name in schema.required().iter().filter(|_| types == OBJECT && levels > 0) {
-            let (left, right) = (self.property(schema, name)?, self.property(other, name)?);
+            let left = self.property(schema, name)?;
+            let right = self.property(other, name)?;
             if self.are_disjoint(left, right, ALL_TYPES, levels - 1)? {
                 return Ok(true);
             }

@@ -81,7 +81,8 @@ fn add(
     if let Some(result) = check_access(context, &txn) {
         return Either::Left(ready(result));
     }
-    let (original, version) = (txn.clone(), context.version());
+    let original = txn.clone();
+    let version = context.version();
     let coordinator = context.txn_coordinator(&txn.transactional_id, TXN_WRITE);
     let added = coordinator.map(|shard| shard.add_partitions(version, txn));
     let added = async { added?.await };
@@ -94,7 +95,8 @@ fn check_access(context: &RequestContext, txn: &AddPartitionsToTxnTransaction) -
     if let Err(error) = context.authorize_one_with(TXN_WRITE, id) {
         return Some(build_result(txn, |_, _| error.code));
     }
-    let (view, is_producer) = (context.view(), context.version() < MIN_BATCHED_VERSION);
+    let view = context.view();
+    let is_producer = context.version() < MIN_BATCHED_VERSION;
     let is_denied = |name: &&Text| {
         (is_producer && view.is_internal_topic(name)) || context.authorize_one(Resource::Topic(name)).is_err()
     };

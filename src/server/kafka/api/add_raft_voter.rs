@@ -36,7 +36,8 @@ async fn add(context: &RequestContext, request: &AddRaftVoterRequest) -> Result<
     // Every broker is registered, so assume that an unregistered node has the controller role.
     let has_role = view.nodes().get(voter.node).is_none_or(|node| node.registration.roles.controller);
     if !has_role || !voter.is_registered(context) {
-        let (node, directory) = (&voter.node, &voter.directory);
+        let node = &voter.node;
+        let directory = &voter.directory;
         let reason = format!("node {node} is not a registered controller with directory id {directory}");
         return Err(ApiError::with_reason(ErrorCode::InvalidRequest, reason));
     }

@@ -38,7 +38,9 @@ async fn alter(
     request: AlterShareGroupOffsetsRequest,
 ) -> Result<Vec<ResponseTopic>, ErrorCode> {
     let broker = context.broker(&context.authorize_share_group(&request.group_id)?);
-    let (view, mut offsets, mut responses) = (context.view_with(READ_TOPIC), BTreeMap::new(), Vec::new());
+    let view = context.view_with(READ_TOPIC);
+    let mut offsets = BTreeMap::new();
+    let mut responses = Vec::new();
     for requested in request.topics {
         let topic = view.topic(TopicRef::Name(&requested.topic_name));
         let topic_id = topic.as_ref().map(|topic| topic.id.0).unwrap_or_default();
@@ -49,7 +51,8 @@ async fn alter(
                 Ok(None) => ErrorCode::UnknownTopicOrPartition,
                 Ok(_) if partition.start_offset < 0 => ErrorCode::InvalidRequest,
                 Ok(Some(assigned)) => {
-                    let (offset, epoch) = (Offset(partition.start_offset), assigned.state.leader_epoch);
+                    let offset = Offset(partition.start_offset);
+                    let epoch = assigned.state.leader_epoch;
                     offsets.insert((topic_id, partition_index), StartPosition { offset, epoch });
                     ErrorCode::None
                 }

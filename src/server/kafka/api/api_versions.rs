@@ -65,7 +65,8 @@ fn list_features(cluster: &Cluster, max_level: FeatureLevel) -> Vec<(Feature, i1
 
 /// Builds the header and response for an ApiVersions request with an unsupported version.
 pub(crate) fn unsupported_version(correlation_id: i32) -> (RequestHeader, ApiVersionsResponse) {
-    let (api, version) = (ApiKey::ApiVersions, 0);
+    let api = ApiKey::ApiVersions;
+    let version = 0;
     let api_keys = vec![version_range(api)];
     let response = ApiVersionsResponse { error_code: ErrorCode::UnsupportedVersion, api_keys, ..Default::default() };
     (RequestHeader { api, version, correlation_id, client_id: None, tagged_fields: Default::default() }, response)

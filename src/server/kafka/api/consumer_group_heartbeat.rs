@@ -31,8 +31,10 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: ConsumerGroupHeartbeatRequest,
 ) -> impl Future<Output = ConsumerGroupHeartbeatResponse> {
-    let (group, version) = (request.group_id.clone(), context.version());
-    let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
+    let group = request.group_id.clone();
+    let version = context.version();
+    let id = context.header.client_id.clone().unwrap_or_default();
+    let host = context.client_host();
     let has_pattern = request.subscribed_topic_regex.as_ref().is_some_and(|pattern| !pattern.is_empty());
     let compiles_pattern = has_pattern && request.member_epoch >= 0;
     let topic_filter = context.access().topic_filter();

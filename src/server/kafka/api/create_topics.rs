@@ -175,7 +175,8 @@ fn list_configs(
         let explicit = explicit.and_then(|config| key.parse(config.value.as_deref()?).ok());
         let (value, source) =
             explicit.map_or_else(|| values.topic_default(replicas, key), |value| (value, ConfigSource::Topic));
-        let (name, value) = (Text::from_static(key.name), Some(value.to_string().into()));
+        let name = Text::from_static(key.name);
+        let value = Some(value.to_string().into());
         CreatableTopicConfigs { name, value, config_source: source as i8, ..Default::default() }
     };
     // Omit Dohle-only keys that have their default, because some Kafka tools look up every key in their own table.

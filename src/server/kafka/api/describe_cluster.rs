@@ -49,6 +49,9 @@ pub(crate) fn handle(context: &RequestContext, request: DescribeClusterRequest) 
 
 fn to_broker(context: &RequestContext, node: &Node) -> Option<DescribeClusterBroker> {
     let endpoint = context.endpoint(node)?;
-    let (broker_id, host, port, rack) = (endpoint.node.0, endpoint.host, endpoint.port, endpoint.rack);
+    let broker_id = endpoint.node.0;
+    let host = endpoint.host;
+    let port = endpoint.port;
+    let rack = endpoint.rack;
     Some(DescribeClusterBroker { broker_id, host, port, rack, is_fenced: node.is_fenced(), ..Default::default() })
 }

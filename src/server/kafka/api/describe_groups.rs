@@ -80,7 +80,8 @@ fn describe_all<G, F: Future<Output = G>>(
 }
 
 fn describe_classic(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = DescribedGroup> + use<> {
-    let (group, version) = (group_id.clone(), context.version());
+    let group = group_id.clone();
+    let version = context.version();
     let described = context.call_group(&group_id, move |groups, _| groups.describe(&group, version));
     let on_error = |error_code| DescribedGroup { error_code, group_id, ..Default::default() };
     async move { described.await.unwrap_or_else(on_error) }

@@ -27,7 +27,8 @@ pub(crate) fn handle(
         Err(ApiError { code: error_code, message }) => {
             // As in Kafka, each requested user gets a result with the error, but without the user's name.
             let denied = DescribeUserScramCredentialsResult { error_code, ..Default::default() };
-            let (error_message, results) = (Some(message), vec![denied; request.users.map_or(0, |users| users.len())]);
+            let error_message = Some(message);
+            let results = vec![denied; request.users.map_or(0, |users| users.len())];
             return DescribeUserScramCredentialsResponse { error_code, error_message, results, ..Default::default() };
         }
     };

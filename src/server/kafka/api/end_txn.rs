@@ -16,7 +16,8 @@ use crate::server::kafka::request::context::RequestContext;
 pub(crate) const NEEDS: Permission = TXN_WRITE;
 
 pub(crate) fn handle(context: Rc<RequestContext>, request: EndTxnRequest) -> impl Future<Output = EndTxnResponse> {
-    let (id, version) = (request.transactional_id.clone(), context.version());
+    let id = request.transactional_id.clone();
+    let version = context.version();
     let ended = context.call_txn_coordinator(&id, move |transactions, env, reply_to| {
         transactions.end_txn(env, version, &request, reply_to);
     });

@@ -271,7 +271,8 @@ async fn wait_for_lookup(context: &RequestContext, count: u64) {
 
 /// Returns the session that the request continues, or creates a new one.
 fn open_session(context: &RequestContext, request: &FetchRequest) -> Result<(FetchSession, SessionMode), ErrorCode> {
-    let (sessions, owner) = (&context.listener_context().sessions, context.client.principal());
+    let sessions = &context.listener_context().sessions;
+    let owner = context.client.principal();
     let uses_ids = context.version() >= MIN_TOPIC_ID_VERSION;
     match request.session_epoch {
         FINAL_EPOCH | INITIAL_EPOCH => {
@@ -310,7 +311,8 @@ fn topic_entry<'a>(
 ) -> &'a mut FetchableTopicResponse {
     let is_same = |last: &FetchableTopicResponse| last.topic_id == key.topic_id && last.topic == key.topic;
     if !responses.last().is_some_and(is_same) {
-        let (topic, topic_id) = (key.topic.clone(), key.topic_id);
+        let topic = key.topic.clone();
+        let topic_id = key.topic_id;
         responses.push(FetchableTopicResponse { topic, topic_id, ..Default::default() });
     }
     responses.last_mut().expect("the response should have an entry for the topic")

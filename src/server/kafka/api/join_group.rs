@@ -18,8 +18,11 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: JoinGroupRequest,
 ) -> impl Future<Output = JoinGroupResponse> {
-    let (group, member_id, version) = (request.group_id.clone(), request.member_id.clone(), context.version());
-    let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
+    let group = request.group_id.clone();
+    let member_id = request.member_id.clone();
+    let version = context.version();
+    let id = context.header.client_id.clone().unwrap_or_default();
+    let host = context.client_host();
     let joined = context.call_group_deferred(&group, move |groups, env, reply_to| {
         groups.join(env, reply_to, ClientInfo { id: &id, host: &host, topic_filter: None }, version, &request);
     });

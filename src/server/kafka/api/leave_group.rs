@@ -17,7 +17,8 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: LeaveGroupRequest,
 ) -> impl Future<Output = LeaveGroupResponse> {
-    let (group, version) = (request.group_id.clone(), context.version());
+    let group = request.group_id.clone();
+    let version = context.version();
     let result = context.call_group(&group, move |groups, env| groups.leave(env, version, &request));
     async move { result.await.unwrap_or_else(|error_code| LeaveGroupResponse { error_code, ..Default::default() }) }
 }

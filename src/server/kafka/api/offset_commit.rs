@@ -26,7 +26,8 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     mut request: OffsetCommitRequest,
 ) -> impl Future<Output = OffsetCommitResponse> {
-    let (group, version) = (request.group_id.clone(), context.version());
+    let group = request.group_id.clone();
+    let version = context.version();
     let authorized = context.authorize_group(&group);
     let denied = match authorized {
         Ok(()) => context.remove_denied_topics(Operation::Read, &mut request.topics, |topic| {

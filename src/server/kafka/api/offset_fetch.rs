@@ -31,7 +31,8 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: OffsetFetchRequest,
 ) -> impl Future<Output = OffsetFetchResponse> {
-    let (version, require_stable) = (context.version(), request.require_stable);
+    let version = context.version();
+    let require_stable = request.require_stable;
     let groups = if version >= 8 { request.groups } else { vec![from_legacy(request.group_id, request.topics)] };
     let fetched: Vec<_> = dedup(groups, |group| group.group_id.clone())
         .map(|group| fetch(&context, version, require_stable, group))
@@ -51,7 +52,8 @@ fn fetch(
     require_stable: bool,
     mut request: OffsetFetchRequestGroup,
 ) -> impl Future<Output = OffsetFetchResponseGroup> + use<> {
-    let (group_id, topics) = (request.group_id.clone(), request.topics.clone());
+    let group_id = request.group_id.clone();
+    let topics = request.topics.clone();
     let submitted = context.authorize_group(&group_id).map(|()| {
         let denied = request.topics.as_mut().map(|topics| {
             context.remove_denied_topics(Operation::Describe, topics, |topic| {

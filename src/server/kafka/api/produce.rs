@@ -71,8 +71,10 @@ impl ProduceGroup {
     /// transactions and schema ids are left for `prepare` to check.
     pub fn validate(requests: Vec<(RequestContext, ProduceRequest)>) -> Option<Self> {
         let (context, _) = requests.first()?;
-        let (view, now) = (context.view(), context.listener_context().world().clock.now());
-        let (mut appends, mut unverified) = (Appends::with_capacity(requests.len()), UnverifiedAppends::default());
+        let view = context.view();
+        let now = context.listener_context().world().clock.now();
+        let mut appends = Appends::with_capacity(requests.len());
+        let mut unverified = UnverifiedAppends::default();
         let start =
             |(context, request)| PendingProduce::new(context, request, &view, now, (&mut appends, &mut unverified));
         let requests = requests.into_iter().map(start).collect();
@@ -136,9 +138,11 @@ impl PendingProduce {
         now: WallMillis,
         (appends, unverified): (&mut Appends, &mut UnverifiedAppends),
     ) -> Self {
-        let (acks, id) = (parse_acks(&request), request.transactional_id.as_ref());
+        let acks = parse_acks(&request);
+        let id = request.transactional_id.as_ref();
         let is_denied = context.access().is_enforced() && is_request_denied(&context, &request);
-        let (mut slots, mut rejected) = (Vec::new(), Vec::new());
+        let mut slots = Vec::new();
+        let mut rejected = Vec::new();
         let mut responses = Vec::with_capacity(request.topic_data.len());
         for (topic_pos, data) in request.topic_data.into_iter().enumerate() {
             let TopicProduceData { name, topic_id, partition_data, .. } = data;
@@ -174,7 +178,8 @@ impl PendingProduce {
             responses.push(TopicProduceResponse { name, topic_id, partition_responses, ..Default::default() });
         }
         let response = ProduceResponse { responses, ..Default::default() };
-        let (acks, timeout_ms) = (request.acks, request.timeout_ms);
+        let acks = request.acks;
+        let timeout_ms = request.timeout_ms;
         Self { context, acks, timeout_ms, response, appends: slots, rejected }
     }
 

@@ -17,7 +17,8 @@ use crate::server::kafka::request::context::RequestContext;
 pub(crate) const NEEDS: Permission = Permission::Public;
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: SaslHandshakeRequest) -> SaslHandshakeResponse {
-    let (client, version) = (&context.client, context.version());
+    let client = &context.client;
+    let version = context.version();
     let response = match &client.sasl {
         Some(session) => session.handshake(&client.listener_context, client.address, version, &request.mechanism).await,
         None => None,

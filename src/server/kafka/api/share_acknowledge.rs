@@ -55,7 +55,8 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ShareAcknowledg
     let results = acknowledged.wait(Instant::now() + SHARE_WRITE_TIMEOUT).await;
 
     let view = context.view_with(READ_TOPIC);
-    let (mut hints, mut topics) = (LeaderHints::new(&context, &view), BTreeMap::<_, Vec<_>>::new());
+    let mut hints = LeaderHints::new(&context, &view);
+    let mut topics = BTreeMap::<_, Vec<_>>::new();
     for ((topic, partition_index), result) in results {
         let mut entry = PartitionData { partition_index, ..Default::default() };
         if let Err(error) = result {

@@ -70,7 +70,8 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ShareFetchReque
     let listed = keys.iter().copied().filter(|_| request.share_session_epoch == OPEN_EPOCH);
     let mut entries: BTreeMap<PartitionKey, PartitionData> =
         listed.map(|key| (key, PartitionData::default())).collect();
-    let (mut errors, deadline) = (Vec::new(), Instant::now() + SHARE_WRITE_TIMEOUT);
+    let mut errors = Vec::new();
+    let deadline = Instant::now() + SHARE_WRITE_TIMEOUT;
     for (key, result) in acknowledged.wait(deadline).await {
         entries.entry(key).or_default().acknowledge_error_code =
             result.as_ref().err().map_or(ErrorCode::None, PartitionError::code);
@@ -115,7 +116,9 @@ fn open(context: &RequestContext, request: &ShareFetchRequest) -> Result<(ShareS
     let partitions = || request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.topic_id, it)));
     let fetches = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms] != [0; 4];
     let acknowledges = partitions().any(|(_, partition)| !partition.acknowledgement_batches.is_empty());
-    let (group, member, epoch) = (request.group_id.as_ref(), request.member_id.as_ref(), request.share_session_epoch);
+    let group = request.group_id.as_ref();
+    let member = request.member_id.as_ref();
+    let epoch = request.share_session_epoch;
     let is_valid = !(request.is_renew_ack && fetches || epoch == OPEN_EPOCH && acknowledges);
     let session = context.share_session(group, member, epoch, (!is_valid).then_some(ErrorCode::InvalidRequest))?;
     let forgotten = request.forgotten_topics_data.iter();
@@ -172,7 +175,9 @@ async fn acquire(
         .min(listener.memory.response_bytes_left());
     let mut demand =
         Demand { records: request.max_records.into(), is_strict: request.share_acquire_mode == RECORD_LIMIT_MODE };
-    let (view, mut outcomes, mut bytes) = (context.view_with(READ_TOPIC), Vec::new(), 0);
+    let view = context.view_with(READ_TOPIC);
+    let mut outcomes = Vec::new();
+    let mut bytes = 0;
     for key in keys {
         let size = (max_bytes.saturating_sub(bytes), bytes == 0);
         let outcome = match view.topic(TopicRef::Id(key.0)).and_then(|it| partitions::partition(context, it, key.1)) {

@@ -27,7 +27,8 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: ShareGroupHeartbeatRequest,
 ) -> impl Future<Output = ShareGroupHeartbeatResponse> {
-    let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
+    let id = context.header.client_id.clone().unwrap_or_default();
+    let host = context.client_host();
     let pending = validate(&context, &request).map(|()| {
         context.call_group(&request.group_id.clone(), move |groups, env| {
             groups.share_heartbeat(env, ClientInfo { id: &id, host: &host, topic_filter: None }, &request)

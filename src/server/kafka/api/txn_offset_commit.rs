@@ -55,7 +55,8 @@ async fn commit(
     request: TxnOffsetCommitRequest,
 ) -> Result<TxnOffsetCommitResponse, ErrorCode> {
     let version = context.version();
-    let (producer, epoch) = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
+    let producer = ProducerId(request.producer_id);
+    let epoch = ProducerEpoch(request.producer_epoch);
     let confirmed = context.confirm_producer(&request.transactional_id, producer, epoch).await;
     confirmed.map_err(|code| offset_commit_error(version, code))?;
     context.broker(authorized).verify_txn_offsets(version, &request).await?;

@@ -168,7 +168,8 @@ impl ClientAccess {
             return true;
         }
         let cache = &mut *self.current();
-        let (policy, acls) = (self.authorizer.policy(cache.stage), &cache.acls);
+        let policy = self.authorizer.policy(cache.stage);
+        let acls = &cache.acls;
         let evaluate = || policy.allows_any(acls, &self.principal, self.address, Operation::Write, ResourceType::Topic);
         *cache.can_write_any_topic.get_or_insert_with(evaluate)
     }
@@ -183,7 +184,9 @@ impl ClientAccess {
     /// ACLs are not enforced.
     pub(crate) fn topic_filter(&self) -> Option<TopicFilter> {
         self.is_enforced().then(|| -> TopicFilter {
-            let (authorizer, principal, address) = (self.authorizer.clone(), self.principal.clone(), self.address);
+            let authorizer = self.authorizer.clone();
+            let principal = self.principal.clone();
+            let address = self.address;
             Arc::new(move |image: &Image, topic: &str| {
                 authorizer
                     .explain(image, &principal, address, Operation::Describe, ResourceType::Topic, topic)

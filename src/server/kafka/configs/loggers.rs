@@ -35,13 +35,15 @@ const LEVELS: [(&str, LogLevel); 6] = [
 pub fn describe() -> Option<DescribeConfigsResourceResult> {
     let current = LogLevel::current()?;
     let (name, _) = LEVELS.into_iter().find(|(_, level)| *level == current)?;
-    let (value, config_source) = (Some(name.into()), ConfigSource::Logger as i8);
+    let value = Some(name.into());
+    let config_source = ConfigSource::Logger as i8;
     Some(DescribeConfigsResourceResult { name: ROOT.into(), value, config_source, ..Default::default() })
 }
 
 pub(crate) fn alter(context: &RequestContext, change: &Alteration, validate_only: bool) -> Result<(), ApiError> {
     context.authorize_one(Resource::Cluster)?;
-    let (node_id, name) = (context.listener_context().node(), &change.resource_name);
+    let node_id = context.listener_context().node();
+    let name = &change.resource_name;
     if **name != *node_id.to_string() {
         return Err(invalid(format!("Unexpected node id. Expected {node_id}, but received {name}")));
     }

@@ -112,7 +112,8 @@ impl SessionCache {
             }
         };
         session.build_index();
-        let (uses_ids, size) = (session.uses_ids(), session.len());
+        let uses_ids = session.uses_ids();
+        let size = session.len();
         cache.partitions += size;
         let cached = CachedSession {
             owner: owner.clone(),
@@ -149,7 +150,8 @@ impl SessionLease {
         let Some(entry) = cache.entries.get_mut(&self.id).filter(|entry| entry.session.is_none()) else {
             return self.id;
         };
-        let (before, size) = (entry.size, session.len());
+        let before = entry.size;
+        let size = session.len();
         entry.size = size;
         entry.session = Some(session);
         cache.partitions = cache.partitions - before + size;

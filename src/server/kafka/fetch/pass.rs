@@ -154,7 +154,8 @@ impl SessionPartition {
     fn read_params(&self, params: &FetchParams, bytes_read: usize) -> FetchSpec {
         let PartitionRequest { offset, max_bytes: limit, leader_epoch, last_fetched_epoch } = self.request;
         let max_bytes = limit.min(params.max_bytes.saturating_sub(bytes_read));
-        let (min_one, isolation) = (bytes_read == 0, params.isolation);
+        let min_one = bytes_read == 0;
+        let isolation = params.isolation;
         FetchSpec { offset, max_bytes, at_least_one: min_one, leader_epoch, last_fetched_epoch, isolation }
     }
 

@@ -82,7 +82,9 @@ impl RelayAcceptor {
         let mut lock = context.security.watch_admin_lock();
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
         let times = context.metrics.times.for_reactor(next);
-        let (accepted, config, closing) = ((address, connection.detach()?), self.config, self.closing.clone());
+        let accepted = (address, connection.detach()?);
+        let config = self.config;
+        let closing = self.closing.clone();
         let make_task = move || -> LocalFuture {
             let identity = Identity::Relayed(principal);
             let serve = serve_client(accepted, identity, Arc::new(context), config, closing, slot, times);
@@ -100,7 +102,8 @@ impl RelayAcceptor {
 
     /// Checks a connection's header, and returns its caller or the reason for a rejection.
     fn admit(&self, header: RelayHeader) -> Result<RelayedCaller, String> {
-        let (security, access) = (&self.context.security, header.access());
+        let security = &self.context.security;
+        let access = header.access();
         self.context.raw_broker().cluster_identity().check_peer(&header.cluster_id)?;
         relay::check_access(access, security.is_admin_locked(), security.authorizer.is_enabled())?;
         let address: SocketAddr = header.address.parse().map_err(|_| "the caller's address is invalid")?;

@@ -125,8 +125,8 @@ impl Appends {
     pub async fn validate_schemas(&mut self, listener: &ListenerContext) {
         let mut validator = None;
         for (index, ids) in std::mem::take(&mut self.schema_ids) {
-            let (append, validator) =
-                (&mut self.appends[index], validator.get_or_insert_with(|| SchemaValidator::new(listener)));
+            let append = &mut self.appends[index];
+            let validator = validator.get_or_insert_with(|| SchemaValidator::new(listener));
             if append.batch.is_ok()
                 && let Err(error) = validator.validate(&append.partition, ids).await
             {
@@ -192,7 +192,8 @@ pub(crate) fn append_all(
                 continue;
             }
         };
-        let (mut headers, mut batches) = (vec![(index, header)], vec![batch]);
+        let mut headers = vec![(index, header)];
+        let mut batches = vec![batch];
         let mut can_join = |next: &Append| {
             let is_same_target = Arc::ptr_eq(&next.partition, &partition) && next.acks == acks;
             is_same_target && next.batch.as_ref().is_ok_and(|batch| check_gap(batch).is_ok())

@@ -96,8 +96,10 @@ impl<'a> SchemaValidator<'a> {
     }
 
     async fn has_id(&mut self, partition: &Partition, field: RecordField, id: i32) -> Result<bool, PartitionError> {
-        let (registry, cache) = (&self.listener.schema_registry, &self.listener.schema_id_cache);
-        let (subject, key) = (format!("{}-{field}", partition.name), (partition.topic, field, id));
+        let registry = &self.listener.schema_registry;
+        let cache = &self.listener.schema_id_cache;
+        let subject = format!("{}-{field}", partition.name);
+        let key = (partition.topic, field, id);
         if registry.has_id_locally(&subject, id) || cache.contains(key) {
             return Ok(true);
         }

@@ -65,8 +65,8 @@ impl SequenceGaps {
         };
         let now = self.sweep();
         if self.gaps.len() < MAX_SEQUENCE_GAPS {
-            let (first, expiry) =
-                (Sequence(header.base_sequence), now + Duration::from_millis(PRODUCER_RETRY_WINDOW_MS));
+            let first = Sequence(header.base_sequence);
+            let expiry = now + Duration::from_millis(PRODUCER_RETRY_WINDOW_MS);
             let key = (header.producer_id, header.producer_epoch, index, topic);
             let gap = self.gaps.entry(key).or_insert(Gap { first, expiry });
             if !gap.first.is_before(first) {
@@ -81,7 +81,8 @@ impl SequenceGaps {
             return Ok(());
         }
         self.sweep();
-        let (header, sequence) = (batch.header(), Sequence(batch.header().base_sequence));
+        let header = batch.header();
+        let sequence = Sequence(batch.header().base_sequence);
         for topic in [TopicKey::Id(partition.topic.0), TopicKey::Name(Arc::clone(&partition.name))] {
             let key = (header.producer_id, header.producer_epoch, partition.index, topic);
             let Some(gap) = self.gaps.get(&key).filter(|gap| !sequence.is_before(gap.first)) else { continue };

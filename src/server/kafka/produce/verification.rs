@@ -52,7 +52,9 @@ impl UnverifiedAppends {
         batch: &BatchHeader,
         id: &Text,
     ) {
-        let (producer, epoch, version) = (batch.producer_id, batch.producer_epoch, context.version());
+        let producer = batch.producer_id;
+        let epoch = batch.producer_epoch;
+        let version = context.version();
         let first_sequence = Sequence(batch.base_sequence);
         if !context.is_producer_confirmed(id, producer)
             || partition.begin_verification(producer, epoch, Some(first_sequence)).is_some()

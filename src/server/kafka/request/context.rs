@@ -82,8 +82,8 @@ impl Client {
         local_addr: SocketAddr,
         principal: Principal,
     ) -> Self {
-        let (authorizer, images) =
-            (listener_context.security.authorizer.clone(), listener_context.raw_broker().images());
+        let authorizer = listener_context.security.authorizer.clone();
+        let images = listener_context.raw_broker().images();
         let access = Rc::new(ClientAccess::new(authorizer, images, principal, address.ip()));
         let confirmed_producer = RefCell::default();
         let (sequence_gaps, coordinator_lookups, writer) = Default::default();

@@ -121,7 +121,8 @@ impl Exchange {
             Err(error) => {
                 self.fail(error, received_at).await;
                 let text = format!("Authentication failed: invalid credentials with SASL mechanism {}", self.name());
-                let (error_code, error_message) = (ErrorCode::SaslAuthenticationFailed, Some(text.into()));
+                let error_code = ErrorCode::SaslAuthenticationFailed;
+                let error_message = Some(text.into());
                 (SaslAuthenticateResponse { error_code, error_message, ..Default::default() }, Step::Failed)
             }
         }
@@ -130,10 +131,12 @@ impl Exchange {
     /// Counts and logs a failed login, then waits until `connection.failed.authentication.delay.ms` has passed since
     /// `received_at`. This hides from the client how long the credential check took.
     pub async fn fail(&self, error: LoginError, received_at: Instant) {
-        let (listener, counts) = (&self.context.listener, &self.context.metrics.logins);
+        let listener = &self.context.listener;
+        let counts = &self.context.metrics.logins;
         counts.record(if self.previous.is_some() { LoginEvent::RenewalFailed } else { LoginEvent::Failed }, listener);
         if counts.may_log_failure() {
-            let (from, mechanism) = (self.from, self.name());
+            let from = self.from;
+            let mechanism = self.name();
             warn!(event = "sasl.login_failed", %from, listener, mechanism, reason = %error, "client failed to log in");
         }
         let delay_ms = self.context.settings().number(key!("connection.failed.authentication.delay.ms"));
@@ -164,7 +167,8 @@ impl Exchange {
         // A lifetime of 0 would tell the client that its session never expires.
         response.session_lifetime_ms =
             lifetime.map_or(0, |it| i64::try_from(it.as_millis()).unwrap_or(i64::MAX).max(1));
-        let (from, listener) = (self.from, &self.context.listener);
+        let from = self.from;
+        let listener = &self.context.listener;
         let event = if self.previous.is_some() { LoginEvent::Renewed } else { LoginEvent::Succeeded };
         self.context.metrics.logins.record(event, listener);
         debug!(event = "sasl.logged_in", %from, listener, mechanism = self.name(), %principal, "client logged in");
@@ -200,7 +204,8 @@ impl Exchange {
             return Ok((reply, None));
         };
         // The credential is read again, so that a client cannot keep an exchange open to outlast its own deletion.
-        let ((credential, exists), principal) = (self.lookup(mechanism, server.user()), Principal::user(server.user()));
+        let (credential, exists) = self.lookup(mechanism, server.user());
+        let principal = Principal::user(server.user());
         match server.finish(message, &credential) {
             Ok(reply) if exists => Ok((reply, Some((principal, None)))),
             Err(ScramError::WrongProof) if exists => Err(LoginError::WrongPassword(principal)),
