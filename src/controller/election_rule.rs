@@ -95,23 +95,36 @@ pub(super) fn evaluate(contest: &Contest<'_>) -> Verdict {
     let silent = contest.select(|replica| replica == Replica::Silent);
     let trusted = if contest.is_elr_outdated { ReplicaSet::EMPTY } else { contest.elr };
 
-    // Any intact member would be safe. Waiting for the other running members keeps more of the uncommitted records.
+    // Step 1. Nothing has been committed since an ELR member left the ISR, so any intact one would be safe, and
+    // replicas that are down need not return. Waiting for the other running members keeps more of the uncommitted
+    // records.
     let intact = trusted.and(contest.in_state(LogState::Intact));
     if !intact.is_empty() && trusted.and(silent).is_empty() {
         return contest.elect(intact, Basis::Intact);
     }
+
+    // The remaining steps compare logs, so first wait for those that are still expected. After a recovery of the
+    // metadata, the best log may be on a broker that is not listed as a replica. Only an operator's request gives that
+    // log up.
     if contest.may_lack_replicas && contest.unclean != Unclean::Requested {
         return wait(WaitReason::AbsentBrokers, ReplicaSet::EMPTY);
     }
+
+    // A running replica reports soon, and may have the best log. Even an unclean election waits for it.
     if !silent.is_empty() {
         return wait(WaitReason::Reports, silent);
     }
 
+    // Step 2. Every ELR member received every committed record, so a record survives unless all the `plausible` members
+    // lost it. Their number only decides whether it is safe to elect now. Every usable log is compared.
     let candidates = contest.select(can_lead);
     let plausible = trusted.and(contest.in_state(LogState::MaybeTruncated));
     if plausible.len() >= contest.min_isr {
         return contest.elect(candidates, Basis::Compared);
     }
+
+    // Step 3. No log is known to be complete. An operator can prefer availability to the records that only the absent
+    // replicas may have.
     let is_allowed = match contest.unclean {
         Unclean::Disabled => false,
         // After a recovery, the log may be on a broker that the metadata has forgotten and that has yet to register.
@@ -122,14 +135,21 @@ pub(super) fn evaluate(contest: &Contest<'_>) -> Verdict {
         return contest.elect(candidates, Basis::Unclean);
     }
 
+    // Step 4. A replica that is down or unreadable may still have every committed record. If another one were elected
+    // now, it would have to truncate them when it returns.
     let absent = contest.select(|replica| replica == Replica::Down).with(contest.in_state(LogState::Unreadable));
     if !absent.is_empty() {
         return wait(WaitReason::AbsentReplicas, absent);
     }
+
+    // A log that looks lost may be on a volume that is only unmounted. If that can be true of the whole ELR, keep
+    // waiting, or the new leader would hand out the offsets of committed records again.
     let missing = contest.select(|replica| replica == Replica::Removed).with(contest.in_state(LogState::Missing));
     if contest.elr.is_subset_of(missing) {
         return wait(WaitReason::LogsMissing, contest.elr);
     }
+
+    // All replicas have reported. The best log may lack committed records, but there is nothing left to wait for.
     contest.elect(candidates, Basis::Unclean)
 }
 

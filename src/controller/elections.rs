@@ -131,30 +131,44 @@ impl<'a> Elector<'a> {
         let old = &partition.state;
         let min_isr = partition.effective_min_isr(self.min_insync_replicas);
         let usable = self.classify(partition, plan);
+
+        // Settle the ISR first, because the leader comes from it. The members that leave it have every record that was
+        // committed so far. They join the ELR before the election, which turns to the ELR if the ISR is empty.
         let isr = narrow_isr(plan, &usable, min_isr);
         let mut new =
             PartitionState { isr, offline: plan.offline, impaired: plan.impaired, recovery: plan.recovery, ..*old };
         new.elr = old.elr.with(old.isr).without(isr);
 
         let basis = self.elect(index, partition, &mut new, plan.election, &usable);
+
         // The ELR ends when commits resume, or when an unclean election has replaced the history that it refers to.
         let keeps_elr = new.isr.len() < min_isr && basis != Basis::Unclean;
         new.elr = if keeps_elr { new.elr.without(new.isr) } else { ReplicaSet::EMPTY };
+
         // Without `fsync`, only ELR members stay flushed: the ISR may commit further records that are only in memory.
         new.flushed = plan.flushed.and(if self.uses_fsync { new.isr.with(new.elr) } else { new.elr });
         if basis != Basis::Intact {
             new.flushed = ReplicaSet::EMPTY; // even the new leader's log may be unflushed
         }
+
+        // Compare before the epochs are raised, or every evaluation would look like a change.
         if new == *old {
             return None;
         }
 
+        // Losing the leader starts a new epoch too. `evaluate` uses that epoch to recognize the reports that were made
+        // after the log stopped growing.
         if new.leader != old.leader || plan.bumps_leader_epoch {
             new.leader_epoch = old.leader_epoch.next(); // rule R11: a new leader gets a new epoch
         }
+
+        // Only an intact log proves that no committed record was lost. After any other election, a follower that has
+        // more than the leader must be allowed to truncate below its high watermark, or it could never rejoin.
         if basis != Basis::Intact {
             new.unclean_epoch = Some(new.leader_epoch); // rule R3: followers may have to truncate committed records
         }
+
+        // A new partition epoch invalidates the ISR changes that the leader has proposed for the old state.
         new.partition_epoch = old.partition_epoch.next();
         Some(new)
     }
@@ -168,17 +182,23 @@ impl<'a> Elector<'a> {
         election: Election,
         usable: &Suitability,
     ) -> Basis {
+        // Every ISR member has all committed records, so any of them can lead without a comparison of logs.
         if let Some(slot) = self.pick_from_isr(partition, new, election, usable) {
             set_leader(partition, new, slot);
             return Basis::Intact;
         }
-        // Replicas report their logs only after they have seen that the leader is gone. If the ISR still has members,
-        // the partition waits until they are active again or fenced.
+
+        // Replicas report their logs only after they have seen that the leader is gone. An election from an empty ISR
+        // therefore takes two changes: one removes the leader, and the reports cause the next (`report_logs`). If the
+        // ISR still has members, the partition waits until they are active again or fenced.
         let has_reports = new.isr.is_empty() && new.leader.is_none();
         clear_leader(new);
         if !has_reports {
             return Basis::Intact;
         }
+
+        // The ISR is empty, so the ELR and the reports decide. If the verdict is to wait, the partition stays offline,
+        // which loses no records.
         let Verdict::Elect { mut best, basis } = self.evaluate(index, partition, new, election) else {
             return Basis::Intact;
         };
@@ -189,9 +209,13 @@ impl<'a> Elector<'a> {
         {
             best = last_leader;
         }
+
         // Among equal logs, the last leader's is preferred. Another replica may have missed a deletion of records.
         let preferred = last_leader.and(best).and(usable.favored).first_position();
         let Some(slot) = preferred.or_else(|| self.pick(partition, best, usable)) else { return Basis::Intact };
+
+        // The other logs may be shorter or may have diverged, so the leader is the only ISR member. The others join
+        // once they have caught up with it (rule R8).
         set_leader(partition, new, slot);
         new.isr = ReplicaSet::at(slot);
         if basis == Basis::Unclean {
@@ -208,6 +232,8 @@ impl<'a> Elector<'a> {
         state: &PartitionState,
         election: Election,
     ) -> Verdict {
+        // A report counts only if it was made in the current leader epoch, which has no leader. An older one describes
+        // a log that may have been appended to or truncated since.
         let describe = |id: &NodeId| {
             let Some(node) = self.image.nodes().get(*id) else { return Replica::Removed };
             let report = node.log_reports.get(&(self.topic, index));
@@ -218,11 +244,13 @@ impl<'a> Elector<'a> {
             }
         };
         let replicas: Vec<Replica> = partition.replicas.iter().map(describe).collect();
+
         let unclean = match election {
             Election::Unclean => Unclean::Requested,
             _ if self.unclean => Unclean::Enabled,
             _ => Unclean::Disabled,
         };
+
         election_rule::evaluate(&Contest {
             replicas: &replicas,
             elr: state.elr,
@@ -241,10 +269,14 @@ impl<'a> Elector<'a> {
         election: Election,
         usable: &Suitability,
     ) -> Option<usize> {
+        // A change of leader interrupts clients, so the current one may stay even while its node shuts down. An
+        // impaired leader gives way only if a healthy member can take over.
         let leader = new.leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
         let has_healthy_member = !new.isr.and(usable.healthy).is_empty();
         let replaced = if has_healthy_member { new.impaired } else { ReplicaSet::EMPTY };
         let current = leader.and(new.isr).and(usable.serving).without(replaced).first_position();
+
+        // A request to move the leadership falls back to the current leader, so it never takes a partition offline.
         let preferred = ReplicaSet::at(0).and(new.isr).and(usable.favored).first_position();
         match election {
             Election::Preferred => preferred.or(current),
@@ -510,6 +542,8 @@ pub(super) fn resume_after_recovery(draft: &mut Draft<'_>) {
     if !draft.env.recovery.has_happened() {
         return;
     }
+
+    // A partition that gains replicas is not elected in the same step, because their logs must be compared too.
     let mut changes = Changes::default();
     for topic in draft.image().topics().iter() {
         let elector = Elector::new(draft, topic.id);

@@ -102,9 +102,15 @@ fn validate(
     change: &AlterPartition,
 ) -> Result<ReplicaSet, Rejection> {
     let state = &partition.state;
+
+    // An epoch from the future means that this controller is the outdated one. Any of the errors below could stop a
+    // valid leader (KAFKA-14154).
     if change.leader_epoch > state.leader_epoch || change.partition_epoch > state.partition_epoch {
         return Err(RejectionCode::NotController.because("the controller does not know the request's epoch yet"));
     }
+
+    // A replaced leader knows nothing about the records committed since. Its epoch is checked before its id, so that it
+    // learns that it was fenced.
     if change.leader_epoch < state.leader_epoch {
         let reason = format!("the leader epoch is {}, not {}", state.leader_epoch, change.leader_epoch);
         return Err(RejectionCode::FencedLeaderEpoch.because(reason));
@@ -112,10 +118,14 @@ fn validate(
     if state.leader != Some(leader) {
         return Err(RejectionCode::InvalidRequest.because(format!("node {leader} does not lead the partition")));
     }
+
+    // The proposal replaces the whole ISR. If it were based on an older state, it could undo a change that the leader
+    // has not seen, such as the removal of a fenced broker.
     if change.partition_epoch < state.partition_epoch {
         let reason = format!("the partition epoch is {}, not {}", state.partition_epoch, change.partition_epoch);
         return Err(RejectionCode::InvalidUpdateVersion.because(reason));
     }
+
     let not_replica =
         |node| RejectionCode::InvalidRequest.because(format!("node {node} is not a replica of the partition"));
     let isr = partition.set_of(change.isr.iter().map(|member| member.node)).map_err(not_replica)?;
@@ -125,6 +135,9 @@ fn validate(
     if change.recovery == LeaderRecovery::Recovering && (state.recovery == LeaderRecovery::Recovered || isr.len() > 1) {
         return Err(RejectionCode::InvalidRequest.because("a recovering leader must be the only ISR member"));
     }
+
+    // An ISR member can be elected without a look at its log. The leader's knowledge of that log is valid only for the
+    // broker epoch in which it was acknowledged, because a restart can lose records (KIP-903).
     for member in &change.isr {
         check_member(draft, partition, *member)?;
     }
@@ -153,9 +166,13 @@ fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> 
 
 /// Plans an ISR change. Tries to replace a leader that is shutting down, being drained or out of disk space.
 fn plan_change(draft: &Draft<'_>, partition: &Partition, change: &AlterPartition, isr: ReplicaSet) -> ChangePlan {
+    // A replica in `flushed` counts as intact even after a power loss, so only the leader's confirmation adds one.
+    // Without it, the current members keep their status, and a joining replica loses any that it had in the ELR.
     let known = partition.state.flushed;
     let flushed = if change.flushed { known.with(isr) } else { known.without(isr.without(partition.state.isr)) };
     let plan = ChangePlan { isr, recovery: change.recovery, flushed, ..ChangePlan::new(partition, Election::Keep) };
+
+    // A leader that should have handed over may have had no successor so far. The new ISR may contain one.
     let Some(leader) = partition.state.leader.and_then(|leader| draft.image().nodes().get(leader)) else {
         return plan;
     };

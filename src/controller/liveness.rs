@@ -228,11 +228,15 @@ impl Liveness {
     ///
     /// `confirmed` is true if a quorum has confirmed this controller as leader since the last tick.
     pub fn tick(&mut self, now: Millis, confirmed: bool) -> Vec<FenceVerdict> {
+        // A late tick means that this controller was stalled, and heartbeats may be waiting unread. Counting that time
+        // as silence would fence healthy nodes.
         let late = self.last_tick.is_some_and(|last| now.since(last) > self.config.tick + self.config.max_tick_delay);
         if late {
             self.trusted_since = now;
         }
         self.last_tick = Some(now);
+
+        // Look at all nodes together first, because an outage suspends the verdicts that rest on silence.
         self.detect_outage(now, confirmed);
         let verdict = |(node, session): (&NodeId, &NodeSession)| {
             let silence = now.since(session.last_heartbeat);
@@ -243,6 +247,9 @@ impl Liveness {
 
     fn evaluate(&self, session: &NodeSession, now: Millis) -> Option<FenceReason> {
         let config = &self.config;
+
+        // A closed stream or a refused connection is direct evidence, which counts even during an outage. A stream that
+        // only broke may be a fault of one link, so another node must have lost contact too.
         match session.stream {
             StreamState::Closed => return Some(FenceReason::Goodbye),
             StreamState::Broken { refused: MIN_REFUSED_CONNECTS.., .. } => return Some(FenceReason::ConnectionRefused),
@@ -254,9 +261,13 @@ impl Liveness {
             }
             StreamState::Open => {}
         }
+
+        // The remaining evidence is silence, which looks the same if this controller is the one that is cut off.
         if self.outage.is_some_and(|confirmations| confirmations < MIN_CONFIRMATIONS) {
             return None;
         }
+
+        // Failed probes from several nodes rule out a single broken link, so there is no need to wait for the timeout.
         if self.is_corroborated(session, now) {
             return Some(FenceReason::SilenceCorroborated);
         }
