@@ -224,12 +224,15 @@ impl EpochRebuilder {
 
     /// Returns the rebuilt epoch cache for a log that ends at `end`.
     pub(super) fn finish(mut self, end: Offset) -> EpochCache {
+        // No batch has confirmed the remaining entries. One that starts exactly at the log end is an epoch without
+        // records, which elections need. One that starts later would claim records that this log has lost.
         for entry in self.pending {
             if entry.start == end {
                 self.rebuilt.begin(entry.epoch, entry.start);
             }
         }
         self.rebuilt.entries.retain(|entry| entry.start <= end);
+
         self.rebuilt.dirty = self.rebuilt.entries != self.stored;
         self.rebuilt
     }

@@ -56,12 +56,16 @@ impl Flush {
         if Mutant::FlushWithoutSync.is_enabled() {
             return Ok(());
         }
+
         for file in &self.files {
             file.run(&self.dir)?;
         }
         if let Some(file) = &self.epochs {
             sync_file(&**file, &self.dir)?;
         }
+
+        // Syncing a file does not make its name durable. Without this step, a power loss could drop a new segment, or
+        // undo the rename of the epoch checkpoint.
         match self.sync_dirs() {
             // The partition was deleted during the flush, so there is no directory left to sync.
             Err(_) if self.dir.disk.is_revoked() => Ok(()),
@@ -92,9 +96,14 @@ impl Log {
         if let Some(file) = &flush.epochs {
             self.epochs.mark_synced(file);
         }
+
+        // If a truncation overlapped this flush, the offsets below `flush.end` may now hold records that it did not
+        // sync.
         if flush.generation != self.generation {
             return;
         }
+
+        // A partial flush stops before the last segments, so it may not have reached the one that was truncated.
         self.recovery_point = self.recovery_point.max(flush.end);
         self.has_unsynced_truncation &= flush.is_partial;
         for file in &flush.files {
@@ -127,9 +136,13 @@ impl Log {
     /// and the indexes. Once it has run, the log needs no recovery, even after a power loss.
     pub fn close(&mut self) -> Result<Flush, LogError> {
         self.check_usable()?;
+
+        // Recovery trusts the indexes of a closed log, so they must be complete and be part of the flush.
         let (active, dir) = self.active();
         active.seal(dir)?;
         let flush = self.prepare_flush(true)?;
+
+        // A later write would not be covered by the flush, although the log is recorded as closed.
         self.failed = Some("the log was closed".into());
         Ok(flush)
     }
@@ -149,6 +162,9 @@ impl Log {
         }
         let epochs = self.epochs.file_to_sync(&self.dir)?;
 
+        // Start with the oldest unflushed segment, because the recovery point promises that everything below it is
+        // durable. The offset and time indexes of the active segment need no sync, as recovery rebuilds them after a
+        // crash.
         let is_partial = !closing && self.has_flush_backlog();
         let first = self.first_unflushed();
         let until = if is_partial { first + MAX_FLUSH_SEGMENTS } else { self.segments.len() };
@@ -161,6 +177,7 @@ impl Log {
                 files.extend(segment.begin_sync(&self.dir, index < active || closing)?);
             }
         }
+
         Ok(Flush {
             dir: self.dir.clone(),
             files,

@@ -146,6 +146,7 @@ impl Log {
     ) -> Result<RecoveredLog, LogError> {
         let dir = SegmentDir::new(disk, path);
         let mut recover = |on_damage| Self::recover(&dir, options, params, on_damage, Some(save_tail), visitor, now);
+        // Try a strict recovery first, because only its error describes the damage.
         match recover(OnDamage::Fail) {
             Err(error @ LogError::Corrupt { .. }) => {
                 Ok(RecoveredLog { damage: Some(error), ..recover(OnDamage::Keep)? })
@@ -163,22 +164,35 @@ impl Log {
         visitor: &mut dyn ProducerVisitor,
         now: WallMillis,
     ) -> Result<RecoveredLog, LogError> {
+        // Finish an interrupted compaction first. Some of its source segments may already be deleted, which validation
+        // would take for lost records.
         let mut files = dir.list_files()?;
         if !files.swaps.is_empty() {
             dir.complete_swaps(&files.swaps)?;
             files = dir.list_files()?;
         }
+
+        // Load the segments, and decide which of them the last shutdown can have left incomplete. The scan of those
+        // finds the log end. It truncates what a crash can explain, and treats any other defect as damage.
         let mut recovery = Recovery { on_damage, save_tail, ..Recovery::new(dir, options, params, &files, now)? };
         recovery.find_unindexed_abort()?;
         recovery.validate(&files, now)?;
+
+        // The batches that validation has written again are durable only after a sync.
         if params.shutdown == LastShutdown::MissedSync {
             recovery.sync_tail()?;
         }
+
+        // A wrong base offset is exposed by the next batch, and the last batch has none. Only the caller knows whether
+        // compaction can explain a gap before it.
         let truncated = recovery.truncated.take();
         let unindexed_abort = recovery.unindexed_abort;
         let ends_after_gap = recovery.is_after_gap && recovery.end > Some(params.recovery_point);
         let mut log = recovery.finish(files.snapshots, now)?;
-        // A replay from an older snapshot only rebuilds the indexes, because the latest one may know more producers.
+
+        // Producers are replayed last, so that they know only the batches that survived. An abort that is missing from
+        // its index would show aborted records to `read_committed` consumers, so replay from before it first. That
+        // replay only rebuilds the indexes, because the latest snapshot may know more producers.
         if let Some(marker) = unindexed_abort {
             log.replay(marker, visitor)?;
         }
@@ -203,6 +217,9 @@ impl Log {
             let view = self.view_at(index, &ReadRequest::all(from))?;
             let begin = view.find_batch(from, Wait::Yes)?.map_err(LogError::io(&view.path))?;
             let Some((position, _)) = begin else { continue };
+
+            // A marker does not record where its transaction began. Only the visitor knows that, so the entries of the
+            // transaction index come from it.
             let mut scan = BatchScanner::new(Arc::clone(&view.file), position, view.size);
             let mut aborted = Vec::new();
             while let Some(header) = scan.header().map_err(LogError::io(&view.path))? {
@@ -213,6 +230,9 @@ impl Log {
                 self.since_snapshot += header.size() as u64;
                 scan.skip(&header);
             }
+
+            // Add the entries that the index lacks. The next recovery checks them again only above the recovery point,
+            // so those below it must be written atomically and durably.
             aborted.retain(|transaction| !self.segments[index].has_aborted_from(transaction.last));
             if aborted.first().is_some_and(|first| first.last < self.recovery_point) {
                 self.segments[index].restore_aborted(&self.dir, &aborted)?;
@@ -263,6 +283,8 @@ impl<'a> Recovery<'a> {
         files: &DirListing,
         now: WallMillis,
     ) -> Result<Self, LogError> {
+        // The log start offset is checkpointed before segments are deleted. Finish a deletion that a crash has
+        // interrupted, and do not expect the records below that offset to exist.
         if params.recovery_point <= params.log_start {
             params.recovery_point = Offset(0); // all flushed records are below the log start, so none are required
         }
@@ -277,6 +299,8 @@ impl<'a> Recovery<'a> {
         let load = |base: &Offset| Segment::load(dir, *base, files.txn_indexes.binary_search(base).is_ok(), now);
         let segments = files.logs[deleted..].iter().map(load).collect::<Result<Vec<_>, _>>()?;
 
+        // Reading every segment would make a start slow, so scan only what is in doubt. After a crash, that is
+        // everything from the recovery point. After a clean stop, it is the last segment, to find where the log ends.
         let stored = if files.has_epochs { read_epochs(dir)? } else { None };
         let last = segments.len().saturating_sub(1);
         let (first, rebuild) = match (&stored, params.shutdown) {
@@ -289,7 +313,9 @@ impl<'a> Recovery<'a> {
             _ => (last, false),
         };
         let epochs = EpochRebuilder::new(stored.unwrap_or_default());
-        // A machine crash can lose the first segment but keep the second.
+
+        // A machine crash can lose the first segment but keep the second. A scan from the first segment therefore
+        // expects it to begin at or before the log start offset, so that such a loss shows as a gap.
         let begin = segments.first().map(|segment| segment.base().min(params.log_start));
         let end = begin.filter(|_| first == 0 && params.shutdown.may_have_lost_writes());
         Ok(Self {
@@ -329,11 +355,16 @@ impl<'a> Recovery<'a> {
     }
 
     fn validate(&mut self, files: &DirListing, now: WallMillis) -> Result<(), LogError> {
+        // The segments before `first` are durable, so their records are trusted. Their indexes can still be missing,
+        // for example after an interrupted compaction.
         for index in 0..self.first {
             if lacks_index(files, self.segments[index].base()) {
                 self.reindex(index)?;
             }
         }
+
+        // The position of a defect decides what it means. In durable data it is damage, and a truncation would silently
+        // drop flushed records. Anywhere else it is an incomplete write, and the log ends there.
         for index in self.first..self.segments.len() {
             match self.validate_segment(index)? {
                 Some(defect) if self.is_damage(index) => self.keep_damage(index, &defect, files, now)?,
@@ -341,6 +372,9 @@ impl<'a> Recovery<'a> {
                 None => {}
             }
         }
+
+        // A log can consist of valid batches and still be too short, if a file was lost or cut between two batches.
+        // Only the recovery point reveals that.
         let end = self.end.unwrap_or(self.params.log_start);
         if end >= self.params.recovery_point {
             return Ok(());
@@ -354,6 +388,8 @@ impl<'a> Recovery<'a> {
 
     /// Returns whether a defect that the scan has just found in a segment is in data that no crash can have changed.
     fn is_damage(&self, index: usize) -> bool {
+        // A crash cannot change the data below the recovery point, and a log that was closed has no incomplete writes.
+        // A defect right after a corrupt batch may only be the result of that batch's wrong length.
         let end = self.end.unwrap_or_else(|| self.segments[index].base());
         end < self.params.recovery_point || self.is_after_corrupt_batch || !self.params.shutdown.may_have_lost_writes()
     }
@@ -370,10 +406,13 @@ impl<'a> Recovery<'a> {
         let base = self.segments[index].base();
         let position = self.segments[index].size();
         let following = self.segments.get(index + 1).map(Segment::base);
-        // Only a log that was closed is known to end at its recovery point.
+
+        // The damage hides the segment's end offset, and a guess could hand out offsets twice. The next segment's name
+        // gives it, and so does the recovery point of a log that was closed. It must be in the flushed range.
         let closed_at = (self.params.shutdown == LastShutdown::CleanStop).then_some(self.params.recovery_point);
         let possible_ends = self.end.unwrap_or(base).max(base.plus(1))..=self.params.recovery_point;
         let next = following.or(closed_at).filter(|next| possible_ends.contains(next));
+
         // No checksum covers an epoch, so the wrong one may be an earlier one that the log would keep.
         let may_keep = self.on_damage == OnDamage::Keep && !matches!(defect, BatchDefect::EpochDecreases { .. });
         let Some(next) = next.filter(|_| may_keep) else {
@@ -382,6 +421,8 @@ impl<'a> Recovery<'a> {
 
         // The stored indexes still lead to the batches behind the damage.
         self.segments[index] = Segment::load(self.dir, base, files.txn_indexes.binary_search(&base).is_ok(), now)?;
+
+        // New records go to a new segment, because no scan could reach them behind the damage.
         if following.is_none() {
             let mut active = Segment::empty(next, now);
             active.open(self.dir)?;
@@ -408,9 +449,15 @@ impl<'a> Recovery<'a> {
         let segment = &mut self.segments[index];
         let path = self.dir.file_path(segment.base(), FileKind::Log);
         let size = segment.size();
+
+        // Transaction index entries above the recovery point may be torn, or describe markers that the crash has lost.
+        // The producer replay adds the valid ones again.
         if self.params.shutdown.may_have_lost_writes() {
             segment.recover_aborted(self.dir, self.params.recovery_point)?;
         }
+
+        // After a crash, the offset index may point to data that never reached the disk, so it is rebuilt from the
+        // start of the segment. After a clean stop, the scan can begin at its last entry.
         let file = segment.open(self.dir)?;
         let entry =
             if self.rebuild { None } else { last_indexed_batch(segment, &file).map_err(LogError::io(&path))? };
@@ -421,6 +468,7 @@ impl<'a> Recovery<'a> {
                 0
             }
         };
+
         if index == self.first {
             self.epochs.start_scan(entry.map_or_else(|| self.segments[index].base(), |entry| entry.base_offset));
         }
@@ -429,11 +477,15 @@ impl<'a> Recovery<'a> {
         } else if let Err(defect) = self.check_base_offset(self.segments[index].base()) {
             return Ok(Some(defect));
         }
+
         let mut scan = BatchScanner::new(file, position, size);
         let defect = self.scan_batches(index, &mut scan).map_err(LogError::io(path))?;
         if defect.is_some() && self.is_damage(index) {
             return Ok(defect); // the stored indexes cover more of the segment than the rebuilt ones
         }
+
+        // Save the indexes that were rebuilt. Those of an earlier segment are synced now, because it may be below the
+        // recovery point, where flushes sync nothing and the next recovery trusts them.
         let segment = &mut self.segments[index];
         if entry.is_none() && segment.size() > 0 {
             if is_last { ignore_retriable(segment.store(self.dir))? } else { segment.seal_durably(self.dir)? }
@@ -444,6 +496,8 @@ impl<'a> Recovery<'a> {
 
     fn scan_batches(&mut self, index: usize, scan: &mut BatchScanner) -> io::Result<Option<BatchDefect>> {
         while let Some(header) = scan.header()? {
+            // The checksum covers neither the base offset nor the leader epoch, so these are checked against the
+            // batches before and after this one.
             let checked = match header {
                 Ok(header) => self.check_batch(&header).map(|()| header),
                 Err(defect) => Err(defect),
@@ -455,6 +509,8 @@ impl<'a> Recovery<'a> {
             if let Err(defect) = self.check_jump(index, scan, &header)? {
                 return Ok(Some(defect));
             }
+
+            // The checksum detects a batch that was only partly written. A salvage keeps a flushed batch that fails it.
             // Consumers verify checksums too, so they are not misled by a corrupt batch that stays in the log.
             let may_keep = self.on_damage == OnDamage::Keep && header.next_offset() <= self.params.recovery_point;
             self.is_after_corrupt_batch = match scan.verify(&header)? {
@@ -463,9 +519,14 @@ impl<'a> Recovery<'a> {
                 Err(_) if Mutant::TornBatchAccepted.is_enabled() => false,
                 Err(defect) => return Ok(Some(defect)),
             };
+
+            // After a failed sync, this batch may have been read from a cached page that is marked as clean. Writing it
+            // again makes the next sync include it.
             if self.params.shutdown == LastShutdown::MissedSync && header.next_offset() > self.params.recovery_point {
                 scan.rewrite(&header)?;
             }
+
+            // Only an accepted batch moves the segment's size and the log end, so a truncation cuts right after it.
             if header.attributes.is_control() {
                 self.note_marker(index, scan, &header)?;
             }
@@ -520,6 +581,9 @@ impl<'a> Recovery<'a> {
         if header.base_offset == end && header.leader_epoch == last_epoch {
             return Ok(Ok(()));
         }
+
+        // Compaction and elections cause real jumps, so only the next batch can reveal a false one. After the last
+        // batch of a segment, the name of the next segment gives the offset.
         let next = scan.next_header(header)?;
         let next_base = next.map(|next| next.base_offset).or(self.segments.get(index + 1).map(Segment::base));
         if next_base.is_some_and(|next_base| is_misplaced(header, end, next_base)) {
@@ -550,9 +614,14 @@ impl<'a> Recovery<'a> {
         let position = segment.size();
         let path = self.dir.file_path(segment.base(), FileKind::Log);
         let end = self.end.unwrap_or_else(|| segment.base());
+
+        // Save the bytes before any are removed. What looks like an incomplete write can be damage to acknowledged
+        // records, and a partition's last copy cannot get them back from a leader.
         self.save_invalid_tail(index)?;
         let mut bytes = self.segments[index].truncate_rest(self.dir)?;
-        // Delete an emptied segment unless its base offset is the new log end offset.
+
+        // Later segments go too, even if they are valid, because the log must have no hole. An emptied segment stays
+        // only if its base offset is the new log end offset, because its name must match the next record.
         let kept = if position == 0 && self.segments[index].base() != end { index } else { index + 1 };
         while self.segments.len() > kept {
             let mut later =
@@ -563,6 +632,8 @@ impl<'a> Recovery<'a> {
                 self.dir.remove(later.base(), kind)?;
             }
         }
+
+        // Sync before the offsets are used again, or a second crash could bring the removed segments back.
         self.dir.sync()?;
         self.truncated = Some(TruncatedTail { end, path, position, bytes, reason: defect.to_string() });
         Ok(())
@@ -614,6 +685,9 @@ impl<'a> Recovery<'a> {
         log.log_end = end;
         let (active, dir) = log.active();
         active.truncate_aborted(dir, end)?; // a crash may have left a truncation half done
+
+        // The files can start after the checkpointed log start, which the caller treats as damage. The recovery point
+        // is not raised, because data that passed validation may still be only in the page cache.
         log.log_start = log.segments[0].base().max(self.params.log_start);
         log.recovery_point = self.params.recovery_point.min(end);
         log.is_dir_durable = log.recovery_point > log.log_start; // a completed flush has synced the directory too
@@ -622,6 +696,9 @@ impl<'a> Recovery<'a> {
             log.reset_to(log.log_start, now)?; // no readable records survived, so restart at the log start offset
             log.sync_dir()?;
         }
+
+        // The epochs must describe exactly the batches that survived, because truncations and elections compare logs by
+        // them.
         log.epochs = self.epochs.finish(end);
         if log.epochs.is_dirty() && self.params.shutdown.may_have_lost_writes() {
             // An outdated epoch checkpoint shows that the crash undid changes to the directory. That can bring back a
@@ -629,11 +706,15 @@ impl<'a> Recovery<'a> {
             let trusted_end = log.recovery_point.max(log.log_start);
             log.remove_snapshots(|offset| offset > trusted_end)?;
         }
+
         log.epochs.truncate_start(log.log_start);
         ignore_retriable(log.epochs.store(&log.dir))?;
         if self.params.shutdown != LastShutdown::CleanStop {
             log.epochs.mark_dirty();
         }
+
+        // A snapshot beyond the log end knows batches that are gone, so their retries would be taken for duplicates.
+        // One beyond an unflushed marker would keep the replay from restoring that marker's transaction index entry.
         log.remove_snapshots_outside()?;
         if let Some(marker) = self.first_marker.filter(|_| self.params.shutdown.may_have_lost_writes()) {
             log.remove_snapshots(|offset| offset > marker)?; // so that the producer replay includes this marker

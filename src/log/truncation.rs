@@ -60,10 +60,13 @@ impl Log {
         if offset < self.log_start {
             return Err(self.out_of_range(offset));
         }
+
         let (_, end) = self.truncation_point(offset)?;
         let segment = self.segments[self.segment_index(end)].base();
         let ends_here = self.find_batch(end.plus(-1))?.is_some_and(|(_, header)| header.base_offset < end);
-        // A truncation inside a compaction gap briefly leaves the log ending before the gap.
+
+        // A truncation inside a compaction gap briefly leaves the log ending before the gap, until the empty batch is
+        // written. A crash at that moment must not look like a loss, so the whole segment counts as unflushed.
         let safe = if end == segment || ends_here { end } else { segment };
         self.lower_recovery_point(safe);
         Ok(safe)
@@ -106,6 +109,7 @@ impl Log {
         if offset < self.log_start {
             return Err(self.out_of_range(offset));
         }
+
         // Open every file before the first change, so that the open file limit cannot leave the truncation half done.
         let (position, end) = self.guard_write(|log| log.truncation_point(offset))?;
         let _open_files = self.guard_write(|log| log.hold_truncation_files(position, end))?;
@@ -127,8 +131,12 @@ impl Log {
     }
 
     fn apply_truncation(&mut self, position: Option<u64>, end: Offset) -> Result<(), LogError> {
+        // A flush or a compaction pass that is running has seen the old records, so its result must not be applied. A
+        // staged swap goes first, because recovery would install it over the truncated segments.
         self.generation += 1;
         self.drop_staged()?;
+
+        // Remove the newest segment first, so that a process crash at any point leaves a log without a hole.
         let mut last = None;
         if let Some(position) = position {
             self.has_unsynced_truncation = true;
@@ -139,6 +147,9 @@ impl Log {
             }
             last = self.segments[index].truncate(&self.dir, position, end, &self.options)?;
         }
+
+        // Other records will take the removed offsets. They must not count as flushed or compacted, be read from the
+        // cache, or belong to a removed epoch.
         self.log_end = end;
         self.log_start = self.log_start.min(end);
         self.recovery_point = self.recovery_point.min(end);
@@ -146,12 +157,19 @@ impl Log {
         self.cleaning_to = self.cleaning_to.min(end);
         self.tail.truncate(end);
         self.epochs.truncate_end(end);
+
+        // Recovery takes the log end from the last batch. If compaction has removed the records just before `end`, a
+        // restart would move the end back without a batch there.
         if position.is_some() && last.map_or(self.active_base(), |last| last.next_offset()) < end {
             self.write_gap_batch(last)?;
         }
+
         // If the epochs cannot be written now, the flush that completes the truncation writes them.
         ignore_retriable(self.epochs.store(&self.dir))?;
         self.has_unsynced_truncation |= self.epochs.is_dirty();
+
+        // A snapshot beyond the new end would become valid again when the log grows, with the state of the removed
+        // records.
         self.remove_snapshots_outside()
     }
 
@@ -194,12 +212,14 @@ impl Log {
     }
 
     pub(super) fn reset_to(&mut self, offset: Offset, now: WallMillis) -> Result<(), LogError> {
+        // As in a truncation, invalidate running flushes and compaction passes, and delete staged swaps first.
         self.generation += 1;
         self.drop_staged()?;
         while let Some(segment) = self.segments.pop() {
             self.remove_segment(&segment)?;
         }
         self.remove_snapshots(|_| true)?;
+
         let mut segment = Segment::empty(offset, now);
         // If the segment or the epochs cannot be written now, the next flush or append writes them.
         ignore_retriable(segment.open(&self.dir).map(drop))?;

@@ -77,8 +77,11 @@ impl Log {
         self.check_usable()?;
         let index = self.segment_index(transaction.last);
         let segment = &mut self.segments[index];
+
+        // A segment's first entry creates the file, so the next flush must sync the directory too.
         self.dir_changes += u64::from(!segment.has_aborted());
         segment.add_aborted(transaction);
+
         let stored = segment.store_aborted(&self.dir);
         // If the disk is full, the entry stays in memory and is written before the next producer snapshot.
         stored.or_else(|error| if error.is_retriable() { Ok(()) } else { self.guard_write(|_| Err(error)) })
@@ -92,6 +95,9 @@ impl Log {
     /// Prepares a search for the aborted transactions that overlap the offsets `from..until`.
     pub fn search_aborted(&mut self, from: Offset, until: Offset) -> Result<AbortedSearch, LogError> {
         self.check_usable()?;
+
+        // A transaction is indexed in the segment of its marker, which can be much later than its records. The search
+        // can stop once the last stable offset has reached `until`, because all earlier transactions had ended by then.
         let first = self.segment_index(from);
         let mut indexes = Vec::new();
         for segment in &mut self.segments[first..] {
@@ -190,6 +196,8 @@ impl Segment {
     /// Drops the entries from offset `from` on, which a machine crash may have damaged. Recovery rebuilds them.
     pub(super) fn recover_aborted(&mut self, dir: &SegmentDir, from: Offset) -> Result<(), LogError> {
         let Some(index) = &mut self.aborted else { return Ok(()) };
+
+        // Entries have no checksum, so a torn one is recognized only by an offset that is out of order or out of range.
         let mut previous = Offset(-1);
         index.retain_valid(dir, |entry| {
             let is_valid = entry.last > previous && entry.last < from;

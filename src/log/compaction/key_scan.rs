@@ -76,6 +76,8 @@ impl KeyScan {
 
     /// Advances the key scan by one step and returns the number of bytes read.
     pub(super) fn step(&mut self, reader: &mut SourceReader) -> Result<u64, LogError> {
+        // Collecting keys pauses until the lookahead is done. A key from a transaction that turns out to be aborted
+        // would remove the committed value before it.
         if let Some(lookahead) = self.lookahead.as_mut().filter(|txns| txns.cursor.source < reader.sources.len()) {
             let bytes = lookahead.look_ahead(reader, &mut self.aborted)?;
             if lookahead.cursor.source == reader.sources.len() {
@@ -84,6 +86,7 @@ impl KeyScan {
             }
             return Ok(bytes);
         }
+
         if self.cursor.source == reader.sources.len() {
             self.end = Some(self.until);
             return Ok(0);
@@ -97,6 +100,7 @@ impl KeyScan {
             if header.base_offset >= self.until {
                 self.end = Some(self.until);
             } else if header.attributes.is_transactional() && self.lookahead.is_none() {
+                // The cursor stays on this batch, so it is visited again once its outcome is known.
                 self.lookahead = Some(TxnLookahead { cursor: at, open: BTreeMap::new() });
                 return Ok(false);
             } else if self.should_scan(header) {

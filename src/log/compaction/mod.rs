@@ -114,10 +114,16 @@ impl Log {
         now: WallMillis,
     ) -> Result<DirtyRange, LogError> {
         self.check_usable()?;
+
+        // A power loss can still remove an unflushed record. If it had already superseded an older one, the key would
+        // be left without any value.
         let bound = bound.min(self.recovery_point);
         let first = self.segments.first().map_or(self.log_start, Segment::base);
         let from = self.cleaned_to.clamp(first, self.log_end);
         let mut dirty = DirtyRange { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
+
+        // Progress is saved as a single offset, so the range ends at the first segment that is not eligible, even if
+        // later ones are.
         let closed = self.segments.len() - 1;
         let ends: Vec<Offset> = self.segments.iter().skip(1).map(Segment::base).collect();
         for (segment, end) in self.segments[..closed].iter_mut().zip(ends) {

@@ -50,9 +50,12 @@ impl Log {
     /// defect above it for a torn write, and must not truncate the log because of a segment that this pass replaces.
     pub(crate) fn begin_compaction(&mut self, dirty: &DirtyRange, input: CleanerInput) -> Result<Compaction, LogError> {
         self.check_usable()?;
-        // the log may have been truncated
+
+        // The log may have been truncated since the range was chosen, and the active segment is never rewritten.
         let dirty = DirtyRange { until: dirty.until.min(self.active_base()), ..*dirty };
-        // segments past `until` could be truncated mid-pass
+
+        // The sources include the clean segments, because dirty records supersede theirs too. Segments past `until` are
+        // left out, because they could be truncated during the pass.
         let sources = self.segments_with_ends().filter(|(_, next)| *next <= dirty.until);
         let sources = sources.map(|(segment, next)| SourceSegment {
             base: segment.base(),
@@ -64,6 +67,9 @@ impl Log {
         let reader = SourceReader { dir: self.dir.clone(), sources, open_file: None };
         let keys = KeyScan::new(&reader, &dirty, &input);
         let stage = CompactionStage::KeyScan(Box::new(keys));
+
+        // Raise this before any record is removed. A pass can swap in some segments and then fail, and a truncation
+        // below this offset must still know that records may be missing.
         self.cleaning_to = self.cleaning_to.max(dirty.until);
         Ok(Compaction { reader, input, options: self.options, generation: self.generation, stage })
     }

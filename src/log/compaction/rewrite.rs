@@ -86,6 +86,9 @@ impl Rewrite {
     ) -> Result<Option<SegmentGroup>, LogError> {
         let rest = reader.sources.get(self.cursor.source..).unwrap_or_default();
         let Some(first) = rest.first().filter(|first| first.base < self.end) else { return Ok(None) };
+
+        // The retained size is not known yet, so the limits apply to the sources. The indexes store offsets as 32-bit
+        // distances from the base. The first source is always taken, or an oversized segment would stop the pass.
         let mut size = 0;
         let fits = |source: &&SourceSegment| {
             size += source.size;
@@ -96,6 +99,7 @@ impl Rewrite {
             source.base == first.base || (offsets_fit && size_fits && source.base < self.end)
         };
         let sources: Vec<SourceSegment> = rest.iter().take_while(fits).copied().collect();
+
         remove_cleaned(reader, first.base)?; // an interrupted pass may have left `.cleaned` files
         let mut segment = Segment::empty(first.base, input.now);
         if sources.iter().any(|source| source.has_aborted) {
@@ -117,12 +121,16 @@ impl Rewrite {
         let is_last = group.sources.last() == Some(&source);
         let mut scan = reader.scan(self.cursor)?;
         let mut aborted = reader.load_txn_index(&source)?;
+
         while self.cursor.position - start < STEP_BYTES {
             let Some(header) = reader.read_header(&mut scan, self.cursor)? else { break };
             let batch = reader.read_batch(&mut scan, self.cursor, &header)?;
             let is_end = is_last && self.cursor.position + header.size() as u64 == source.size;
             let retained = self.filter(&batch, input, is_end);
             let retained = retained.map_err(|error| reader.undecodable_error(self.cursor, &error))?;
+
+            // An index entry is copied only together with its marker. Without the marker that ends the aborted range,
+            // consumers would also skip the producer's later records.
             if let Some(retained) = retained {
                 if let Some(index) = aborted.as_mut().filter(|_| is_marker(retained.header()))
                     && let Some(transaction) = index.find(&reader.dir, retained.header().base_offset)?
@@ -134,6 +142,7 @@ impl Rewrite {
             scan.skip(&header);
             self.cursor.position = scan.position();
         }
+
         let read = self.cursor.position - start;
         if self.cursor.position >= source.size {
             self.cursor = ScanCursor { source: self.cursor.source + 1, position: 0 };
@@ -144,6 +153,8 @@ impl Rewrite {
     /// Removes obsolete records from a batch. The output segment's last batch (`is_end`) is kept even if it is empty.
     fn filter(&mut self, batch: &Batch, input: &CleanerInput, is_end: bool) -> Result<Option<Batch>, RecordError> {
         let header = batch.header();
+
+        // The key scan stopped at `end`, so nothing is known about the keys and transactions after it.
         if header.base_offset >= self.end {
             return Ok(Some(batch.clone()));
         }
@@ -151,16 +162,24 @@ impl Rewrite {
             true => self.filter_marker(batch, input)?,
             false => self.filter_records(batch, input)?,
         };
+
+        // Some headers are needed even without records. Recovery finds the segments that a `.swap` file replaces from
+        // its last batch, and a replay finds a producer's sequence number in that producer's last batch.
         let must_keep = is_end || is_last_of_producer(header, input);
         Ok(retained.or_else(|| must_keep.then(|| batch.without_records())))
     }
 
     /// Returns the transaction marker, or `None` once its transaction has no records left and the marker has expired.
     fn filter_marker(&mut self, marker: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
+        // Without its marker, a transaction's remaining batches would look open, or take the outcome of the producer's
+        // next transaction.
         let has_records = self.open_txns.remove(&marker.header().producer_id);
         if has_records || marker.header().count == 0 {
             return Ok((marker.header().count > 0).then(|| marker.clone()));
         }
+
+        // A consumer may have read the transaction's records before they were removed, and still needs the outcome. So
+        // the first pass that finds the marker alone only sets its delete horizon.
         match marker.header().delete_horizon() {
             Some(horizon) if has_expired(horizon, input) => Ok(None),
             Some(_) => Ok(Some(marker.clone())),
@@ -172,6 +191,9 @@ impl Rewrite {
 
     fn filter_records(&mut self, batch: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
         let header = batch.header();
+
+        // Note the transaction even if this batch is dropped here. `filter` may keep it as an empty batch, which still
+        // needs its marker.
         if header.attributes.is_transactional() {
             self.open_txns.insert(header.producer_id);
             if self.keys.aborted.contains(header) {
@@ -181,6 +203,9 @@ impl Rewrite {
         if header.count == 0 {
             return Ok(None);
         }
+
+        // The map has only the keys of the dirty range, so a key that it lacks has not been superseded. A tombstone
+        // stays until its horizon, so that consumers that have read the old value also see the deletion.
         let unpacked = DecodedBatch::new(batch, MAX_STORED_EXPANDED_BYTES)?;
         let have_tombstones_expired = header.delete_horizon().is_some_and(|horizon| has_expired(horizon, input));
         let map = &self.keys.map;
@@ -188,6 +213,7 @@ impl Rewrite {
             let is_latest = key.is_some_and(|key| map.get(key).is_none_or(|last| offset >= last));
             offset >= self.end || is_latest && (has_value || !have_tombstones_expired)
         };
+
         let mut kept = 0;
         let mut tombstones = 0;
         unpacked.for_each(|record| {
@@ -195,6 +221,7 @@ impl Rewrite {
             kept += i32::from(is_kept);
             tombstones += i32::from(is_kept && !record.has_value);
         })?;
+
         // If the pass ends inside this batch, a later pass filters the rest and sets the delete horizon.
         let needs_horizon = tombstones > 0 && header.delete_horizon().is_none() && header.next_offset() <= self.end;
         if kept == 0 {
@@ -263,9 +290,13 @@ impl SegmentGroup {
         generation: u64,
     ) -> Result<CleanedSegment, LogError> {
         self.write(reader, options)?;
+
+        // The swap deletes the sources, so this must be durable before it is staged. Recovery installs a `.swap` file
+        // without verifying its checksums.
         let seal = if Mutant::SwapWithoutSync.is_enabled() { Segment::seal } else { Segment::seal_durably };
         seal(&mut self.segment, &reader.dir.with_suffix(CLEANED))?;
         self.segment.release(true);
+
         let bases = self.sources.iter().map(|source| source.base).collect();
         let next = self.sources.last().expect("a segment group should not be empty").next;
         Ok(CleanedSegment::new(self.segment, bases, next, generation))

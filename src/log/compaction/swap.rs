@@ -57,15 +57,22 @@ impl Log {
     /// if the source segments have changed.
     pub(crate) fn stage_swap(&mut self, cleaned: &mut CleanedSegment) -> Result<bool, LogError> {
         self.check_usable()?;
+
+        // The pass ran without the log's mutex. If a truncation or retention has removed records since, this segment
+        // would bring them back.
         let from = self.dir.with_suffix(CLEANED);
         if self.find_sources(cleaned).is_none() {
             FileKind::SEGMENT.into_iter().try_for_each(|kind| from.remove(cleaned.base(), kind))?;
             return Ok(false);
         }
+
         self.guard_write(|log| {
             // Delete earlier producer snapshots: a replay from one could miss a removed marker and leave its
             // transaction open.
             log.remove_snapshots(|at| at < cleaned.next)?;
+
+            // Register the swap before the renames, so that a truncation deletes the files even if only some were
+            // renamed.
             let to = log.dir.with_suffix(SWAP);
             log.staged.push(cleaned.base());
             cleaned.rename(&from, &to)?;
@@ -78,10 +85,15 @@ impl Log {
     /// Cancels the swap and returns `None` if the source segments have changed.
     pub(crate) fn finish_swap(&mut self, cleaned: CleanedSegment) -> Result<Option<DeletedFiles>, LogError> {
         self.check_usable()?;
+
+        // Check again, because the mutex was released while the directory was synced.
         let Some(index) = self.find_sources(&cleaned) else {
             self.cancel_swap()?;
             return Ok(None);
         };
+
+        // The `.log.swap` file is renamed last, because recovery finishes the swap only while it exists. The first
+        // source needs no deletion, because that rename replaces it.
         self.guard_removal(|log| {
             let mut replaced = DeletedFiles::new(&log.dir);
             for base in &cleaned.bases[1..] {
@@ -92,6 +104,7 @@ impl Log {
             let from = log.dir.with_suffix(SWAP);
             cleaned.rename(&from, &log.dir)?;
             log.staged.retain(|base| *base != cleaned.base());
+
             // Evict the compacted range: it may hold aborted records that the new transaction index no longer lists.
             log.tail.evict_before(cleaned.next);
             log.segments.splice(index..index + cleaned.bases.len(), [cleaned.segment]);
@@ -135,6 +148,9 @@ impl SegmentDir {
     /// recovery rebuilds them.
     pub(in crate::log) fn complete_swaps(&self, staged: &[(Offset, FileKind)]) -> Result<(), LogError> {
         let swaps = self.with_suffix(SWAP);
+
+        // A log file is staged after its indexes, so only a `.log.swap` file shows that a swap was ready. Without one,
+        // the sources are untouched or the swap is already complete.
         for (base, _) in staged.iter().copied().filter(|(_, kind)| *kind == FileKind::Log) {
             let has_aborted = staged.contains(&(base, FileKind::TxnIndex)); // false if the index was already renamed
             self.complete_swap(&swaps, base, has_aborted)?;
@@ -146,6 +162,8 @@ impl SegmentDir {
     }
 
     fn complete_swap(&self, swaps: &Self, base: Offset, has_aborted: bool) -> Result<(), LogError> {
+        // The file's name gives only the first source. Its last batch, which compaction always keeps, shows where the
+        // last source ended.
         let path = swaps.file_path(base, FileKind::Log);
         let file = self.disk.open(&path, OpenMode::Read).map_err(LogError::io(&path))?;
         let size = file.len().map_err(LogError::io(&path))?;
@@ -160,9 +178,14 @@ impl SegmentDir {
             next = header.next_offset();
             scan.skip(&header);
         }
+
+        // The crash may have come between the renames, so each of these indexes can belong to the old or the new
+        // segment.
         for kind in [FileKind::OffsetIndex, FileKind::TimeIndex] {
             self.remove(base, kind)?;
         }
+
+        // Rename the log file last. Until then, another crash makes the next start repeat all of these steps.
         for replaced in self.list_files()?.logs.into_iter().filter(|other| *other > base && *other < next) {
             FileKind::SEGMENT.into_iter().try_for_each(|kind| self.remove(replaced, kind))?;
         }

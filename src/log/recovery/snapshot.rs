@@ -48,17 +48,20 @@ impl Log {
     /// Writes the producer state as of offset `at`, which must not be before the latest snapshot.
     pub(crate) fn write_snapshot_at(&mut self, at: Offset, producers: &[ProducerEntry]) -> Result<(), LogError> {
         self.check_usable()?;
+
         // Store the transaction index first, because recovery does not replay markers before the snapshot.
         self.guard_write(|log| {
             let (active, dir) = log.active();
             active.store_aborted(dir)
         })?;
+
         self.since_snapshot = 0; // if this write fails, wait a full interval before the next attempt
         let path = self.dir.file_path(at, FileKind::Snapshot);
         self.guard_write(|log| log.dir.replace(&path, &encode(producers)).map(drop))?;
         if self.snapshots.last() != Some(&at) {
             self.snapshots.push(at);
         }
+
         // Keep the first snapshot of each segment, for truncation, and the two most recent snapshots.
         let recent = self.snapshots.iter().rev().nth(1).copied().unwrap_or(at);
         let in_segments = self.segments.iter().map(|segment| {
