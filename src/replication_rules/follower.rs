@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Data is appended only in the epoch, on the stream and at the offset it was sent for. The high watermark decreases
-//! only after an unclean election. The caller updates the log, and `replication` manages the connection to the leader.
+//! only after an unclean election. The caller updates the log, and `replication_streams` connects to the leader.
 
 use super::effect::{Ack, FollowerEffect, OpenRequest, OpenResponse, ReplicaFault};
 use super::isr::IsrPolicy;
@@ -120,7 +120,12 @@ impl Follower {
     /// Follows the leader named in metadata. If the leader epoch is newer, schedules a new replication stream.
     pub fn follow(&mut self, leadership: Leadership, effects: &mut FollowerEffects) {
         let previous = self.leadership.replace(leadership);
+
+        // A replica that has joined the ISR can be elected, so it must no longer discard its log.
         self.needs_fresh_copy &= leadership.is_being_added;
+
+        // A new leader may lack the end of this log, so the logs must be compared again. Nothing is truncated before
+        // the leader has responded, because records above the local high watermark may be committed.
         if previous.is_none_or(|previous| previous.leader_epoch < leadership.leader_epoch) {
             if Mutant::TruncateToHighWatermark.is_enabled() && self.high_watermark < self.log.end {
                 self.phase = Phase::Truncating(self.high_watermark);
@@ -172,10 +177,13 @@ impl Follower {
         epochs: &dyn EpochLookup,
         effects: &mut FollowerEffects,
     ) {
+        // A response to an earlier request describes a log or a leader that may have changed since.
         if self.phase != Phase::Opening(stream) {
             return;
         }
+
         match response {
+            // The leader has confirmed that it has everything in this log, so discarding the log loses nothing.
             OpenResponse::Ok { log_start, .. } if self.needs_fresh_copy => {
                 self.phase = Phase::Restarting(log_start);
                 effects.push(FollowerEffect::RestartAt { log_start });
@@ -210,14 +218,19 @@ impl Follower {
     /// stream, carry the current leader epoch and start at the follower's log end offset.
     /// See replication rule R4.
     pub fn on_data(&mut self, data: &DataHeader, effects: &mut FollowerEffects) -> DataAction {
+        // Data of an earlier stream may still be in flight. Dropping it does not affect the current stream.
         if self.phase != Phase::Streaming(data.stream) {
             return DataAction::Drop;
         }
+
+        // The logs were compared only once, when the stream opened. They keep matching only while each message
+        // continues the log in the same epoch. Otherwise, they must be compared again.
         let is_current_epoch = self.leadership.is_some_and(|leadership| leadership.leader_epoch == data.leader_epoch);
         if !is_current_epoch || data.base_offset != self.log.end {
             self.reopen(0, effects);
             return DataAction::Drop;
         }
+
         DataAction::Append
     }
 
@@ -336,6 +349,9 @@ impl Follower {
             // There is nothing to truncate, so an immediate retry would get the same response. Back off.
             return self.reopen(MAX_OPEN_BACKOFF_MS, effects);
         }
+
+        // A cleanly elected leader has every committed record. If it lacks some of them, a guarantee has been broken
+        // and this log may be their last copy, so stop and keep it (R3).
         let is_unclean = self.missed_unclean_election(leadership.unclean_epoch, epochs);
         if to < self.high_watermark && !is_unclean {
             self.phase = Phase::Faulted;
@@ -345,6 +361,7 @@ impl Follower {
             let fault = ReplicaFault::TruncationBelowHighWatermark { leader, leader_epoch, to, high_watermark };
             return effects.push(FollowerEffect::Fault(fault));
         }
+
         // Compaction may have removed a record because of a newer one that is now being truncated. Only the leader
         // still has the older record, so copy the whole log again. This can happen only after an unclean election, as
         // compaction sees only committed records. After a clean one, this replica may be electable and must keep its
@@ -356,8 +373,12 @@ impl Follower {
         if from < high_watermark {
             effects.push(FollowerEffect::WarnCommittedTruncated { from, diverged_at: to, high_watermark });
         }
+
         // Lower the high watermark now, so that the old value is not persisted while the log is being truncated.
         self.high_watermark = high_watermark.min(to).max(self.log.log_start);
+
+        // One truncation may not be enough, because the epoch that is then last can have diverged too. The follower
+        // opens a new stream afterwards, which repeats the comparison.
         let (phase, effect) = match restarts {
             true => {
                 let log_start = to.min(self.log.log_start);
@@ -379,11 +400,14 @@ impl Follower {
     /// Raises the high watermark and log start offset to the leader's, up to the local log end. Never lowers them. See
     /// replication rule R5.
     fn apply_watermarks(&mut self, watermarks: Watermarks, effects: &mut FollowerEffects) {
+        // The leader's high watermark can be beyond the end of a follower that is still catching up.
         let reached = self.log.end.min(watermarks.high_watermark);
         if reached > self.high_watermark {
             self.high_watermark = reached;
             effects.push(FollowerEffect::HighWatermark(reached));
         }
+
+        // The leader's log start can be beyond this log too. Only records known to be committed here may be deleted.
         let log_start = watermarks.log_start.min(self.high_watermark);
         if log_start > self.log.log_start {
             effects.push(FollowerEffect::LogStart(log_start));

@@ -130,9 +130,13 @@ impl RemoteReplica {
 
     /// Resets a reconnecting follower and returns its previous replication stream. Fails if `broker_epoch` is stale.
     pub(super) fn reopen_as(&mut self, broker_epoch: BrokerEpoch) -> Result<Option<StreamId>, StaleBrokerEpoch> {
+        // A delayed request from an earlier process describes a log that the restart may have shortened.
         if broker_epoch < self.status.broker_epoch.max(self.latest_epoch) {
             return Err(StaleBrokerEpoch);
         }
+
+        // The follower may know of its registration before this leader's metadata does. It can replicate at once, but
+        // `is_live` keeps it from joining the ISR until the two agree.
         self.latest_epoch = broker_epoch;
         let displaced = self.stream;
         self.reset();
@@ -266,6 +270,8 @@ struct LagClock {
 
 impl LagClock {
     fn advance(&mut self, end: Offset, log_end: Offset, now: Millis) {
+        // A follower that has only reached the sample was complete when the sample was taken, not now. One that has not
+        // reached it keeps the same sample, or its target would move with every append.
         if end >= log_end {
             self.caught_up_at = Some(now);
         } else if end >= self.sampled_end {

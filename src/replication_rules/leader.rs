@@ -10,7 +10,7 @@
 //!
 //! Within one `Leader`, the high watermark only increases, and never passes the reported end of a member of the maximal
 //! ISR. At most one proposal is in flight. A replica named in a proposal with an unknown outcome counts as a member
-//! until the partition epoch changes. Records are sent to followers by `replication`.
+//! until the partition epoch changes. Records are sent to followers by `replication_streams`.
 
 use std::mem;
 
@@ -154,9 +154,13 @@ impl Leader {
     /// Records that the log was written up to `end`.
     pub fn on_appended(&mut self, end: Offset, now: Millis, effects: &mut LeaderEffects) {
         assert!(end >= self.log.end, "an append moved the log end from {} back to {end}", self.log.end);
+
+        // A follower of an idle partition sends no acknowledgements. Note that it was caught up until now, before the
+        // log end moves, or the whole idle time would count as lag.
         for follower in &mut self.followers {
             follower.refresh_caught_up(self.log.end, now, &self.policy);
         }
+
         self.log.end = end;
         self.reevaluate(now, effects);
     }
@@ -191,6 +195,9 @@ impl Leader {
         if request.leader_epoch > self.leader_epoch {
             return OpenResponse::UnknownLeaderEpoch;
         }
+
+        // Forget what the follower has acknowledged before its log is compared. It may have lost records since, or be
+        // about to truncate them.
         let Some(follower) = self.followers.iter_mut().find(|follower| follower.id == from.id) else {
             return OpenResponse::NotReplica;
         };
@@ -198,12 +205,16 @@ impl Leader {
         // Reject the stream that this request displaced. If the request was a late one from an abandoned connection,
         // the follower is still using that stream and must reopen it.
         effects.extend(displaced.map(LeaderEffect::RejectStream));
+
+        // An acknowledgement is only an offset. It proves that the follower has the leader's records only if its log is
+        // a prefix of the leader's, so no stream opens before that is true (R2).
         if request.log_end < self.log.log_start {
             return OpenResponse::OutOfRange { log_start: self.log.log_start };
         }
         if let Some(divergence) = find_divergence(request, self.log, epochs) {
             return OpenResponse::Diverged(divergence);
         }
+
         // The first acknowledgement will report the flushed offset.
         let offsets = LogOffsets { log_start: request.log_start, end: request.log_end, flushed_end: request.log_start };
         follower.open(request.stream, offsets, self.log.end, now);
@@ -217,6 +228,9 @@ impl Leader {
         let Some(follower) = self.followers.iter_mut().find(|follower| follower.id == from) else {
             return effects.push(LeaderEffect::RejectStream(ack.stream));
         };
+
+        // An acknowledgement on an earlier stream may cover records that the follower has truncated or lost since.
+        // Counting it could commit records that the follower lacks.
         if !follower.owns_stream(ack.stream) && !Mutant::AckOfOldStream.is_enabled() {
             return effects.push(LeaderEffect::RejectStream(ack.stream)); // a stale stream (R6)
         }
@@ -224,6 +238,7 @@ impl Leader {
             follower.reset(); // the follower is ahead of the leader, so the logs must be compared again
             return effects.push(LeaderEffect::RejectStream(ack.stream));
         }
+
         follower.advance(ack.offsets, log_end, now, &self.policy);
         self.reevaluate(now, effects);
     }
@@ -253,11 +268,17 @@ impl Leader {
             new = assignment.leader_epoch,
             current = self.leader_epoch
         );
+
+        // Note who is caught up under the old policy. After a switch to `fsync`, only flushed records count, and a
+        // follower needs time to flush before it can be called lagging.
         self.followers.iter_mut().for_each(|follower| follower.refresh_caught_up(self.log.end, now, &self.policy));
         self.policy = policy;
         if assignment.partition_epoch < self.partition_epoch {
             return self.reevaluate(now, effects); // a proposal's response had a newer partition epoch
         }
+
+        // The leader epoch is the same, so the remaining followers keep their streams and acknowledgements (R11). Only
+        // those whose broker has registered again, or whose replica was removed, lose them.
         let mut previous = mem::take(&mut self.followers);
         for replica in assignment.followers(self.me) {
             let index = previous.iter().position(|follower| follower.id == replica.id);
@@ -272,6 +293,7 @@ impl Leader {
         }
         self.followers.sort_by_key(|follower| follower.id);
         effects.extend(previous.iter().filter_map(RemoteReplica::stream).map(LeaderEffect::RejectStream));
+
         self.self_adding = assignment.replica(self.me).adding;
         self.awaits_flush = assignment.awaits_flush;
         self.advance_partition_epoch(assignment.partition_epoch);
@@ -302,8 +324,10 @@ impl Leader {
         if proposal.leader_epoch != self.leader_epoch {
             return;
         }
+
         let expected = proposal.attempt == self.attempt && self.proposal_state == ProposalState::InFlight;
         match outcome {
+            // A newer partition epoch is the controller's committed state, whichever attempt brought it about.
             ProposalOutcome::Accepted { partition_epoch, isr } if partition_epoch > self.partition_epoch => {
                 for follower in &mut self.followers {
                     follower.in_isr = isr.contains(&follower.id);
@@ -319,6 +343,7 @@ impl Leader {
                 self.clear_proposed_unless(self.in_doubt);
                 self.back_off(now);
             }
+            // The controller may have made the proposed replicas electable, so commits keep waiting for them.
             ProposalOutcome::Unknown => {
                 self.in_doubt = true;
                 self.back_off(now);
@@ -422,9 +447,14 @@ impl Leader {
     /// Raises the high watermark to the lowest log end among current and joining ISR members, if min ISR is met. See
     /// replication rule R7.
     fn advance_high_watermark(&mut self, now: Millis, effects: &mut LeaderEffects) {
+        // The controller treats the replicas that left a too small ISR as complete (the ELR). That holds only if
+        // nothing is committed without them, not even a record written with `acks=1`.
         if !self.has_enough_replicas() {
             return;
         }
+
+        // A record is committed once every replica that could be elected has it. That includes a proposed member, which
+        // the controller may already have added to the ISR.
         let mut committed = self.policy.durability.durable_end(self.log.end, self.log.flushed_end);
         for follower in &self.followers {
             if follower.holds_high_watermark(self.log.end, now, &self.policy) {
@@ -432,6 +462,9 @@ impl Leader {
                 committed = committed.min(end);
             }
         }
+
+        // The minimum can be below the high watermark, for example while a follower is about to join. Consumers may
+        // have read up to the high watermark, so it never moves back.
         if committed > self.high_watermark {
             self.high_watermark = committed;
             effects.push(LeaderEffect::HighWatermark(committed));
@@ -463,11 +496,15 @@ impl Leader {
         for follower in &mut self.followers {
             follower.update_flush_target(committed, self.log.end, now, &self.policy);
         }
+
         match self.proposal_state {
             ProposalState::InFlight | ProposalState::Stopped => return,
             ProposalState::Backoff { until } if now < until => return,
             ProposalState::Backoff { .. } | ProposalState::Idle => self.proposal_state = ProposalState::Idle,
         }
+
+        // A follower that is still marked as proposed holds back the high watermark until the partition epoch changes.
+        // A proposal is then needed even if the ISR stays the same, because it raises that epoch.
         let unchanged = |f: &RemoteReplica| self.belongs(f, now) == f.in_isr && !f.proposed;
         let has_flushed = self.awaits_flush && self.is_flushed(|follower| follower.in_isr);
         if self.followers.iter().all(unchanged) && !has_flushed {
@@ -502,6 +539,9 @@ impl Leader {
     }
 
     fn propose(&mut self, now: Millis, effects: &mut LeaderEffects) {
+        // The controller can elect a new member before this leader gets the response, so commits wait for it from now
+        // on. A lagging member is the opposite case: it stays electable, and is waited for, until its removal is
+        // confirmed.
         let mut isr = vec![(self.me, self.my_broker_epoch)];
         for index in 0..self.followers.len() {
             if self.belongs(&self.followers[index], now) {
@@ -511,9 +551,11 @@ impl Leader {
             }
         }
         isr.sort();
+
         let stays = |follower: &RemoteReplica| isr.iter().any(|(id, _)| *id == follower.id);
         let lagging = self.followers.iter().filter(|f| f.in_isr && !stays(f)).map(|f| f.id).collect();
         let flushed = self.is_flushed(stays);
+
         self.attempt += 1;
         self.proposal_state = ProposalState::InFlight;
         let attempt = self.attempt;
@@ -580,9 +622,13 @@ fn find_divergence(request: &OpenRequest, log: LogOffsets, epochs: &dyn EpochLoo
         let end = EpochEnd { epoch: LeaderEpoch(-1), end: log.end };
         return (request.log_end > log.end).then_some(end);
     };
+
     // If the leader only has later epochs, all of the follower's records past the leader's log start diverge.
     let unknown = EpochEnd { epoch: last_epoch, end: log.log_start };
     let ours = epochs.end_offset_for(last_epoch).unwrap_or(unknown);
+
+    // Each epoch has one leader, so two logs with a record of the same epoch at the same offset match up to there. That
+    // fails if the leader never had the follower's last epoch, or has fewer records of it.
     let prefix = ours.epoch == last_epoch && request.log_end <= ours.end;
     (!prefix).then_some(ours)
 }

@@ -155,6 +155,7 @@ impl PartitionInner {
                 return Ok(());
             }
         }
+
         let context = &partition.context;
         let now = partition.context.now();
         self.wake_follower_readers(after);
@@ -184,6 +185,8 @@ impl PartitionInner {
                 self.reject_parked(after);
             }
             TargetRole::Wait => {
+                // The controller may now compare the replicas' logs. This log must stop growing, as leader and as
+                // follower, so that its report stays true until the election.
                 self.leader_hint = None;
                 self.resign(after);
                 self.follower().core.detach();
@@ -202,6 +205,9 @@ impl PartitionInner {
         after: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
         self.leader_hint = Some((me, assignment.leader_epoch));
+
+        // Within one epoch, the followers' streams and acknowledgements stay valid (R11). A new epoch needs a new state
+        // machine even on the same leader, because every follower must compare its log again.
         if let Role::Leading(leader) = &mut self.role {
             if leader.core.leader_epoch() == assignment.leader_epoch {
                 leader.core.on_partition_changed(assignment, self.settings.policy, now, &mut leader.effects);
@@ -210,9 +216,12 @@ impl PartitionInner {
             // Producers keep waiting for their commits, because the log is unchanged in the new epoch.
             self.step_down(after);
         }
-        // R14: record the new epoch at the log end offset before accepting any append.
+
+        // R14: record the new epoch at the log end offset before accepting any append. Followers find from that entry
+        // where their logs diverge, and an election ranks this log by it even if the epoch has no records.
         self.log.begin_epoch(assignment.leader_epoch)?;
         self.log.store_epochs_if_needed(self.role.high_watermark());
+
         let Role::Following(follower) = std::mem::replace(&mut self.role, Role::Changing) else {
             unreachable!("a replica that is not the leader must be a follower")
         };

@@ -37,6 +37,9 @@ impl Partition {
         lower_checkpoint: impl FnOnce(Offset) -> Result<(), PartitionError>,
     ) -> Result<(), PartitionError> {
         let _flush_guard = self.lock_flush();
+
+        // Lower the recovery point in memory and then in the checkpoint, before any file changes. Recovery reports a
+        // log that ends below its checkpointed recovery point as corrupt.
         let recovery_point = {
             let mut state = self.lock();
             if !state.needs_truncation(to, epoch) {
@@ -46,6 +49,8 @@ impl Partition {
         };
         lower_checkpoint(recovery_point)?;
 
+        // Check again, because the lock was released for the checkpoint. If the leader has changed since, these records
+        // may be needed, and this replica may even be the leader.
         let moment = self.context.moment();
         let is_truncated = self.with_state(|state, after| {
             if !state.needs_truncation(to, epoch) {
@@ -53,6 +58,8 @@ impl Partition {
             }
             state.apply_truncation(to, moment, after).map(|()| true)
         })?;
+
+        // Until the flush, a power loss can bring the removed records back, so the follower opens no stream before it.
         if is_truncated { self.finish_truncation(Ok(())) } else { Ok(()) }
     }
 
@@ -69,6 +76,9 @@ impl Partition {
         checkpoint: impl FnOnce() -> Result<(), PartitionError>,
     ) -> Result<(), PartitionError> {
         let _flush_guard = self.lock_flush();
+
+        // This is the last chance to cancel, because the checkpoint alone discards the records if a crash follows. The
+        // pending reset makes `apply_role` defer a leadership until the log is empty.
         {
             let mut state = self.lock();
             if !state.needs_reset(at, epoch) {
@@ -80,6 +90,8 @@ impl Partition {
         }
         let checkpointed = checkpoint();
 
+        // Empty the log and take up a deferred leadership under one lock, so that no append comes in between. The
+        // replica leads even if the reset has failed, because `apply_role` has already accepted that role.
         let moment = self.context.moment();
         let changed = self.with_state(|state, after| {
             let pending = state.truncation.as_mut().and_then(|truncation| truncation.reset.take());
@@ -90,6 +102,7 @@ impl Partition {
             };
             emptied.and(led)
         });
+
         self.finish_truncation(changed)
     }
 
@@ -168,10 +181,17 @@ impl PartitionInner {
     fn apply_truncation(&mut self, to: Offset, moment: Moment, after: &mut PostUnlock) -> Result<(), PartitionError> {
         self.truncations += 1;
         self.log.truncate_to(to)?;
+
+        // The log can end below `to`, because a batch is removed as a whole. Producer state must forget the removed
+        // batches, or their retries would be taken for duplicates and never be written.
         let end = self.log.log_end();
         self.roll_back_producers(end, moment);
+
+        // Other records will take the removed offsets. A request that still waited for them would be acknowledged when
+        // those are committed.
         let truncated = PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Truncated };
         self.commit_waiters.on_truncated(end, |writer| after.reply(writer, Err(truncated.clone())));
+
         let follower = self.follower();
         follower.core.on_truncated(end, &mut follower.effects);
         Ok(())
