@@ -506,12 +506,13 @@ impl Key {
     }
 }
 
-/// Refers to the server key `name` as the source of a default value that needs no unit conversion.
+/// Declares that a topic or group key takes its default from the server key `name`, which has the same unit.
 pub(super) const fn synonym(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
 }
 
-/// Refers to the server key `name` as the source of a default value. `factor` converts its unit, such as hours to ms.
+/// Like [`synonym`], for a server key that has a different unit. Its value is multiplied by `factor`. For example,
+/// `retention.ms` takes its default from `log.retention.hours` with a factor of 3,600,000.
 pub(super) const fn scaled_synonym(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }

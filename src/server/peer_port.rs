@@ -23,8 +23,12 @@ use crate::peer_transport::{Greeting, Handshakes, Incoming, Lane, PeerTls};
 use crate::quorum::SetOnce;
 use crate::replication_streams::ReplicationLeader;
 
-/// Maximum number of connections to the peer port in each phase of the handshake: the greeting, and TLS. Older ones are
-/// dropped to make room, so this must exceed the number that the nodes of a large cluster open at the same moment.
+/// The most connections to the peer port that may be in each phase of the handshake. A connection first sends a few
+/// bytes that say whether it is a liveness probe, plaintext or TLS. The TLS handshake is the second phase, and a
+/// relayed Kafka connection has a third.
+///
+/// Older connections are dropped to make room, so the limit must exceed the number that the nodes of a large cluster
+/// open at the same moment.
 const MAX_PEER_HANDSHAKES: usize = 512;
 
 /// The services that a node offers to other nodes.

@@ -170,8 +170,11 @@ impl Shard<Registry> {
         is_committed
     }
 
-    /// Returns whether this broker was still the leader when it took `snapshot`. A deposed leader cannot commit, so the
-    /// proof is the commit of any later record. If there is none, this appends a `NOOP` record.
+    /// Returns whether this broker was still the leader when it took `snapshot`.
+    ///
+    /// A leader can be replaced without knowing it, and its snapshot then lacks the new leader's changes. Such a leader
+    /// cannot commit records. This therefore waits until a record that was appended after the snapshot is committed.
+    /// If no such record exists yet, it appends a `NOOP` record for that purpose.
     pub(crate) async fn confirm_leadership(&self, snapshot: &RegistrySnapshot) -> bool {
         let _turn = self.shared.lock().await;
         let has_later_record = {

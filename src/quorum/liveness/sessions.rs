@@ -85,7 +85,9 @@ struct MonitorState {
     heartbeats: BTreeMap<NodeId, (Instant, LeaderTerm)>,
     /// The nodes with a `Fence` command in flight.
     fencing: BTreeSet<NodeId>,
-    /// When a quorum last confirmed this node as Raft leader. Only a later Raft heartbeat can confirm it again.
+    /// When a tick last found that a quorum had acknowledged this node as Raft leader. The next tick counts only
+    /// acknowledgements from after this time, because an older one does not show that this node can still reach the
+    /// other controllers.
     confirmed_at: Instant,
 }
 

@@ -42,7 +42,8 @@ struct Parser {
     schema: AvroSchema,
     namespace_ids: BTreeMap<String, NamespaceId>,
     named_types: BTreeMap<Name, TypeId>,
-    /// The named types that have been used, and whose definition must follow in the same text.
+    /// The forward references, which are named types that have been used but not yet defined. Each must be defined
+    /// before the end of the schema text that uses it.
     undefined: BTreeSet<TypeId>,
 }
 

@@ -12,7 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::base::network::client_network;
 use crate::base::sync::Mutex;
 
-/// Password checks that are handed to the worker at once. A queued check runs even if its client has gone.
+/// The most password checks that may be queued or running on the worker at the same time. The limit is low because a
+/// queued check runs even if its client has disconnected.
 const MAX_QUEUED_PASSWORD_CHECKS: usize = 4;
 
 /// Password checks of one client address that may be ahead of another address's check. Two keep the worker busy.
