@@ -155,10 +155,12 @@ impl ShareCoordinatorShard {
         partitions: Vec<(PartitionKey, StoredState)>,
     ) -> Results<Result<StoredState, ErrorCode>> {
         self.update(env, group, partitions, |stored, new| match stored {
+            // Another leader has read the state since this one did, and would not see this write.
             Some(stored) if stored.state_epoch == new.state_epoch && stored.leader_epoch != new.leader_epoch => {
                 Err(ErrorCode::FencedLeaderEpoch)
             }
             Some(stored) if stored.state_epoch == new.state_epoch => Ok(merge(stored, &new)),
+            // The state was reset or deleted since the leader read it. A merge would undo that change.
             _ => Err(ErrorCode::FencedStateEpoch),
         })
     }
@@ -172,17 +174,22 @@ impl ShareCoordinatorShard {
         partitions: Vec<(PartitionKey, StartPosition)>,
         reset: Option<StateVersion>,
     ) -> Results<Result<StoredState, ErrorCode>> {
+        // A reset is allowed only for a group without members, which the caller checked after reading this version. A
+        // different version means that a member may have used the state since.
         if reset.is_some_and(|version| version != self.version(group)) {
             return Reply::now(Err(ErrorCode::FencedStateEpoch));
         }
         if reset.is_some() && partitions.iter().any(|(key, _)| self.awaits_dead_letters(env.image, group, *key)) {
             return Reply::now(Err(ErrorCode::NonEmptyGroup));
         }
+
         // An epoch that comes from the log offset also differs from those of state that has been deleted.
         let state_epoch = (self.last_offset.map_or(0, |last| last.0 + 1) & i64::from(i32::MAX)) as i32;
+
         let mut count = self.groups.values().map(BTreeMap::len).sum::<usize>();
         let create_timestamp = env.wall.0;
         self.update(env, group, partitions, |stored, start| match stored {
+            // A repeated or delayed request to create the state must not move a group that has already started.
             Some(stored) if reset.is_none() => Ok(stored.clone()),
             None if count >= MAX_SHARE_STATE_PARTITIONS => Err(ErrorCode::PolicyViolation),
             _ => {
@@ -258,12 +265,16 @@ impl ShareCoordinatorShard {
         for (key, input) in partitions {
             let result = change(stored.and_then(|stored| stored.get(&key)), input);
             if let Ok(state) = &result {
+                // Every record gets a new snapshot epoch, so that it changes the group's `StateVersion`.
                 let snapshot_epoch = state.snapshot_epoch.checked_add(1).unwrap_or(0);
                 snapshots
                     .push((key, Some(StoredState { snapshot_epoch, write_timestamp: env.wall.0, ..state.clone() })));
             }
             results.push(result);
         }
+
+        // The results may depend on records that a failover can still undo, even if nothing was appended now. The
+        // response therefore waits for the latest record.
         let response = self.append(env, group, &snapshots).map(|()| results);
         Reply { response, after: self.last_offset }
     }
@@ -319,20 +330,26 @@ fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
     // A new leader has read the stored state and has validated it against its log, so its own state is complete.
     let base = if stored.offset_epoch == new.leader_epoch { stored } else { new };
     let start_offset = base.start_offset.max(new.start_offset);
+
+    // Split the offsets at every bound of both lists, so that each piece has at most one state in each list. The
+    // records before the start offset are finished, and need no state.
     let lists = [&base.state_batches, &new.state_batches];
     let bounds = lists.into_iter().flatten().flat_map(|batch| [batch.first_offset, batch.last_offset + 1]);
     let mut bounds: Vec<i64> = bounds.map(|bound| bound.max(start_offset)).collect();
     bounds.sort();
     bounds.dedup();
+
     let mut state_batches = Vec::<StateBatch>::new();
     let mut complete = 0;
     for (first_offset, end) in bounds.iter().copied().zip(bounds.iter().copied().skip(1)) {
+        // A record only ever moves to a state with a higher code, so the maximum is the later of the two states.
         let covering = lists.into_iter().filter_map(|list| {
             let batch = list.get(list.partition_point(|batch| batch.last_offset < first_offset))?;
             (batch.first_offset <= first_offset).then_some((batch.delivery_state, batch.delivery_count))
         });
         let Some((delivery_state, delivery_count)) = covering.max() else { continue };
         complete += if matches!(delivery_state, AVAILABLE | ARCHIVING) { 0 } else { end - first_offset };
+
         match state_batches.last_mut() {
             Some(last)
                 if (last.last_offset + 1, last.delivery_state, last.delivery_count)
@@ -349,6 +366,8 @@ fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
             }),
         }
     }
+
+    // The writer's epoch becomes the offset epoch, so that its later writes are merged and cannot move the state back.
     let StoredState { snapshot_epoch, state_epoch, leader_epoch, create_timestamp, .. } = *stored;
     StoredState {
         snapshot_epoch,

@@ -149,6 +149,9 @@ impl ShareWindow {
                 ARCHIVED => RecordState::Archived,
                 _ => RecordState::Available,
             };
+
+            // The stored state omits available records that have no counted delivery. Fill the gap before this batch
+            // with such records, because the ranges must be contiguous.
             let first = batch.first_offset;
             let end = batch.last_offset + 1;
             window.update(window.end, first, |delivery| delivery);
@@ -230,11 +233,17 @@ impl ShareWindow {
         let mut acquisition = Acquisition { limit, ..Acquisition::default() };
         let mut position = from;
         for batch in batches {
+            // The window must have no gaps, so a read that starts beyond its end is of no use. A full window still
+            // redelivers its own records, but takes no further batch.
             if position > self.end || position == self.end && self.is_full(limits) {
                 break;
             }
+
+            // The read has shown that the offsets from `position` to this batch hold no records. No member would ever
+            // acknowledge them, or the records of a batch that cannot be delivered, so they must be archived here.
             let first = batch.first.max(position);
             self.skip(position, if batch.is_deliverable { first } else { batch.end });
+
             if batch.is_deliverable
                 && (acquisition.taken >= demand.records
                     || !self.acquire_range(lock, first, batch.end, &mut acquisition, limits))
@@ -243,6 +252,8 @@ impl ShareWindow {
             }
             position = batch.end;
         }
+
+        // The size of a first delivery is known only now. `allowance` needs it to make later deliveries smaller.
         for range in acquisition.ranges.iter().filter(|range| range.delivery_count == 1) {
             let first_size = acquisition.taken;
             self.update(range.first_offset, range.last_offset + 1, |delivery| Delivery { first_size, ..delivery });
@@ -301,10 +312,14 @@ impl ShareWindow {
         batches: &[AcknowledgementBatch],
         limits: DeliveryLimits,
     ) -> Result<(), ErrorCode> {
+        // Check every batch before changing anything. Records whose lock has ended may now belong to another session,
+        // and records with a pending lock have not been sent to this one.
         let is_holder = |held: Lock| held.session == lock.session && !held.is_pending;
         if !batches.iter().all(|batch| self.is_locked_by(is_holder, batch.first_offset, batch.last_offset)) {
             return Err(ErrorCode::InvalidRecordState);
         }
+
+        // A batch has either one type for each offset, or a single type for all of them.
         for batch in batches {
             let mut at = batch.first_offset;
             for run in batch.acknowledge_types.chunk_by(PartialEq::eq) {
@@ -357,6 +372,9 @@ impl ShareWindow {
         let mut at = first.max(self.start);
         while at < end {
             let (until, delivery) = self.range_at(at);
+
+            // Records that were never sent cannot have made a consumer fail. Their delivery does not count, and is
+            // never a reason to give them up.
             let is_pending = matches!(delivery.state, RecordState::Acquired(lock) if lock.is_pending);
             let count = delivery.count - i16::from(is_pending);
             let (state, event) = match !is_pending && count >= limits.max_deliveries {
@@ -371,12 +389,15 @@ impl ShareWindow {
 
     /// Replaces the pending locks of an acquisition with `lock`. Returns false and changes nothing if any has ended.
     pub fn deliver(&mut self, lock: Lock, acquired: &[AcquiredRecords]) -> bool {
+        // A lock can end while its fetch waits, and the records can then be acquired again. Sending them anyway could
+        // give two members the same records at the same time.
         let is_holder = |held: Lock| held.session == lock.session && held.is_pending;
         let is_held = acquired.iter().all(|range| {
             range.first_offset >= self.start
                 && self.range_at(range.first_offset).1.count == range.delivery_count
                 && self.is_locked_by(is_holder, range.first_offset, range.last_offset)
         });
+
         for range in acquired.iter().filter(|_| is_held) {
             let state = RecordState::Acquired(lock);
             self.update(range.first_offset, range.last_offset + 1, |delivery| Delivery { state, ..delivery });
@@ -402,6 +423,8 @@ impl ShareWindow {
 
     /// Moves the start of the window past the records that are finished.
     fn advance(&mut self) {
+        // A record in the state Archiving is not finished. Nothing before the start is stored, so moving past that
+        // record would lose its dead letter.
         while let Some(entry) = self.ranges.first_entry()
             && matches!(entry.get().1.state, RecordState::Acknowledged | RecordState::Archived)
         {

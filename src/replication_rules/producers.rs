@@ -200,6 +200,7 @@ impl Producers {
     pub(crate) fn check_marker(&self, marker: &TransactionMarker) -> Result<(), FencedError> {
         self.check_epoch(marker.producer, marker.epoch)?;
         let Some(producer) = self.by_id.get(&marker.producer) else { return Ok(()) };
+
         // Since transaction version 2, a marker bumps the epoch. A marker with the current epoch is therefore a
         // duplicate or late, and must not end a transaction that has begun since.
         let is_late =
@@ -207,6 +208,9 @@ impl Producers {
         if is_late {
             return Err(FencedError::ByProducer { current: producer.epoch });
         }
+
+        // A replaced coordinator can still be sending the marker of a transaction that its successor has completed.
+        // That marker could end the producer's next transaction.
         if marker.coordinator_epoch < producer.coordinator_epoch {
             return Err(FencedError::ByCoordinator { current: producer.coordinator_epoch });
         }
@@ -220,6 +224,8 @@ impl Producers {
         if self.by_id.len() >= hard_limit && !self.by_id.contains_key(&stamp.id) {
             self.evict(batch, high_watermark);
         }
+
+        // A marker advances the epoch too. That is how a partition learns that the coordinator has fenced a producer.
         let new_state = || ProducerState::new(stamp.epoch, batch.base_offset, at);
         let producer = self.by_id.entry(stamp.id).or_insert_with(new_state);
         producer.appended_at = at;
@@ -227,10 +233,15 @@ impl Producers {
         if batch.is_control {
             return producer.end_transaction(&stamp, batch, &mut self.transactions);
         }
+
+        // Sequences are comparable only within one epoch, so a batch from an older epoch stays out of the window.
         match stamp.first_sequence.filter(|_| stamp.epoch == producer.epoch) {
             Some(first_sequence) => producer.window.push(batch.metadata(first_sequence)),
             None => producer.last_unsequenced = Some(batch.base_offset),
         }
+
+        // Only the first batch opens the transaction. The last stable offset cannot pass that batch until the
+        // transaction's marker is committed.
         if batch.is_transactional && producer.current_txn_first_offset.is_none() {
             producer.current_txn_first_offset = Some(batch.base_offset);
             self.transactions.begin(batch.base_offset);
@@ -275,9 +286,16 @@ impl Producers {
 
     /// Discards the state of batches at or after `end`, after the log was truncated.
     pub(crate) fn truncate_to(&mut self, end: Offset) -> Rollback {
+        // A producer whose first batch was truncated had no state before it, so removing the producer is exact.
         self.by_id.retain(|_, producer| producer.first_offset < end);
+
+        // The state in memory is not enough if a truncated marker reopens its transaction, or if the log now ends
+        // before the imported snapshot, which includes the effects of truncated batches.
         let is_known = self.transactions.truncate_to(end) && end >= self.imported_to;
         let mut rollback = if is_known { Rollback::Done } else { Rollback::RebuildNeeded };
+
+        // A producer's epoch and next sequence can be rolled back only to a batch that is still in its window. A batch
+        // without sequences, such as a marker, may have changed an epoch whose old value is not kept.
         for producer in self.by_id.values_mut() {
             let truncated = producer.window.truncate_to(end);
             let unsequenced_truncated = producer.last_unsequenced.is_some_and(|at| at >= end);
@@ -331,6 +349,8 @@ impl Producers {
 
     fn check_one(&self, prior: &[BatchInfo], stamp: &ProducerStamp, delta: i32, high_watermark: Offset) -> BatchCheck {
         let Some(first_sequence) = stamp.first_sequence else { return BatchCheck::Append };
+
+        // The earlier batches of the same append are not recorded yet, but this batch must continue from them.
         let before = prior.iter().rev().find_map(|batch| {
             let same = batch.stamp.filter(|other| other.id == stamp.id)?;
             Some((same.epoch, same.first_sequence.map(|first| first.plus(batch.last_offset_delta))))
@@ -340,14 +360,19 @@ impl Producers {
         let Some((epoch, last_sequence)) = state else {
             return self.check_capacity(prior.len(), high_watermark);
         };
+
         if stamp.epoch < epoch {
             return BatchCheck::InvalidProducerEpoch { current: epoch };
         }
+
+        // Look for a duplicate before checking the sequence. A retry repeats an old sequence, and would otherwise be
+        // rejected although its records are in the log.
         if let Some(duplicate) =
             existing.and_then(|producer| producer.find_duplicate(stamp.epoch, first_sequence, delta))
         {
             return duplicate;
         }
+
         // A new epoch starts at sequence 0 (KIP-360), even if a transaction marker was already written in it.
         let last_in_epoch = if stamp.epoch == epoch { last_sequence } else { None };
         let expected = last_in_epoch.map_or(Sequence(0), |last| last.plus(1));
@@ -430,6 +455,9 @@ impl ProducerState {
         if let Some(marker) = batch.marker {
             self.coordinator_epoch = self.coordinator_epoch.max(marker.coordinator_epoch);
         }
+
+        // A marker finds no open transaction if it is a duplicate, or if the producer added this partition but never
+        // wrote to it. Such a marker aborts nothing.
         let first = self.current_txn_first_offset.take()?;
         let last_stable = transactions.end(first, batch.base_offset);
         let is_aborted = batch.marker.is_some_and(|marker| marker.outcome == TxnOutcome::Abort);

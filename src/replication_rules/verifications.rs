@@ -54,12 +54,17 @@ impl Verifications {
         epoch: ProducerEpoch,
         first: Option<Sequence>,
     ) -> Option<VerificationGuard> {
+        // The batches of one transaction share a verification. Reuse its guard, so that the confirmation of any of
+        // their requests counts for all of them.
         let is_match = |entry: &&mut Verification| (entry.guard.producer, entry.guard.epoch) == (producer, epoch);
         if let Some(entry) = self.entries.iter_mut().find(is_match) {
             let is_lower = |first: &Sequence| entry.lowest.is_none_or(|lowest| first.is_before(lowest));
             entry.lowest = first.filter(is_lower).or(entry.lowest);
             return (!entry.is_confirmed).then_some(entry.guard);
         }
+
+        // Each guard gets a new number, because the producer may keep its epoch for the next transaction. A
+        // confirmation that was requested before a marker must not apply to a verification that began after it.
         self.count += 1;
         let guard = VerificationGuard { producer, epoch, number: self.count };
         if self.entries.len() == MAX_VERIFICATIONS {

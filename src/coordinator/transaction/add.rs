@@ -54,9 +54,12 @@ impl TxnCoordinatorShard {
         mut partitions: BTreeSet<TxnPartition>,
         request: &AddPartitionsToTxnTransaction,
     ) -> Result<AddPartitionsToTxnResult, ErrorCode> {
+        // A transaction that is ending still lists its partitions, but they may already have their markers. A batch
+        // that passed verification now would open a transaction that never ends.
         let txn = self.get(id)?;
         txn.check_not_ending()?;
         txn.check_producer(producer)?;
+
         let code_for = |found: bool| if found { ErrorCode::None } else { ErrorCode::TransactionAbortable };
         let result = build_result(request, |topic, index| code_for(txn.includes(topic, PartitionIndex(index))));
 
@@ -93,13 +96,19 @@ impl TxnCoordinatorShard {
         partitions: BTreeSet<TxnPartition>,
         client_version: i16,
     ) -> Result<(), ErrorCode> {
+        // Check the state before the producer. A producer whose epochs ran out already uses its next ID, which becomes
+        // the current one only when the transaction completes. Its request must wait, and not fail.
         let txn = self.get(id)?;
         txn.check_not_ending()?;
         txn.check_producer(producer)?;
+
         // A new batch would join the transaction that is still open in the partition, and would share its outcome.
         if partitions.iter().any(|partition| txn.has_deferred_marker(partition.id())) {
             return Err(ErrorCode::ConcurrentTransactions);
         }
+
+        // Partitions that were already added need no new record. The response still waits until the record that added
+        // them is committed.
         if txn.state == TxnState::Ongoing && partitions.is_subset(&txn.partitions) {
             return Ok(());
         }

@@ -59,10 +59,14 @@ impl TxnCoordinatorShard {
         if self.by_id.get(id).is_none_or(|entry| entry.transaction.deferred.is_empty()) {
             return;
         }
+
         let dropped = self.drop_finished(env, id);
         let Some(entry) = self.by_id.get_mut(id) else { return };
         entry.progress.retry_at = dropped.is_err().then(|| env.now.plus(RETRY_BACKOFF_MS));
         send_deferred(env, id, entry);
+
+        // A request that waits for a deferred marker may go on only once the marker's removal is in the log. Otherwise
+        // the next coordinator would send the marker again, and could end the producer's next transaction with it.
         if dropped == Ok(true) {
             self.retry_waiting(env, id);
         }
@@ -78,6 +82,9 @@ impl TxnCoordinatorShard {
         if remaining.len() == transaction.deferred.len() {
             return Ok(false);
         }
+
+        // Forget the written markers only after the append has succeeded. If it fails, the next attempt can then remove
+        // them without sending them again.
         let updated = TxnMetadata { deferred: remaining, ..transaction.clone() };
         self.rewrite(env, id, updated)?;
         if let Some(entry) = self.by_id.get_mut(id) {

@@ -78,10 +78,13 @@ impl TxnCoordinatorShard {
     fn respond_or_wait(&mut self, env: &mut Env<'_>, pending: PendingRequest) {
         let id = pending.request.transactional_id();
         let result = self.dispatch(env, &id, &pending.request);
+
         let may_wait = matches!(result, Err(ErrorCode::ConcurrentTransactions)) && env.now < pending.deadline;
         if may_wait && let Some(entry) = self.by_id.get_mut(&id).filter(|entry| entry.waiting.len() < MAX_WAITING) {
             entry.waiting.push(pending);
         } else {
+            // Even an error can depend on a record that a failover may still undo. The response therefore waits until
+            // the latest record of its transactional ID is committed.
             let response = result.unwrap_or_else(|code| pending.request.error_response(code));
             env.replies.push(DelayedTxnReply { request_id: pending.request_id, response, after: self.written_at(&id) });
         }

@@ -26,6 +26,7 @@ impl TxnCoordinatorShard {
         let producer =
             ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
         let outcome = if request.committed { TxnOutcome::Commit } else { TxnOutcome::Abort };
+
         let txn = self.get(id)?;
         let bumps_epoch = version >= MIN_EPOCH_BUMP_VERSION;
         let attempt =
@@ -38,6 +39,9 @@ impl TxnCoordinatorShard {
                 self.write_end(env, id, &prepared, outcome)?;
             }
         }
+
+        // The response need not wait for the markers. It is held back until the record with the outcome is committed,
+        // and from then on every later coordinator finishes the transaction in the same way.
         let ProducerIdAndEpoch { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } =
             self.get(id)?.successor();
         Ok(EndTxnResponse { producer_id, producer_epoch, ..Default::default() })
@@ -49,6 +53,8 @@ impl TxnCoordinatorShard {
     }
 
     fn end_with_epoch_bump(&mut self, env: &mut Env<'_>, id: &Text, outcome: TxnOutcome) -> Result<(), ErrorCode> {
+        // Choose the next producer ID now, although it applies only once the transaction completes. The EndTxn response
+        // must carry it, and a retry must get the same ID even after a failover.
         let next_id = if self.get(id)?.producer.is_exhausted() { Some(allocate_id(env)?) } else { None };
         let prepared = self.get(id)?.prepare_end(outcome, next_id, env.wall);
         self.write_end(env, id, &prepared, outcome)

@@ -85,12 +85,15 @@ fn expects_marker(image: &Image, txn: &TxnMetadata, open: &OpenTransaction) -> b
 
 /// Returns the commit of a transaction that has ended, or an abort if no commit is known.
 fn decide(entry: &TxnEntry, open: &OpenTransaction) -> Decision {
+    // The last commit applies only if it ended this very epoch and included this partition. Otherwise its marker could
+    // expose records that were never part of a committed transaction.
     if let Some((commit, partitions)) = &entry.last_commit
         && commit.producer == open.producer.bump()
         && partitions.contains(&open.partition)
     {
         return *commit;
     }
+
     // The abort leaves the epoch unchanged, so that it does not fence the producer.
     Decision { producer: open.producer, is_commit: false, version: 0 }
 }

@@ -21,6 +21,9 @@ impl TxnCoordinatorShard {
         if !(1..=env.settings.max_timeout_ms).contains(&request.transaction_timeout_ms) {
             return Err(ErrorCode::InvalidTransactionTimeout);
         }
+
+        // Check the sender's epoch before aborting anything. Otherwise a fenced producer that requests an epoch bump
+        // would abort its successor's transaction.
         if let Ok(txn) = self.get(id) {
             txn.check_not_ending()?;
             expected.map_or(Ok(()), |producer| check_epoch_bump(txn, producer))?;
@@ -28,6 +31,9 @@ impl TxnCoordinatorShard {
                 self.abort(env, id)?;
             }
         }
+
+        // The abort may have left the transaction in PrepareAbort, so check again. The request then waits for the
+        // markers and runs a second time. Replacing the state now would forget which partitions need a marker.
         let next = match self.get(id) {
             Ok(txn) => {
                 txn.check_not_ending()?;
@@ -35,6 +41,7 @@ impl TxnCoordinatorShard {
             }
             Err(_) => TxnMetadata::new(allocate_id(env)?, request.transaction_timeout_ms, env.wall),
         };
+
         let ProducerIdAndEpoch { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } = next.producer;
         self.write(env, id, next).map_err(AppendError::code)?;
         Ok(InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() })
@@ -68,7 +75,12 @@ fn next_metadata(
     expected: Option<ProducerIdAndEpoch>,
     timeout_ms: i32,
 ) -> Result<TxnMetadata, ErrorCode> {
+    // Remember the replaced epoch only if its own producer requested the bump. After a new instance has taken over, a
+    // request with that epoch must be fenced, and not be taken for a retry.
     let last_epoch = expected.map(|_| txn.producer.epoch);
+
+    // A retry gets the same epoch as the first attempt. Another bump would put the producer two epochs behind, and
+    // fence it if this response were lost too.
     let (producer, last_epoch) = match expected {
         Some(producer) if is_already_bumped(txn, producer) => (txn.producer, txn.last_epoch),
         _ if txn.producer.is_exhausted() => (ProducerIdAndEpoch::first(allocate_id(env)?), last_epoch),

@@ -86,6 +86,9 @@ impl TxnCoordinatorShard {
     /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
     pub fn activate(&mut self, env: &mut Env<'_>) {
         self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
+
+        // The log does not show which markers the previous coordinator has written, so a transaction in a Prepare state
+        // gets all of them again. Partitions tolerate a repeated marker.
         let ids: Vec<Text> = self.by_id.keys().cloned().collect();
         for id in ids {
             self.resume(env, &id);
@@ -150,6 +153,9 @@ impl TxnCoordinatorShard {
             TxnState::Prepare(_) | TxnState::Complete(_) => append_unlimited(env, id, &transaction)?,
             TxnState::Empty | TxnState::Ongoing => append(env, &[records::to_record(id, Some(&transaction))])?,
         };
+
+        // The state changes only after the append has succeeded, so that it always matches a replay of the log. A
+        // transaction that merely gains partitions keeps its deadline.
         let was_ongoing = self.by_id.get(id).is_some_and(|entry| entry.transaction.state == TxnState::Ongoing);
         let is_ongoing = transaction.state == TxnState::Ongoing;
         self.apply(offset, id, transaction);
@@ -171,15 +177,20 @@ impl TxnCoordinatorShard {
         if let Some(entry) = self.by_id.get_mut(id) {
             let previous = std::mem::replace(&mut entry.transaction, transaction);
             entry.written_at = offset;
+
+            // The Complete record lists no partitions, so take them from the Prepare record. They are the proof that
+            // `hanging.rs` needs to commit a transaction in a partition that has lost its marker.
             if let Some(decision) = previous.decision().filter(|it| it.is_commit && it.version >= TXN_VERSION_2) {
                 entry.last_commit = Some((decision, previous.partitions.iter().map(TxnPartition::id).collect()));
             }
+
             if previous.producer.id != producer {
                 self.by_producer.remove(&previous.producer.id);
                 self.by_producer.insert(producer, id.clone());
             }
             return;
         }
+
         let entry = TxnEntry {
             transaction,
             written_at: offset,
@@ -213,6 +224,9 @@ impl TxnCoordinatorShard {
             let elapsed_ms = env.wall.0.saturating_sub(entry.transaction.started.unwrap_or(env.wall).0);
             env.now.plus(timeout_ms.saturating_sub(u64::try_from(elapsed_ms).unwrap_or(0)))
         });
+
+        // The markers must wait until the Prepare record is committed. Otherwise the next coordinator could lack that
+        // record and abort a transaction that some partitions have already committed.
         entry.absent = Vec::new();
         if let Some(decision) = entry.transaction.decision() {
             entry.pending_markers = marker_targets(env.image, &entry.transaction);
@@ -244,12 +258,16 @@ impl TxnCoordinatorShard {
         let Some(entry) = self.by_id.get_mut(id).filter(|_| marker.coordinator_epoch == env.coordinator_epoch) else {
             return;
         };
+
         if entry.progress.record(decision, written, absent) {
             return self.update_deferred(env, id);
         }
         if entry.transaction.decision() != Some(decision) {
             return; // the marker belongs to an earlier transaction
         }
+
+        // The Complete record lists no partitions, so no coordinator would send a missing marker after it. It must wait
+        // until each partition has committed the marker or is known to need a deferred one.
         for partition in written {
             entry.pending_markers.remove(partition);
         }
@@ -263,11 +281,16 @@ impl TxnCoordinatorShard {
     /// Logs CompleteCommit or CompleteAbort once each marker is written or deferred, and retries waiting requests.
     fn complete(&mut self, env: &mut Env<'_>, id: &Text, outcome: TxnOutcome) -> Result<(), AppendError> {
         let Some(entry) = self.by_id.get(id) else { return Ok(()) };
+
+        // The deferred markers go into the Complete record itself. With a separate record, a failover between the two
+        // would lose the outcome for the absent partitions.
         let mut completed = entry.transaction.complete(outcome, env.wall);
         if let Some(decision) = entry.transaction.decision() {
             completed.deferred.extend(entry.absent.iter().map(|partition| (*partition, decision)));
         }
         self.write(env, id, completed)?;
+
+        // An absent partition may have returned in the meantime, so its marker may already be due.
         self.update_deferred(env, id);
         self.retry_waiting(env, id);
         Ok(())
@@ -275,6 +298,8 @@ impl TxnCoordinatorShard {
 
     /// Deletes the transactional IDs that have been unused for longer than `transactional.id.expiration.ms`.
     fn expire_ids(&mut self, env: &mut Env<'_>) {
+        // An ID with an unfinished transaction or a deferred marker never expires. Only its record lists which
+        // partitions still need a marker.
         let cutoff = WallMillis(env.wall.0.saturating_sub(env.settings.id_expiration_ms));
         let is_expired = |txn: &TxnMetadata| {
             let is_finished = matches!(txn.state, TxnState::Empty | TxnState::Complete(_)) && txn.deferred.is_empty();
@@ -282,6 +307,7 @@ impl TxnCoordinatorShard {
         };
         let expired = self.by_id.iter().filter(|(_, entry)| is_expired(&entry.transaction));
         let expired: Vec<Text> = expired.map(|(id, _)| id.clone()).collect();
+
         let delete = |chunk: &[Text]| {
             let tombstones: Vec<_> = chunk.iter().map(|id| records::to_record(id, None)).collect();
             let offset = append(env, &tombstones)?;

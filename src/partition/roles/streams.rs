@@ -57,6 +57,8 @@ impl Partition {
             let Role::Leading(leader) = &mut state.role else { return (OpenResponse::NotLeader, Vec::new()) };
             let opened = leader.core.on_open(from, open, &LogEpochs(&state.log), now, &mut leader.effects);
             let OpenResponse::Ok { high_watermark, log_start } = opened else { return (opened, Vec::new()) };
+
+            // The follower's log matches this one up to its end (R2), so sending starts there.
             leader.streams.push(LeaderStream {
                 id: open.stream,
                 queue: Arc::clone(queue),
@@ -66,6 +68,9 @@ impl Partition {
                 is_queued: false,
                 are_marks_queued: false,
             });
+
+            // The follower does not request records. If it is behind, queue the stream now, because there may be no
+            // further append to do so.
             state.notify_followers(self, after);
             (opened, state.log.epochs_from(open.log_end))
         })
@@ -103,6 +108,9 @@ impl Partition {
     ) -> Result<Option<OutgoingData>, PartitionError> {
         let Some((reading, data)) = self.begin_pull(stream, max_bytes)? else { return Ok(None) };
         let records = self.finish_read(reading, data.check.version)?;
+
+        // The end of a read that must wait for the disk is not known yet. The caller advances the stream for such a
+        // read, after `finish_pull`.
         if let ReadOutcome::Ready(slice) = &records {
             self.check_outgoing(slice, data.check)?;
             self.mark_sent(stream, slice.next);
@@ -134,14 +142,20 @@ impl Partition {
         let leader_epoch = leader.core.leader_epoch();
         let base_offset = open.sent_end;
         let until = state.log.log_end();
+
+        // Clear the flag under the same lock as this check. Otherwise an append in between would find the stream still
+        // queued, and its records would not be sent until the next append.
         if marks == open.sent && base_offset >= until {
             open.is_queued = false;
             return Ok(None);
         }
+
         let request = ReadRequest { from: base_offset, until, max_bytes, at_least_one: true };
         let reading = state.log.read(&request).map_err(|error| self.on_locked_read_failed(error))?;
         let verifies_checksums = base_offset == open.opened_at && matches!(reading, LogRead::File(_));
         let check = ReadCheck { version: state.log.version(), verifies_checksums };
+
+        // The records are only a placeholder, which `pull` replaces after it has read them without the lock.
         open.sent = marks;
         let records = ReadOutcome::Ready(LogSlice::empty(base_offset));
         Ok(Some((reading, OutgoingData { leader_epoch, base_offset, marks, records, check })))
@@ -166,6 +180,8 @@ impl Partition {
                 open.sent_end = end;
                 open.is_queued = false;
             }
+
+            // An append during the read found the stream already queued and did nothing, so look for its records now.
             state.notify_followers(self, after);
         });
     }
@@ -193,10 +209,13 @@ impl Partition {
     /// The stream's acknowledgements go to `acks`.
     pub fn open(self: &Arc<Self>, stream: StreamId, acks: Arc<dyn AckSink>) -> Option<OpenRequest> {
         self.with_state(|state, after| {
+            // An earlier truncation must be durable before new records follow it. Until then, a power loss can bring
+            // back the records that it removed.
             let can_follow = matches!(state.role, Role::Following(_)) && !state.is_disk_full;
             if !can_follow || state.defer_open(self, after) {
                 return None;
             }
+
             let Role::Following(follower) = &mut state.role else { return None };
             let open = follower.core.open(stream, &LogEpochs(&state.log))?;
             follower.acks = Some(acks);
@@ -210,6 +229,9 @@ impl Partition {
             if let Role::Following(follower) = &mut state.role {
                 let high_watermark = follower.core.high_watermark();
                 follower.core.on_opened(stream, opened, &LogEpochs(&state.log), &mut follower.effects);
+
+                // The response may be a rejection, or belong to an older stream. Its epochs describe the next records
+                // only if this stream is now running.
                 if follower.core.is_streaming_on(stream) {
                     state.log.expect_epochs(epochs);
                     state.log.store_epochs_if_needed(high_watermark);
@@ -228,6 +250,9 @@ impl Partition {
         let moment = self.context.moment();
         self.with_state(|state, after| {
             let Role::Following(follower) = &mut state.role else { return Ok(()) };
+
+            // The state machine accepts only records that come from the current leader epoch and stream, and that start
+            // at the log end (R4). Any others could make this log differ from the leader's.
             if follower.core.on_data(data, &mut follower.effects) == DataAction::Append {
                 let appended = state.log.append_as_follower(batches, moment.wall);
                 state.on_appended(self, appended, batches, marks, moment, after)?;
@@ -260,6 +285,9 @@ impl PartitionInner {
         let marks = self.watermarks();
         let Role::Leading(leader) = &mut self.role else { return };
         let end = self.log.log_end();
+
+        // A stream that is already queued will get the latest data when it is pulled. Records carry the watermarks, so
+        // those are sent separately only if there are no records to send.
         for open in leader.streams.iter_mut().filter(|open| !open.is_queued) {
             if open.sent_end < end {
                 open.is_queued = true;
@@ -315,6 +343,7 @@ impl PartitionInner {
     }
 
     pub(crate) fn run_follower_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        // Running an effect can report back to the state machine, which may then add further effects.
         while let Role::Following(follower) = &mut self.role
             && !follower.effects.is_empty()
         {
@@ -330,6 +359,8 @@ impl PartitionInner {
                 self.wake_follower_readers(after);
                 after.effect(PartitionEffect::Open(Arc::clone(partition), ms));
             }
+            // A truncation or reset runs later, on a worker. Its offset is valid only for the current leader, so it
+            // carries the leader epoch and is skipped if that has changed by then.
             FollowerEffect::Truncate { to } => {
                 let Some((_, epoch)) = self.leader_hint else { return };
                 after.effect(PartitionEffect::Truncate(Arc::clone(partition), to, epoch));

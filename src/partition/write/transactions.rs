@@ -57,6 +57,8 @@ impl Partition {
     ) -> Result<(LeaderEpoch, Offset), PartitionError> {
         let moment = self.context.moment();
         self.with_state(|state, after| {
+            // The outcome was decided without the partition's lock. A batch that has arrived since may belong to a
+            // transaction that is still ongoing, which this marker must not end.
             if state.producers.open_transaction(open.producer) != Some(open) {
                 return Err(PartitionError::UnknownTransaction);
             }
@@ -184,6 +186,8 @@ impl PartitionInner {
             let opens =
                 |earlier: &BatchInfo| earlier.is_transactional && earlier.stamp.is_some_and(|it| it.id == stamp.id);
             match batch.is_transactional {
+                // The lock was not held during verification, so a marker may have invalidated the confirmation since.
+                // The batch would then open a transaction that never ends.
                 true if !is_open && !self.verifications.is_confirmed(stamp.id, stamp.epoch) => {
                     return Err(PartitionError::UnknownTransaction);
                 }
@@ -223,11 +227,17 @@ impl PartitionInner {
             // Date an uncommitted batch by the broker's clock, not its timestamp, since it was only just produced.
             let is_new = batch.header().last_offset() >= committed;
             let at = if is_new { moment.now } else { moment.to_monotonic(batch.header().max_timestamp) };
+
+            // A `read_committed` consumer skips aborted records only if the index lists their transaction. Followers
+            // keep the index too, because any of them may become the leader.
             let info = batch_info(batch);
             let aborted = self.producers.record(&info, high_watermark, at);
             if let Some(Err(error)) = aborted.map(|transaction| self.log.add_aborted(transaction)) {
                 tracing::error!(event = "log.failed", %error, "failed to record an aborted transaction");
             }
+
+            // A marker invalidates the producer's verifications, because they were for the transaction that it ends.
+            // After any other transactional batch, the open transaction takes their place.
             if let Some(stamp) = info.stamp.filter(|_| info.is_transactional) {
                 self.verifications.remove(stamp.id);
             }
@@ -255,6 +265,8 @@ impl PartitionInner {
             let mut loader = ProducerLoader::new(moment);
             match self.log.visit_producers(&mut loader) {
                 Ok(()) => {
+                    // The replay treats every marker as uncommitted. Apply the high watermark, or transactions that
+                    // ended long ago would hold back the last stable offset.
                     self.producers = loader.producers;
                     self.producers.on_high_watermark(self.role.high_watermark());
                 }

@@ -34,21 +34,34 @@ impl GroupCoordinatorShard {
         request: &OffsetCommitRequest,
     ) -> Reply<OffsetCommitResponse> {
         let retention_ms = Some(request.retention_time_ms).filter(|retention_ms| *retention_ms >= 0);
+
+        // Check the sender against the group, so that a consumer that has lost its partitions cannot overwrite the
+        // offsets of their new owner. The response has no error code of its own, so a failure is kept and then reported
+        // for each partition.
         let permission = self.validate_commit(env.now, version, request);
         let commit = CommitContext { group: request.group_id.detached(), permission, retention_ms };
+
+        // Collect the records of all accepted partitions, so that one append stores them all.
         let partition_count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         let mut records = Vec::with_capacity(partition_count.min(MAX_PREALLOCATED_RECORDS));
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
+
+        // There is nothing to write, but the errors may depend on a state of the group that is not committed yet.
         if records.is_empty() {
             return Reply { response, after: self.written_at(&request.group_id) };
         }
+
+        // The response was built as if the write would succeed, so a failure must replace each success in it.
         let written = self.write(env, records);
         if let Err(error) = written {
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             let accepted = partitions.filter(|partition| partition.error_code == ErrorCode::None);
             accepted.for_each(|partition| partition.error_code = commit_error(error));
         }
+
+        // The client may learn of its success only once the records are committed. Otherwise a failover could lose
+        // offsets that the client believes are stored.
         Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.is_enabled()) }
     }
 
@@ -67,6 +80,7 @@ impl GroupCoordinatorShard {
             }
             Some(GroupKind::Consumer(group)) => group.check_commit(version, false, &request.member_id, generation),
             Some(GroupKind::Share(_)) => Err(ErrorCode::GroupIdNotFound),
+            // An admin tool, or a consumer that assigns its own partitions, joins no group and so has no generation.
             None if generation < 0 => Ok(CommitPermission::All),
             None if version >= MIN_NOT_FOUND_VERSION => Err(ErrorCode::GroupIdNotFound),
             None => Err(ErrorCode::IllegalGeneration),
@@ -134,10 +148,14 @@ impl CommitContext<'_> {
         let index = PartitionIndex(position.partition);
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         self.permission?.check(topic.id, index)?;
+
+        // Kafka limits the length of the Java string, although the setting's name refers to bytes.
         let metadata = position.metadata.filter(|text| !text.is_empty()).map(Text::detached).unwrap_or_default();
         if metadata.encode_utf16().count() > env.settings.offset_metadata_max_bytes {
             return Err(ErrorCode::OffsetMetadataTooLarge);
         }
+
+        // Consecutive records of one topic share a single copy of its name.
         let name = match records.last() {
             Some(OffsetsRecord::OffsetCommit(previous, _)) if previous.topic == *topic.name => previous.topic.clone(),
             _ => Text::from(topic.name.as_ref()),

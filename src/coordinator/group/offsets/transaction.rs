@@ -27,6 +27,8 @@ impl GroupCoordinatorShard {
         version: i16,
         request: &TxnOffsetCommitRequest,
     ) -> Reply<TxnOffsetCommitResponse> {
+        // The producer epoch does not show whether the application still owns the partitions that it read. Check the
+        // consumer's membership too, so that it cannot commit for partitions that have moved to another member.
         let permission = self.validate_txn_commit(version, request);
         let commit = CommitContext { group: request.group_id.detached(), permission, retention_ms: None };
         let mut records = Vec::new();
@@ -35,6 +37,8 @@ impl GroupCoordinatorShard {
         if records.is_empty() {
             return Reply { response, after: self.written_at(&request.group_id) };
         }
+
+        // The response was built as if the write would succeed, so a failure must replace each success in it.
         let producer = ProducerId(request.producer_id);
         let epoch = ProducerEpoch(request.producer_epoch);
         let written = self.write_in_transaction(env, producer, epoch, records);
@@ -43,6 +47,9 @@ impl GroupCoordinatorShard {
             let accepted = partitions.filter(|partition| partition.error_code == ErrorCode::None);
             accepted.for_each(|partition| partition.error_code = commit_error(error));
         }
+
+        // The producer may commit its transaction as soon as it has this response, so the offsets must be able to
+        // survive a failover by then.
         Reply { response, after: written.ok() }
     }
 
@@ -152,6 +159,9 @@ impl GroupOffsets {
             ended.extend(by_producer.remove(&producer).map(|committed| (partition.clone(), committed)));
             !by_producer.is_empty()
         });
+
+        // The order of the offset records decides which offset wins, not the time of the marker. Compaction keeps only
+        // the last record of each key, so any other rule could give a different offset after the log is reloaded.
         for ((topic, partition), committed) in ended {
             let current = self.by_topic.get(&topic).and_then(|partitions| partitions.get(&partition));
             if is_commit && current.is_none_or(|current| current.log_offset < committed.log_offset) {
