@@ -182,12 +182,17 @@ impl NodeIdentity {
         let failed = |cause| IdentityError::Disk { path: path.clone(), cause };
         let written = disk.read(&path).map_err(failed)?;
         let Some(bytes) = written.filter(|bytes| EmptyNodeFile::parse(bytes).is_none()) else {
+            // A directory without an identity is new only if it has no Raft state either. Otherwise the node would join
+            // or bootstrap a cluster with the votes and metadata of its former one.
             let entries = disk.list(data_dir).map_err(failed)?;
             let is_node_file =
                 |name: &str| [METADATA_DIR, HARD_STATE_FILE].contains(&name) || name.starts_with(RECOVERY_PREFIX);
             let orphaned = entries.iter().filter_map(|entry| entry.name.to_str()).any(is_node_file);
             return if orphaned { Err(IdentityError::Missing { path }) } else { Ok(None) };
         };
+
+        // The cluster knows this directory's replicas and votes under the stored id, so the configuration cannot change
+        // that id.
         let identity = Self::parse(&bytes).map_err(|reason| IdentityError::Corrupt { path: path.clone(), reason })?;
         match requested.filter(|requested| *requested != identity.node) {
             Some(requested) => Err(IdentityError::NodeIdMismatch {
@@ -226,6 +231,8 @@ impl NodeIdentity {
     pub(crate) fn create_store_directory(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<PathBuf> {
         let path = self.store_path(data_dir);
         if self.roster.cluster.recovery.has_happened() {
+            // Both the store's directory and its parent are new, so sync the entry of each. Otherwise `node.toml` could
+            // name a store that a power loss has removed.
             disk.create_dir(&path)?;
             path.ancestors().skip(1).take(2).try_for_each(|parent| disk.sync_dir(parent))?;
         }

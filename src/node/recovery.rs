@@ -154,11 +154,16 @@ impl PreparedRecovery {
     /// Prepares a recovery from the node's own metadata. The other voters count as lost, except those in `wait_for`.
     pub async fn from_survivor(world: &World, data_dir: &Path, wait_for: &[NodeId]) -> Result<Self, RecoveryError> {
         let no_metadata = || RecoveryError::NoMetadata(data_dir.to_owned());
+
+        // Look for the identity before locking, because locking would create a file in a mistyped directory.
         if !NodeIdentity::exists(&*world.disk, data_dir).map_err(io_error(data_dir))? {
             return Err(no_metadata());
         }
         let lock = lock(world, data_dir)?;
         let identity = NodeIdentity::read(&*world.disk, data_dir, None)?.ok_or_else(no_metadata)?;
+
+        // Opening a store that does not exist would create an empty one. A store may also exist without having received
+        // the cluster's first record. Recovering from either would give a cluster without its metadata.
         if !identity.has_store(&*world.disk, data_dir).map_err(io_error(data_dir))? {
             return Err(no_metadata());
         }
@@ -168,12 +173,14 @@ impl PreparedRecovery {
         if metadata.image.cluster().id != Some(identity.roster.cluster.id) {
             return Err(no_metadata());
         }
+
         let others = metadata.voters.iter().map(|voter| voter.node).filter(|node| *node != identity.node);
         let mut lost: BTreeSet<NodeId> = others.collect();
         if let Some(unknown) = wait_for.iter().find(|node| !lost.contains(node)) {
             return Err(RecoveryError::NotAVoter(*unknown));
         }
         lost.retain(|node| !wait_for.contains(node));
+
         let source = Backup { cluster: identity.roster.cluster, metadata };
         Self::prepare(world, (data_dir, lock), identity, &source, &Vec::from_iter(lost)).await
     }
@@ -188,15 +195,22 @@ impl PreparedRecovery {
         // A mistyped path must not become a new data directory.
         world.disk.list(data_dir).map_err(io_error(data_dir))?;
         let lock = lock(world, data_dir)?;
+
+        // The disaster may have destroyed `node.toml` too, so a missing identity is rebuilt instead of being an error.
         let (identity, is_new) = match NodeIdentity::read(&*world.disk, data_dir, node) {
             Ok(Some(identity)) => (identity, false),
             Ok(None) | Err(IdentityError::Missing { .. }) => (new_identity(world, data_dir, backup, node)?, true),
             Err(error) => return Err(error.into()),
         };
+
+        // The metadata of another cluster would not describe the logs in this directory.
         if !identity.roster.cluster.has_same_origin(backup.cluster) {
             let directory = identity.roster.cluster.to_string();
             return Err(RecoveryError::OtherCluster { backup: backup.cluster, directory });
         }
+
+        // If the directory has also lost its security state, nothing shows whether the cluster was locked after the
+        // backup. Restoring the backup's stage could then open the ports to everyone, so the operator must decide.
         let is_stage_unknown = is_new
             && backup.metadata.image.security_stage() < SecurityStage::Locked
             && SavedState::read(&*world.disk, data_dir).map_err(io_error(data_dir))? == SavedState::default();
@@ -210,6 +224,8 @@ impl PreparedRecovery {
         source: &Backup,
         lost: &[NodeId],
     ) -> Result<Self, RecoveryError> {
+        // Query every node that the identity or the metadata names. If a quorum still exists, this recovery would
+        // create a second active controller. The replies also reveal an earlier recovery that this one must supersede.
         let StoredMetadata { image, voters, .. } = &source.metadata;
         let controllers = old.roster.controllers.iter().chain(voters).map(|it| (it.node, &it.address));
         let brokers = image.nodes().iter().map(|node| (node.id, &node.registration.peer_address));
@@ -224,6 +240,7 @@ impl PreparedRecovery {
         let recovery = RecoveryId::after(highest_epoch, world.clock.now().0, old.node, world.entropy.next_u64() as u32);
         let recovery = recovery.ok_or(RecoveryError::ClockTooLate)?;
         let image = recovered_image(image, source.cluster.recovery, recovery, lost);
+
         // A stale or empty address is harmless, because the node updates its own address when it starts.
         let address = peers.iter().find(|(node, _)| *node == old.node).map(|(_, address)| (*address).clone());
         let me = Member { node: old.node, directory: old.directory, address: address.unwrap_or_default() };
@@ -246,6 +263,8 @@ impl PreparedRecovery {
             if stage > saved.stage {
                 SavedState { stage, ..saved }.write(&*world.disk, data_dir)?;
             }
+
+            // Replacing `node.toml` commits the recovery, so it comes last, when the new store is durable.
             let store = world.stores.open(&identity.create_store_directory(&*world.disk, data_dir)?)?;
             create_store(&*store, image, &identity.roster.controllers[0])?;
             identity.write(&*world.disk, data_dir)
@@ -321,10 +340,13 @@ async fn check_quorum_is_lost(
     mut cluster: ClusterIdentity,
     mut addresses: BTreeSet<String>,
 ) -> Result<RecoveryId, RecoveryError> {
+    // If the cluster was recovered without this node, the quorum to look for is the one that this recovery created. Its
+    // controllers reject calls that carry the older identity.
     if let Some(later) = find_recovery(world, cluster, addresses.clone()).await {
         cluster = later.cluster;
         addresses = later.controllers.into_iter().map(|member| member.address).collect();
     }
+
     // Each address gets its own link, so that an unresponsive one cannot use up the timeout of the others.
     let describe = async |address| {
         let link = ControllerLink::new(world.clone(), cluster, vec![address]);
@@ -358,11 +380,17 @@ pub(super) async fn rejoin(
     identity: NodeIdentity,
 ) -> Result<NodeIdentity, StartError> {
     let Some(roster) = bootstrap.find_missed_recovery(world, &identity.roster).await else { return Ok(identity) };
+
+    // A recovery that knew about ours would have a much higher epoch. Without that gap, the two were independent, and
+    // only the operator can decide whose metadata to keep.
     let ours = identity.roster.cluster.recovery;
     let theirs = roster.cluster.recovery;
     if !theirs.supersedes(ours) {
         return Err(StartError::ConflictingRecovery { ours, theirs, node: roster.controllers[0].node });
     }
+
+    // The new recovery id selects a new, empty store, so writing the identity is enough to leave the old metadata
+    // behind.
     let identity = NodeIdentity { stage: DirectoryStage::Formatted, roster, ..identity };
     let failed = |cause| StartError::DataDirectory { path: data_dir.to_owned(), cause };
     identity.write(&*world.disk, data_dir).map_err(failed)?;

@@ -154,6 +154,8 @@ impl Bootstrap {
                 let is_sole_voter = matches!(&roster.controllers[..], [only] if only.directory == self.me.directory);
                 // After a restart, ignore callers with another cluster id: this address has probably just been reused.
                 let is_related = self.started_empty || theirs.id == roster.cluster.id;
+
+                // Bootstrap ids are ordered by time. Only the newer of the two clusters can be the accidental one.
                 if is_sole_voter && is_related && theirs.bootstrap < roster.cluster.bootstrap {
                     self.older_caller.send_replace(Some(address.to_owned()));
                 }
@@ -178,6 +180,8 @@ impl Bootstrap {
 
     /// Accepts `plan`, a new cluster's identity and initial voters, and stores it on disk. Contacts no other node.
     pub fn adopt_plan(&self, plan: &Roster) -> io::Result<()> {
+        // Store the plan before any other node can see it. A node that forgot its plan in a crash could accept a second
+        // one.
         (self.persist)(plan)?;
         self.state.send_replace(BootstrapState::Bootstrapping { plan: plan.clone(), is_listening: false });
         Ok(())
@@ -241,6 +245,9 @@ impl Bootstrap {
         let plan =
             Roster::from_message(&request.cluster_id, &request.members).ok_or("the bootstrap plan is invalid")?;
         self.check_plan(&plan)?;
+
+        // A node accepts only one plan, so two competing plans cannot both reach a majority. The same plan is accepted
+        // again, because its sender retries until a majority has replied.
         let state = self.state.borrow().clone();
         match state {
             BootstrapState::Empty => {
@@ -255,6 +262,9 @@ impl Bootstrap {
                 return Err(format!("this node already belongs to cluster {cluster}"));
             }
         }
+
+        // The sender initializes Raft as soon as a majority has accepted, and then needs the votes of that majority. So
+        // report success only once this node can handle Raft requests.
         let listening = |state: &BootstrapState| match state {
             BootstrapState::Bootstrapping { is_listening, .. } => *is_listening,
             BootstrapState::Empty | BootstrapState::Member(_) => true,
@@ -269,6 +279,8 @@ impl Bootstrap {
 
     /// Checks that a new cluster's initial voters include this node's directory id, with its node id if configured.
     fn check_plan(&self, plan: &Roster) -> Result<(), String> {
+        // The plan must name this directory, not merely this address. A wiped node has forgotten its votes, so it must
+        // not take the place of the voter that it used to be.
         let directory = self.me.directory;
         let not_listed = || format!("directory {directory} is not an initial voter; it can join after the bootstrap");
         let member = plan.by_directory(directory).ok_or_else(not_listed)?;
@@ -286,13 +298,17 @@ impl Bootstrap {
         let mut state = self.state.subscribe();
         let mut wait_log = WaitLogger::default();
         loop {
+            // A stored plan ends discovery, whether this node created it in the last round or another seed sent it.
             if let BootstrapState::Bootstrapping { plan, .. } = &*state.borrow_and_update() {
                 return Ok(Discovery::Plan(plan.clone()));
             }
+
+            // A sole seed has probed only itself, which cannot reveal that it is a wiped member of an existing cluster.
             let mut round = self.evaluate_replies(&seeds.probe().await, world);
             if self.me.seeds.len() == 1 && matches!(round, RoundOutcome::Discovery(Discovery::Plan(_))) {
                 round = self.look_for_former_cluster(world).await.unwrap_or(round);
             }
+
             match round {
                 RoundOutcome::Discovery(Discovery::Plan(plan)) => {
                     // A plan that arrived from another seed during the probes takes precedence.
@@ -324,6 +340,9 @@ impl Bootstrap {
             let node = self.node_id_in(&roster, Some(0));
             return Some(RoundOutcome::Discovery(Discovery::Cluster { node, roster }));
         }
+
+        // A cluster exists, but the caller could not describe it. Keep waiting, because a bootstrap would create a
+        // second cluster next to it.
         let reason = "the data directory is empty, but nodes of an existing cluster expect a controller at this \
                       address. Restore the directory, or stop those nodes to bootstrap a new cluster";
         Some(RoundOutcome::Wait(reason.to_owned()))
@@ -425,14 +444,19 @@ impl Bootstrap {
 
     /// Decides from the seed nodes' replies whether to create a cluster, join one, or keep waiting.
     fn evaluate_replies(&self, replies: &[Result<State, String>], world: &World) -> RoundOutcome {
+        // Find this node among the seeds by its directory id, because the list may spell its address differently.
         let position = replies.iter().position(|reply| match reply {
             Ok(State::Uninitialized(it)) => it.directory_id.as_ref() == self.me.directory.0.0,
             Ok(State::Initialized(_)) | Err(_) => false,
         });
+
+        // An existing cluster always takes precedence over a new one. Even an invalid description shows that there is
+        // one, so it must not lead to a bootstrap.
         let rosters = replies.iter().flatten().filter_map(|reply| match reply {
             State::Initialized(remote) => Some(Roster::from_message(&remote.cluster_id, &remote.controllers)),
             State::Uninitialized(_) => None,
         });
+
         // Use the roster with the latest recovery, because older ones list controllers that no longer exist.
         match rosters.rev().max_by_key(|roster| roster.as_ref().map(|roster| roster.cluster.recovery)) {
             Some(Some(roster)) => {
@@ -442,6 +466,9 @@ impl Bootstrap {
             Some(None) => return RoundOutcome::Wait("a seed sent an invalid description of its cluster".to_owned()),
             None => {}
         }
+
+        // Only the first seed creates a plan. Each plan has a random identity, so the plans of several seeds would
+        // compete, and all of them could miss a majority.
         match (self.create_plan(replies, world), position) {
             (Err(missing), _) => RoundOutcome::Wait(missing),
             (Ok(plan), Some(0)) => RoundOutcome::Discovery(Discovery::Plan(plan)),
@@ -465,6 +492,8 @@ impl Bootstrap {
 
     /// Plans a new cluster if every seed node is reachable and belongs to no cluster. Otherwise returns the problems.
     fn create_plan(&self, replies: &[Result<State, String>], world: &World) -> Result<Roster, String> {
+        // One unusable seed prevents the plan. A majority is not enough here, because an unreachable seed may belong to
+        // a cluster that already exists.
         let mut voters = Vec::with_capacity(replies.len());
         let mut problems = Vec::new();
         for (position, (reply, address)) in replies.iter().zip(&self.me.seeds).enumerate() {
@@ -473,6 +502,8 @@ impl Bootstrap {
                 Err(problem) => problems.push(problem),
             }
         }
+
+        // A node that is listed twice would count twice towards a majority.
         let nodes: BTreeSet<_> = voters.iter().map(|voter| voter.node).collect();
         let directories: BTreeSet<_> = voters.iter().map(|voter| voter.directory).collect();
         if nodes.len() < voters.len() {
@@ -484,6 +515,7 @@ impl Bootstrap {
         if voters.len() > MAX_INITIAL_VOTERS {
             problems.push(format!("cannot bootstrap a cluster with more than {MAX_INITIAL_VOTERS} seeds"));
         }
+
         if problems.is_empty() {
             let cluster = self.new_identity(world);
             return Ok(Roster { cluster, controllers: voters });
@@ -518,17 +550,23 @@ fn to_initial_voter(
         Ok(State::Initialized(_)) => return Err(format!("{address} already belongs to a cluster")),
         Err(problem) => return Err(problem.clone()),
     };
+
+    // The seed list decides which seed creates the plan and which default ids the nodes get, so all seeds must agree on
+    // it.
     if seed.seeds_hash != seeds {
         return Err(format!("{address} was started with different seeds or a different seed order"));
     }
     if !seed.is_controller {
         return Err(format!("{address} does not have the controller role"));
     }
+
+    // A seed that has stored a plan may be a voter of a cluster that is already running.
     if seed.pending_cluster_id.is_some() {
         return Err(format!(
             "{address} is bootstrapping another cluster; if that cluster lost its quorum, wipe the node's data"
         ));
     }
+
     let directory = decode_directory(&seed.directory_id).ok_or_else(|| format!("{address} has no directory id"))?;
     let node = seed.node_id.map_or(default_node_id(position), NodeId);
     Ok(Member { node, directory, address: address.to_owned() })

@@ -76,6 +76,7 @@ fn voters(membership: &Membership<RaftId, Member>) -> Vec<Member> {
 
 /// Fills an empty store with a snapshot of `image` in which `voter` is the only member of the quorum.
 pub(crate) fn create_store(store: &dyn Store, image: &Image, voter: &Member) -> io::Result<()> {
+    // The snapshot takes the index of the image, so that the next Raft entry continues the metadata's numbering.
     let id = voter.raft_id();
     let last = LogId::new(LeaderId { term: 1, node_id: id }, image.applied().0);
     let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, voter.clone())]));
@@ -83,10 +84,13 @@ pub(crate) fn create_store(store: &dyn Store, image: &Image, voter: &Member) -> 
     let meta = SnapshotMetaOf::<Types> { last_log_id: Some(last), last_membership };
     let snapshot = SnapshotOf::<Types, Bytes> { meta, snapshot: encode_image(image) };
 
+    // The store has no log entries, so mark the log as purged up to the snapshot.
     let mut batch = StoreBatch::default();
     batch.put(Table::Image, SNAPSHOT_KEY, codec::encode_snapshot(snapshot).encode_to_vec());
     batch.put(Table::HardState, PURGED_KEY, codec::encode_log_id(&last).encode_to_vec());
     batch.put(Table::HardState, VOTE_KEY, codec::encode_vote(&Vote::new_committed(1, id)).encode_to_vec());
+
+    // The caller switches `node.toml` to this store next, so the store must be durable first.
     store.write(batch)?;
     store.sync()
 }
@@ -150,6 +154,9 @@ pub(crate) async fn find_recovery(world: &World, ours: ClusterIdentity, addresse
         Ok(Ok(State::Initialized(peer))) => Roster::from_message(&peer.cluster_id, &peer.controllers),
         _ => None,
     });
+
+    // Compare the bootstrap id too. A cluster that was bootstrapped again can have the same cluster id, but its
+    // metadata is unrelated.
     let later = rosters.filter(|it| it.cluster.has_same_origin(ours) && it.cluster.recovery > ours.recovery);
     later.max_by_key(|roster| roster.cluster.recovery)
 }
