@@ -140,7 +140,8 @@ impl Configs for AdminServices {
         let group = group.clone();
         let altered = self.run_session(request, move |session, request| alter(session, request, own)).await?;
         let checked = self.state()?.services.broker.as_ref().zip(group).filter(|_| !altered.validate_only);
-        let dead_letter_problem = checked.and_then(|(broker, group)| broker.check_dead_letter_topic(&group)?.1);
+        let dead_letter_problem =
+            checked.and_then(|(broker, group)| broker.share_groups().check_dead_letter_topic(&group)?.1);
         Ok(Response::new(AlteredConfig { capped_min_isr, dead_letter_problem, ..altered }))
     }
 }

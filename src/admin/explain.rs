@@ -158,13 +158,14 @@ impl AdminServices {
             Status::unavailable(format!("node {node} cannot answer for the group: {reason}\nhint: try again shortly"))
         };
         let broker = services.broker.clone().ok_or_else(|| unavailable("it is not a broker"))?;
-        let dead_letters = broker.check_dead_letter_topic(&group);
+        let dead_letters = broker.share_groups().check_dead_letter_topic(&group);
         let reactor = broker.reactor().ok_or_else(|| unavailable("its broker is not running"))?;
         let id = Text::from(group.as_str());
         let (sender, receiver) = oneshot::channel();
         // The send fails only if the caller has disconnected.
-        let query =
-            move || -> LocalFuture { Box::pin(async move { drop(sender.send(broker.report_group(id).await)) }) };
+        let query = move || -> LocalFuture {
+            Box::pin(async move { drop(sender.send(broker.coordinators().report_group(id).await)) })
+        };
         reactor.run(Box::new(query)).await;
         let report = receiver.await.map_err(|_| unavailable("its broker is not running"))?;
         let report = report.map_err(|code| unavailable(code.message()))?.ok_or_else(|| group_not_found(&group))?;

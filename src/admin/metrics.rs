@@ -122,7 +122,8 @@ async fn fetch_end_offsets(broker: &Broker, queries: Vec<LeaderQuery>) -> Option
     let reactor = broker.reactor()?;
     let broker = broker.clone();
     let fetch = move || async move {
-        let fetches = queries.into_iter().map(|(leader, partitions)| broker.fetch_end_offsets(leader, partitions));
+        let fetches =
+            queries.into_iter().map(|(leader, partitions)| broker.peers().fetch_end_offsets(leader, partitions));
         join_all(fetches).await.into_iter().flatten().collect::<Vec<_>>()
     };
     run_on(reactor, fetch).await
@@ -177,7 +178,7 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
             write_coordinators(snapshot, &mut out);
             write_share_groups(broker, &mut out);
             out.gauge("dohle_log_dir_moves", "Replicas that are moving, or waiting to move, to another log directory.")
-                .value(broker.log_moves().len());
+                .value(broker.storage().log_moves().len());
         }
         if let Some(port) = &services.kafka {
             write_requests(port, &mut out);
@@ -190,7 +191,7 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
 }
 
 fn write_share_groups(broker: &Broker, out: &mut Exposition) {
-    let stats = broker.share_stats();
+    let stats = broker.share_groups().stats();
     out.gauge("dohle_share_sessions", "Share consumers that have a session on this broker.").value(stats.sessions);
     out.gauge("dohle_share_partitions", "Partitions that this broker delivers, counted once for each share group.")
         .value(stats.partitions);
@@ -469,7 +470,7 @@ pub(crate) fn write_coordinators(
 /// would block the admin port's thread, which also runs Raft, so this runs on a reactor thread instead.
 async fn read_all<C: HostedCoordinator, T: Send + 'static>(broker: &Broker, read: fn(&C) -> Vec<T>) -> Vec<T> {
     let Some(reactor) = broker.reactor() else { return Vec::new() };
-    let shards = broker.coordinators::<C>();
+    let shards = broker.coordinators().led_shards::<C>();
     let query = move || async move {
         // A coordinator that is still loading may be waiting for a dead broker, so it is skipped.
         let active = shards.iter().filter(|shard| shard.check_active().is_ok());

@@ -90,20 +90,20 @@ impl EffectRunner {
                     self.in_flight.push(Box::pin(async move { broker.flush(partition).await }));
                 }
                 PartitionEffect::DiskFailed(partition, cause) => self.handle_failure(partition, move |broker, it| {
-                    broker.fail_log_dir(broker.0.log_dirs.disk_of(it), &cause.to_string());
+                    broker.storage().fail_log_dir(broker.0.log_dirs.disk_of(it), &cause.to_string());
                 }),
                 PartitionEffect::LogFailed(partition, cause) => {
                     self.handle_failure(partition, move |broker, it| broker.0.partitions.fail_partition(it, &cause));
                 }
                 PartitionEffect::Damaged(partition) => {
-                    self.broker.workers_of(&partition).request_maintenance(Arc::clone(&partition));
+                    self.broker.storage().workers_of(&partition).request_maintenance(Arc::clone(&partition));
                     self.handle_failure(partition, |broker, it| broker.0.partitions.on_damaged(it));
                 }
                 PartitionEffect::DiskFull(partition) => {
                     self.broker.0.context.full_log_dirs.mark_full(&partition.log_dir())
                 }
                 PartitionEffect::Maintenance(partition) => {
-                    self.broker.workers_of(&partition).request_maintenance(Arc::clone(&partition));
+                    self.broker.storage().workers_of(&partition).request_maintenance(Arc::clone(&partition));
                 }
                 PartitionEffect::Truncate(partition, to, epoch) => {
                     self.in_flight.push(Box::pin(truncate(self.broker.clone(), partition, to, epoch)));
@@ -138,7 +138,7 @@ impl EffectRunner {
         handle: impl FnOnce(&Broker, &Arc<Partition>) + Send + 'static,
     ) {
         let broker = self.broker.clone();
-        let worker = Arc::clone(&self.broker.workers_of(&partition).failures);
+        let worker = Arc::clone(&self.broker.storage().workers_of(&partition).failures);
         self.in_flight.push(Box::pin(async move { worker.call(move || handle(&broker, &partition)).await }));
     }
 
@@ -164,7 +164,7 @@ impl EffectRunner {
 impl Broker {
     /// Flushes a partition's log on a worker of its disk.
     pub(super) async fn flush(&self, partition: Arc<Partition>) {
-        self.workers_of(&partition).flusher(&partition).call(self.flush_job(&partition)).await;
+        self.storage().workers_of(&partition).flusher(&partition).call(self.flush_job(&partition)).await;
     }
 
     fn flush_job(&self, partition: &Arc<Partition>) -> Job {
@@ -175,7 +175,8 @@ impl Broker {
 }
 
 fn flush(broker: &Broker, partition: &Arc<Partition>) {
-    match partition.flush(|error| broker.fail_log_dir(broker.0.log_dirs.disk_of(partition), &error.to_string())) {
+    let storage = broker.storage();
+    match partition.flush(|error| storage.fail_log_dir(storage.log_dirs.disk_of(partition), &error.to_string())) {
         Ok(()) => {}
         Err(PartitionError::NoSpace) => partition.on_disk_full(),
         Err(_) if partition.is_removed() || *broker.0.stopping.borrow() => {} // the log was deleted or closed
@@ -189,15 +190,15 @@ fn flush(broker: &Broker, partition: &Arc<Partition>) {
 
 impl Flusher for Broker {
     fn try_start(&self, partition: &Arc<Partition>) -> bool {
-        self.workers_of(partition).flusher(partition).try_submit(self.flush_job(partition))
+        self.storage().workers_of(partition).flusher(partition).try_submit(self.flush_job(partition))
     }
 }
 
 async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: LeaderEpoch) {
-    let worker = Arc::clone(broker.workers_of(&partition).flusher(&partition));
+    let worker = Arc::clone(broker.storage().workers_of(&partition).flusher(&partition));
     let replica = Arc::clone(&partition);
     let job = move || {
-        broker.check_free_space(&replica)?;
+        broker.storage().check_free_space(&replica)?;
         replica.truncate(to, epoch, |safe| {
             // Save the records last, because every attempt that fails after this point leaves another copy.
             broker.0.log_dirs.lower_recovery_point(&replica, safe)?;
@@ -231,13 +232,13 @@ fn save_if_possibly_committed(broker: &Broker, partition: &Partition, from: Offs
 const MIN_RESET_BYTES: u64 = 64 * 1024;
 
 async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch) {
-    let worker = Arc::clone(broker.workers_of(&partition).flusher(&partition));
+    let worker = Arc::clone(broker.storage().workers_of(&partition).flusher(&partition));
     let replica = Arc::clone(&partition);
     let handle = broker.clone();
     let job = move || {
         // Reset a large log even on a full disk. The leader has deleted its records, and nothing else may free space.
         if replica.size() < MIN_RESET_BYTES {
-            broker.check_free_space(&replica)?;
+            broker.storage().check_free_space(&replica)?;
         }
         // Save the records before the reset begins. From then on, any checkpoint of this disk may give them up.
         if replica.needs_reset(at, epoch) && at < replica.log_ends().end {

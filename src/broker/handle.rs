@@ -3,43 +3,33 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::timeout;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
-use super::controller_client::link::{ControllerLink, SubmitError, broker_origin};
-use super::controller_client::producer_ids::ProducerIds;
-use super::coordinators::{ChangedTopics, Coordinators};
+use super::controller_client::ControllerAccess;
+use super::controller_client::link::{SubmitError, broker_origin};
+use super::coordinators::{ChangedTopics, CoordinatorSet};
 use super::partitions::{OfflineReplica, Partitions};
-use super::peers::connections::Peers;
-use super::peers::recently_fenced::RecentlyFenced;
+use super::peers::state::PeerState;
 use super::peers::suspect_wait::wait_for_suspects;
-use super::share::ShareGroups;
+use super::share::ShareGroupSet;
+use super::storage::Storage;
 use super::storage::directory_queue::DirectoryQueue;
-use super::storage::disk_workers::DiskWorkers;
-use super::storage::log_dirs::{DiskIndex, DiskStatus, LogDirReport, LogDirs};
-use super::storage::relocation_state::LogMoves;
+use super::storage::log_dirs::{DiskStatus, LogDirReport, LogDirs};
 use crate::base::World;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
-use crate::base::ids::{
-    BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
-};
+use crate::base::ids::{BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
+use crate::base::time::Millis;
 use crate::config::ResolvedConfig;
-use crate::controller::{Command, ProducerIdBlock, Reply};
-use crate::coordinator::group::GroupCoordinatorShard;
-use crate::coordinator::registry::Registry;
-use crate::coordinator::share::ShareCoordinatorShard;
-use crate::coordinator::transaction::TxnCoordinatorShard;
+use crate::controller::{Command, Reply};
 use crate::grpc::controller::{Member, QuorumState};
-use crate::log::LogError;
-use crate::metadata::nodes::{Node, Registration};
+use crate::metadata::nodes::Node;
 use crate::metadata::record::RecordOrigin;
-use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, NotLeaderReason, Partition, PartitionError, TrafficCounts};
 use crate::replication_streams::{ReplicationFollower, ReplicationLeader};
@@ -51,50 +41,33 @@ const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
 /// How long a broker waits for the directories of new partitions to be created before it publishes new metadata.
 const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a broker waits for its registration, and then for a new block of producer ids.
-const PRODUCER_IDS_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Logs are opened in parallel if at least this many partitions changed. For fewer, waking threads costs too much.
 const MIN_PARALLEL_OPENS: usize = 8;
 
-/// A shared handle to this node's broker.
+/// A shared handle to this node's broker. `components.rs` has the methods that return its larger parts.
 #[derive(Clone)]
 pub struct Broker(pub(super) Arc<Inner>);
 
 pub(super) struct Inner {
     pub(super) context: Arc<BrokerContext>,
     pub(super) log_dirs: Arc<LogDirs>,
-    pub(super) log_moves: LogMoves,
     pub(super) partitions: Arc<Partitions>,
     pub(super) leading: Arc<ReplicationLeader>,
     pub(super) following: ReplicationFollower,
-    pub(super) link: ControllerLink,
+    pub(super) controller: ControllerAccess,
     /// The latest metadata that this broker has applied and published.
     pub(super) image: watch::Sender<Arc<Image>>,
     /// The metadata last applied to the partitions. The lock is held while they switch between leader and follower.
     pub(super) applied: Mutex<Arc<Image>>,
-    /// The start time of the last completed [`Broker::refresh_metadata`], on the clock of [`BrokerContext::now`].
-    pub(super) metadata_refreshed_at: AtomicU64,
-    pub(super) recently_fenced: RecentlyFenced,
-    pub(super) peers: Peers,
-    pub(super) groups: Arc<Coordinators<GroupCoordinatorShard>>,
-    pub(super) transactions: Arc<Coordinators<TxnCoordinatorShard>>,
-    pub(super) schemas: Arc<Coordinators<Registry>>,
-    pub(super) share_states: Arc<Coordinators<ShareCoordinatorShard>>,
-    pub(super) shares: ShareGroups,
-    /// The broker epoch, which is `None` until this process has registered.
-    pub(super) epoch: watch::Sender<Option<BrokerEpoch>>,
+    pub(super) peers: PeerState,
+    pub(super) coordinators: CoordinatorSet,
+    pub(super) share_groups: ShareGroupSet,
     pub(super) stopping: watch::Sender<bool>,
-    /// This process's registration, as it is sent to the controller.
-    pub(super) registration: Registration,
-    pub(super) node: ResolvedConfig,
-    pub(super) producer_ids: Arc<ProducerIds>,
-    /// Held while an internal topic is being created, so that concurrent requests wait instead of also creating it.
-    pub(super) creating_internal_topics: Mutex<()>,
+    /// The configuration that this node was started with.
+    pub(super) settings: ResolvedConfig,
     /// The workers that apply metadata to the partitions. At startup, they also open the logs.
     pub(super) openers: Vec<Arc<dyn Worker>>,
-    /// The workers of each log directory.
-    pub(super) disks: Vec<DiskWorkers>,
+    pub(super) storage: Storage,
 }
 
 impl Broker {
@@ -104,15 +77,15 @@ impl Broker {
 
     /// Returns the broker epoch, or `None` until this process has registered.
     pub fn epoch(&self) -> Option<BrokerEpoch> {
-        *self.0.epoch.borrow()
+        self.0.controller.epoch()
     }
 
     pub fn cluster(&self) -> ClusterId {
-        self.0.link.cluster().id
+        self.0.controller.link.cluster().id
     }
 
     pub(crate) fn cluster_identity(&self) -> ClusterIdentity {
-        self.0.link.cluster()
+        self.0.controller.link.cluster()
     }
 
     /// Returns the leader side of replication, which serves the gRPC calls of followers.
@@ -122,11 +95,16 @@ impl Broker {
 
     /// Returns the configuration that this node was started with.
     pub fn settings(&self) -> &ResolvedConfig {
-        &self.0.node
+        &self.0.settings
     }
 
     pub fn world(&self) -> &World {
         &self.0.context.world
+    }
+
+    /// Returns the monotonic time.
+    pub(super) fn now(&self) -> Millis {
+        self.0.context.now()
     }
 
     /// Returns all threads that serve clients.
@@ -179,8 +157,7 @@ impl Broker {
     /// Waits until this broker's metadata contains this process's registration. The metadata then includes everything
     /// committed before the broker started. Until then, it may lack existing topics.
     pub(crate) async fn wait_until_caught_up(&self) {
-        let is_registered =
-            |image: &Arc<Image>| image.nodes().get(self.node()).is_some_and(|me| self.is_this_incarnation(me));
+        let is_registered = |image: &Arc<Image>| self.registration_in(image).is_some();
         // This cannot fail, because the image channel stays open while the broker exists.
         drop(self.images().wait_for(is_registered).await);
     }
@@ -188,29 +165,15 @@ impl Broker {
     /// Waits until the image lists a broker that serves clients.
     async fn wait_for_serving_broker(&self) {
         let serves = |node: &Node| match node.id == self.node() {
-            true => !node.is_fenced() && self.is_this_incarnation(node),
-            false => self.is_advertised(node),
+            true => !node.is_fenced() && self.0.controller.is_this_incarnation(node),
+            false => self.peers().is_advertised(node),
         };
         drop(self.0.image.subscribe().wait_for(|image| image.nodes().iter().any(serves)).await);
     }
 
-    fn is_this_incarnation(&self, node: &Node) -> bool {
-        node.registration.incarnation == self.0.registration.incarnation
-    }
-
     /// Returns the registration of this process, if `image` contains it.
     pub(super) fn registration_in<'a>(&self, image: &'a Image) -> Option<&'a Node> {
-        image.nodes().get(self.node()).filter(|me| self.is_this_incarnation(me))
-    }
-
-    /// Returns whether a broker is advertised to clients. Unfenced and very recently fenced brokers are advertised.
-    pub(crate) fn is_advertised(&self, node: &Node) -> bool {
-        self.0.recently_fenced.is_advertised(node, self.0.context.now())
-    }
-
-    /// Returns whether clients may still have a fenced or removed broker cached as their coordinator.
-    pub(crate) fn may_have_stale_coordinators(&self) -> bool {
-        self.0.recently_fenced.may_be_cached(self.0.context.now()) || self.image().nodes().iter().any(Node::is_fenced)
+        image.nodes().get(self.node()).filter(|me| self.0.controller.is_this_incarnation(me))
     }
 
     /// Waits until this broker has applied the metadata log through `index`.
@@ -234,7 +197,7 @@ impl Broker {
         origin: &RecordOrigin,
         max_wait: Duration,
     ) -> Result<Reply, SubmitError> {
-        let (reply, index) = self.0.link.submit(command, origin, max_wait).await?;
+        let (reply, index) = self.0.controller.link.submit(command, origin, max_wait).await?;
         // The command is committed, so it has succeeded even if this broker does not apply it in time.
         let applied = async {
             self.wait_for_index(index).await;
@@ -249,60 +212,31 @@ impl Broker {
 
     /// Returns whether this broker has recently received a heartbeat response from the active controller.
     pub(crate) fn has_controller_contact(&self) -> bool {
-        self.0.context.lease.is_held(self.0.context.now())
+        self.0.context.lease.is_held(self.now())
     }
 
     /// Returns the quorum members as last reported by a controller. The list is empty before the first report.
     pub fn controllers(&self) -> Vec<Member> {
-        self.0.link.controllers()
+        self.0.controller.link.controllers()
     }
 
     pub(super) fn set_controllers(&self, controllers: Vec<Member>) {
-        self.0.link.set_controllers(controllers, &self.image());
+        self.0.controller.link.set_controllers(controllers, &self.image());
     }
 
     /// Returns the addresses at which this broker tries to reach the controllers.
     pub(crate) fn controller_addresses(&self) -> Vec<String> {
-        self.0.link.addresses()
+        self.0.controller.link.addresses()
     }
 
     /// Adds an address at which this broker tries to reach a controller.
     pub(crate) fn add_controller_address(&self, address: String) {
-        self.0.link.add_address(address);
+        self.0.controller.link.add_address(address);
     }
 
     /// Queries the active controller for the state of the quorum.
     pub(crate) async fn describe_quorum(&self, max_wait: Duration) -> Result<QuorumState, SubmitError> {
-        self.0.link.describe_quorum(max_wait).await
-    }
-
-    /// Allocates a producer id, requesting a new block from the controller if necessary.
-    pub(crate) async fn producer_id(&self) -> Result<ProducerId, SubmitError> {
-        loop {
-            if let Some(id) = self.0.producer_ids.take() {
-                return Ok(id);
-            }
-            self.ensure_producer_ids().await?;
-        }
-    }
-
-    /// Fetches a block of producer ids if none are left, so that the transaction coordinator need not wait for one.
-    pub(crate) async fn ensure_producer_ids(&self) -> Result<(), SubmitError> {
-        self.0.producer_ids.refill(Box::pin(self.allocate_producer_ids())).await
-    }
-
-    async fn allocate_producer_ids(&self) -> Result<ProducerIdBlock, SubmitError> {
-        let max_wait = PRODUCER_IDS_TIMEOUT;
-        let mut registered = self.0.epoch.subscribe();
-        let epoch = timeout(max_wait, registered.wait_for(Option::is_some)).await;
-        let Some(epoch) = epoch.ok().and_then(|epoch| *epoch.ok()?) else {
-            return Err(SubmitError::NotReady("this broker is not registered yet".to_owned()));
-        };
-        let command = Command::AllocateProducerIds { node: self.node(), epoch };
-        match self.0.link.submit(&command, &broker_origin("AllocateProducerIds"), max_wait).await?.0 {
-            Reply::ProducerIds(block) => Ok(block),
-            other => unreachable!("unexpected reply to AllocateProducerIds: {other:?}"),
-        }
+        self.0.controller.link.describe_quorum(max_wait).await
     }
 
     /// Returns this broker's replica of a partition, or an error that explains why it has no usable one.
@@ -327,10 +261,10 @@ impl Broker {
     pub(super) async fn apply_metadata(&self, image: Image, delta: Delta, may_wait: &mut bool) {
         let old = self.image();
         let new = Arc::new(image);
-        self.0.link.update_addresses(&new);
-        self.0.recently_fenced.on_metadata(&old, &new, &delta, self.0.context.now());
+        self.0.controller.link.update_addresses(&new);
+        self.0.peers.recently_fenced.on_metadata(&old, &new, &delta, self.now());
         let is_registered = |image: &Image| self.registration_in(image).is_some();
-        let topics = changed_topics(&old, &new, &delta);
+        let topics = ChangedTopics::between(&old, &new, &delta);
         if is_registered(&new) {
             // Partitions ignore metadata until this process has registered, so at that point apply the whole image.
             let (before, delta) = match is_registered(&old) {
@@ -354,18 +288,12 @@ impl Broker {
     /// Publishes the `new` metadata image, if any, and updates the coordinators and replication.
     pub(super) fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
         let image = new.clone().unwrap_or_else(|| self.image());
-        self.0.groups.sync_shards(&image, &self.0.partitions, &self.0.image);
-        self.0.transactions.sync_shards(&image, &self.0.partitions, &self.0.image);
-        self.0.share_states.sync_shards(&image, &self.0.partitions, &self.0.image);
-        self.0.schemas.sync_shards(&image, &self.0.partitions, &self.0.image);
+        self.0.coordinators.sync_shards(&image, &self.0.partitions, &self.0.image);
         if let Some(new) = new {
             self.0.image.send_replace(new);
         }
         self.0.following.on_metadata();
-        self.0.groups.on_metadata(topics);
-        self.0.transactions.on_metadata(topics);
-        self.0.share_states.on_metadata(topics);
-        self.0.schemas.on_metadata(topics);
+        self.0.coordinators.on_metadata(topics);
     }
 
     /// Updates the partitions to match a new image. Logs are opened and recovered on several threads, and each
@@ -419,7 +347,7 @@ impl Broker {
         if self.0.log_dirs.all_failed() {
             self.abort("all log directories have failed");
         }
-        self.0.partitions.settle_all(image, |disk, cause| self.fail_log_dir(disk, cause));
+        self.0.partitions.settle_all(image, |disk, cause| self.0.storage.fail_log_dir(disk, cause));
     }
 
     /// Performs a controlled shutdown, in which the controller moves this broker's leaderships to other brokers. Waits
@@ -446,69 +374,6 @@ impl Broker {
     /// Returns the number of partitions that this broker leads.
     fn leader_count(&self) -> usize {
         self.0.partitions.all().iter().filter(|partition| partition.epoch_if_leader().is_some()).count()
-    }
-
-    /// Handles the result of writing a disk's checkpoint. Returns whether it was written.
-    pub(super) fn check_checkpoint(&self, disk: DiskIndex, written: Result<(), LogError>) -> bool {
-        let Err(error) = written else { return true };
-        match error {
-            LogError::NoSpace { .. } => self.0.context.full_log_dirs.mark_full(&self.0.log_dirs.dirs()[disk].path),
-            LogError::Failed { .. } => {}
-            error => {
-                warn!(event = "log.checkpoint_failed", %error, "failed to write a checkpoint");
-                if !error.is_retriable() {
-                    self.fail_log_dir(disk, &error.to_string());
-                }
-            }
-        }
-        false
-    }
-
-    /// Returns the workers of the disk that holds a partition.
-    pub(super) fn workers_of(&self, partition: &Partition) -> &DiskWorkers {
-        &self.0.disks[self.0.log_dirs.disk_of(partition)]
-    }
-
-    /// Fails if the partition's log directory is full. Call this before work that must not fail halfway.
-    pub(super) fn check_free_space(&self, partition: &Partition) -> Result<(), PartitionError> {
-        match self.0.context.full_log_dirs.is_full(&partition.log_dir()) {
-            true => Err(PartitionError::NoSpace),
-            false => Ok(()),
-        }
-    }
-
-    /// Checks whether a full log directory has free space again, and resumes its followers either way. A follower must
-    /// learn the leader's log start offset before it can free space by deleting old records. Blocks on disk I/O.
-    pub(super) fn recheck_full_dir(&self, disk: DiskIndex) {
-        let full_log_dirs = &self.0.context.full_log_dirs;
-        let dir = &self.0.log_dirs.dirs()[disk];
-        if !full_log_dirs.is_full(&dir.path) || !dir.is_usable() {
-            return;
-        }
-        if dir.has_free_space().unwrap_or(false) {
-            full_log_dirs.mark_available(&dir.path);
-        }
-        self.0.log_dirs.replicas_on(disk).iter().for_each(Partition::on_space_freed);
-    }
-
-    /// Marks a log directory as failed after a write or sync error, because the kernel may have silently dropped its
-    /// dirty pages. The directory is never trusted or written again, and its leaderships move to other brokers. The
-    /// node stops if no other log directory is left. Blocks on disk I/O.
-    pub(super) fn fail_log_dir(&self, disk: DiskIndex, cause: &str) {
-        // Mark the directory as failed first. A partition that is being opened concurrently then either sees the
-        // failure itself, or is in the partition table when `fail_dir` takes it offline.
-        if !self.0.log_dirs.fail(disk, cause) {
-            return;
-        }
-        let path = &self.0.log_dirs.dirs()[disk].path;
-        self.0.partitions.fail_dir(disk, cause);
-        self.0.context.full_log_dirs.remove(path);
-        self.0.log_dirs.write_session();
-        let dir = path.display();
-        error!(event = "log_dir.failed", %dir, cause, "a log directory failed; repair the disk and restart");
-        if self.0.log_dirs.all_failed() {
-            self.abort(&format!("all log directories have failed: {cause}"));
-        }
     }
 
     /// Stops the node because of a fatal error.
@@ -547,7 +412,7 @@ impl Broker {
 
     /// Describes each log directory and its partitions.
     pub(crate) fn log_dirs(&self) -> Vec<LogDirReport> {
-        self.0.log_dirs.report(&self.0.partitions.all(), &self.log_moves())
+        self.0.log_dirs.report(&self.0.partitions.all(), &self.0.storage.log_moves())
     }
 
     /// Returns the health of each log directory. Does no I/O and takes no partition lock.
@@ -561,15 +426,5 @@ impl Broker {
 
     pub(crate) fn damaged_replicas(&self) -> usize {
         self.0.partitions.damaged_count()
-    }
-}
-
-/// Returns the topics that were created, deleted or given more partitions.
-fn changed_topics(old: &Image, new: &Image, delta: &Delta) -> ChangedTopics {
-    let count = |image: &Image, id: &TopicId| image.topics().get(*id).map(Topic::partition_count);
-    let deleted = delta.topics.iter().filter(|(_, changed)| changed.deleted);
-    ChangedTopics {
-        any: delta.topics.keys().any(|id| count(old, id) != count(new, id)),
-        deleted: deleted.filter_map(|(id, _)| Some((*id, Arc::clone(&old.topics().get(*id)?.name)))).collect(),
     }
 }

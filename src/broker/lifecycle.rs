@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, watch};
@@ -10,16 +9,14 @@ use tokio::time::timeout;
 
 use super::controller_client::link::ControllerLink;
 use super::controller_client::producer_ids::ProducerIds;
-use super::controller_client::{metadata_feed, session};
-use super::coordinators::{Coordinators, GroupContext};
+use super::controller_client::{ControllerAccess, metadata_feed, session};
+use super::coordinators::{CoordinatorSet, GroupContext, ShardTable};
 use super::handle::{Broker, Inner};
 use super::partitions::Partitions;
-use super::peers::connections::Peers;
-use super::peers::recently_fenced::RecentlyFenced;
-use super::share::{ReminderQueue, ShareGroups, send_reminders};
-use super::storage::disk_workers::DiskWorkers;
+use super::peers::state::PeerState;
+use super::share::{ReminderQueue, ShareGroupSet, send_reminders};
 use super::storage::log_dirs::{LogDirs, LogDirsOwner, PreviousRun};
-use super::storage::{disk_tasks, log_moves};
+use super::storage::{Storage, disk_tasks, log_moves};
 use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
 use super::{coordinators, effects, transactions};
 use crate::base::World;
@@ -92,31 +89,32 @@ impl RunningBroker {
         };
         let reminders = Arc::new(ReminderQueue::default());
         let broker = Broker(Arc::new(Inner {
-            partitions,
-            log_moves: watch::Sender::default(),
             leading: ReplicationLeader::new(Arc::clone(&context), Arc::clone(&view)),
             following: ReplicationFollower::new(Arc::clone(&context), view, incarnation),
-            link: ControllerLink::new(world.clone(), identity.cluster, identity.controllers),
+            controller: ControllerAccess::new(
+                identity.node,
+                ControllerLink::new(world.clone(), identity.cluster, identity.controllers),
+                registration,
+                producer_ids,
+            ),
             image,
             applied: Mutex::default(),
-            metadata_refreshed_at: AtomicU64::default(),
-            recently_fenced: RecentlyFenced::default(),
-            peers: Peers::default(),
-            groups: Arc::new(Coordinators::new(Arc::clone(&context), GroupContext::new(node))),
-            transactions: Arc::new(Coordinators::new(Arc::clone(&context), transactions)),
-            schemas: Arc::new(Coordinators::new(Arc::clone(&context), Mutex::default())),
-            share_states: Arc::new(Coordinators::new(Arc::clone(&context), Arc::clone(&reminders))),
-            shares: ShareGroups::new(node),
-            epoch: watch::Sender::new(None),
+            peers: PeerState::default(),
+            coordinators: CoordinatorSet {
+                groups: ShardTable::new(Arc::clone(&context), GroupContext::new(node)),
+                transactions: ShardTable::new(Arc::clone(&context), transactions),
+                schemas: ShardTable::new(Arc::clone(&context), Mutex::default()),
+                share_states: ShardTable::new(Arc::clone(&context), Arc::clone(&reminders)),
+                creating_internal_topics: Mutex::default(),
+            },
+            share_groups: ShareGroupSet::new(node),
             stopping: watch::Sender::new(false),
-            registration,
-            node: node.clone(),
-            creating_internal_topics: Mutex::default(),
-            producer_ids,
+            settings: node.clone(),
             openers: (0..LOG_RECOVERY_THREADS).map(|_| world.executor.worker("log-open")).collect(),
-            disks: log_dirs.dirs().iter().map(|dir| DiskWorkers::new(&*world.executor, &dir.path)).collect(),
+            storage: Storage::new(Arc::clone(&context), Arc::clone(&log_dirs), Arc::clone(&partitions)),
             context,
             log_dirs,
+            partitions,
         }));
         let session = world.executor.spawn("broker.session", Box::pin(session::run(broker.clone(), previous_epoch)));
         let essential = |name, task| world.executor.spawn_essential(name, task);

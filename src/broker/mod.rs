@@ -19,6 +19,7 @@ mod partitions;
 mod peers;
 mod storage;
 
+mod components;
 mod coordinators;
 mod effects;
 mod handle;

@@ -75,7 +75,7 @@ fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrPr
 async fn submit(broker: &Broker, command: &Command, reason: &str, max_wait: Duration) -> Result<Reply, SubmitError> {
     let mut origin = broker_origin("AlterPartition");
     reason.clone_into(&mut origin.reason);
-    let (reply, index) = broker.0.link.submit(command, &origin, max_wait).await?;
+    let (reply, index) = broker.controller().link.submit(command, &origin, max_wait).await?;
     match timeout(max_wait, broker.wait_for_index(index)).await {
         Ok(()) => Ok(reply),
         Err(_) => Err(SubmitError::Unknown(

@@ -111,7 +111,7 @@ impl MetadataSubscriber {
     async fn follow_next(&mut self) -> FeedEnd {
         self.snapshot_records.clear();
         let broker = self.broker.clone();
-        let link = &broker.0.link;
+        let link = &broker.controller().link;
         while !self.tried.is_empty() && !link.has_healthy_except(&self.tried) {
             self.tried.remove(0);
         }
@@ -162,7 +162,7 @@ impl MetadataSubscriber {
             Frame::Progress(progress) => {
                 if !progress.is_stale {
                     self.tried.clear();
-                    self.broker.0.link.set_active(progress.active.map(|active| active.address));
+                    self.broker.controller().link.set_active(progress.active.map(|active| active.address));
                     self.broker.set_controllers(progress.controllers);
                 }
                 self.broker.0.partitions.retry_delayed_opens();
@@ -215,7 +215,10 @@ impl MetadataSubscriber {
 
     /// Fetches the hash of the metadata as of `index` from log entry `index + 1`. `None` if that entry was purged.
     async fn hash_at(&self, index: MetadataIndex, peer: &Peer) -> Result<Option<StateHash>, FeedEnd> {
-        let request = proto::FeedRequest { cluster_id: self.broker.0.link.cluster().encode(), next_index: index.0 + 1 };
+        let request = proto::FeedRequest {
+            cluster_id: self.broker.controller().link.cluster().encode(),
+            next_index: index.0 + 1,
+        };
         let first_frame = |channel| async move {
             let mut frames = client(channel).feed(request).await?.into_inner();
             frames.message().await.map(tonic::Response::new)
@@ -263,7 +266,7 @@ impl Broker {
         let broker = self.clone();
         let called_at = self.0.context.now();
         async move {
-            let refreshed_at = &broker.0.metadata_refreshed_at;
+            let refreshed_at = &broker.controller().metadata_refreshed_at;
             if called_at.ms_since(Millis(refreshed_at.load(Ordering::Acquire))) >= METADATA_REFRESH_INTERVAL_MS {
                 // Record when the sync started, not ended: the process may be frozen while the reply is in flight.
                 let started_at = broker.0.context.now();
@@ -278,7 +281,9 @@ impl Broker {
         let no_op = Command::AlterPartitions(AlterPartitions { leader: self.node(), epoch, partitions: Vec::new() });
         let sync = async {
             let origin = broker_origin("SyncMetadata");
-            let Ok((_, index)) = self.0.link.submit(&no_op, &origin, COMMAND_TIMEOUT).await else { return false };
+            let Ok((_, index)) = self.controller().link.submit(&no_op, &origin, COMMAND_TIMEOUT).await else {
+                return false;
+            };
             self.wait_for_index(index).await;
             true
         };

@@ -5,3 +5,87 @@ pub(crate) mod link;
 pub(crate) mod metadata_feed;
 pub(crate) mod producer_ids;
 pub(crate) mod session;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::base::ids::{BrokerEpoch, NodeId, ProducerId};
+use crate::controller::{Command, ProducerIdBlock, Reply};
+use crate::metadata::nodes::{Node, Registration};
+use link::{ControllerLink, SubmitError, broker_origin};
+use producer_ids::ProducerIds;
+
+/// How long a broker waits for its registration, and then for a new block of producer ids.
+const PRODUCER_IDS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A broker's link to the controllers, with its registration and the producer ids that they have assigned to it.
+pub(crate) struct ControllerAccess {
+    node: NodeId,
+    pub(super) link: ControllerLink,
+    /// This process's registration, as it is sent to the controller.
+    registration: Registration,
+    /// The broker epoch, which is `None` until this process has registered.
+    epoch: watch::Sender<Option<BrokerEpoch>>,
+    producer_ids: Arc<ProducerIds>,
+    /// The start time of the last completed `Broker::refresh_metadata`, on the clock of `Broker::now`.
+    metadata_refreshed_at: AtomicU64,
+}
+
+impl ControllerAccess {
+    pub(super) fn new(
+        node: NodeId,
+        link: ControllerLink,
+        registration: Registration,
+        producer_ids: Arc<ProducerIds>,
+    ) -> Self {
+        let epoch = watch::Sender::new(None);
+        Self { node, link, registration, epoch, producer_ids, metadata_refreshed_at: AtomicU64::default() }
+    }
+
+    pub(super) fn epoch(&self) -> Option<BrokerEpoch> {
+        *self.epoch.borrow()
+    }
+
+    /// Returns whether `node` was registered by this process.
+    pub(super) fn is_this_incarnation(&self, node: &Node) -> bool {
+        node.registration.incarnation == self.registration.incarnation
+    }
+
+    /// Waits until the transaction coordinator has found no unused producer id.
+    pub(super) async fn wait_until_ids_are_needed(&self) {
+        self.producer_ids.refill_needed.notified().await;
+    }
+
+    /// Allocates a producer id, requesting a new block from the controller if necessary.
+    pub(crate) async fn producer_id(&self) -> Result<ProducerId, SubmitError> {
+        loop {
+            if let Some(id) = self.producer_ids.take() {
+                return Ok(id);
+            }
+            self.ensure_producer_ids().await?;
+        }
+    }
+
+    /// Fetches a block of producer ids if none are left, so that the transaction coordinator need not wait for one.
+    pub(crate) async fn ensure_producer_ids(&self) -> Result<(), SubmitError> {
+        self.producer_ids.refill(Box::pin(self.allocate_producer_ids())).await
+    }
+
+    async fn allocate_producer_ids(&self) -> Result<ProducerIdBlock, SubmitError> {
+        let max_wait = PRODUCER_IDS_TIMEOUT;
+        let mut registered = self.epoch.subscribe();
+        let epoch = timeout(max_wait, registered.wait_for(Option::is_some)).await;
+        let Some(epoch) = epoch.ok().and_then(|epoch| *epoch.ok()?) else {
+            return Err(SubmitError::NotReady("this broker is not registered yet".to_owned()));
+        };
+        let command = Command::AllocateProducerIds { node: self.node, epoch };
+        match self.link.submit(&command, &broker_origin("AllocateProducerIds"), max_wait).await?.0 {
+            Reply::ProducerIds(block) => Ok(block),
+            other => unreachable!("unexpected reply to AllocateProducerIds: {other:?}"),
+        }
+    }
+}

@@ -42,7 +42,7 @@ const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
 /// Registers the broker and keeps it unfenced. On shutdown, tries to notify every controller before returning.
 pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {
     let epoch = register(&broker, previous_epoch).await;
-    broker.0.epoch.send_replace(Some(epoch));
+    broker.controller().epoch.send_replace(Some(epoch));
     info!(event = "broker.registered", node = %broker.node(), %epoch, "registered with the controller");
     let mut strays = broker.0.log_dirs.watch_strays();
     let mut stalled = broker.0.log_dirs.watch_stalled();
@@ -52,13 +52,13 @@ pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {
     let mut offline = broker.0.partitions.watch_offline();
     let mut full = broker.0.context.full_log_dirs.watch();
     let mut stopping = broker.0.stopping.subscribe();
-    let mut membership = broker.0.link.watch_membership();
+    let mut membership = broker.controller().link.watch_membership();
     loop {
-        let controllers = broker.0.link.addresses();
+        let controllers = broker.controller().link.addresses();
         sessions.retain(|address, _| controllers.contains(address));
         for address in controllers {
-            let session =
-                maintain_session(broker.clone(), address.clone(), epoch, broker.0.registration.peer_address.clone());
+            let peer_address = broker.controller().registration.peer_address.clone();
+            let session = maintain_session(broker.clone(), address.clone(), epoch, peer_address);
             let start = || broker.0.context.world.executor.spawn("session", Box::pin(session));
             sessions.entry(address).or_insert_with(start);
         }
@@ -100,12 +100,12 @@ async fn register(broker: &Broker, previous_epoch: Option<BrokerEpoch>) -> Broke
         cluster: broker.cluster(),
         node: broker.node(),
         previous_epoch,
-        registration: broker.0.registration.clone(),
+        registration: broker.controller().registration.clone(),
     });
     let mut last_error = String::new();
     let mut duplicate_since = None;
     loop {
-        match broker.0.link.submit(&request, &broker_origin("Register"), COMMAND_TIMEOUT).await {
+        match broker.controller().link.submit(&request, &broker_origin("Register"), COMMAND_TIMEOUT).await {
             Ok((Reply::Registered { epoch }, _)) => return epoch,
             Ok((other, _)) => unreachable!("unexpected reply to Register: {other:?}"),
             Err(SubmitError::Rejected(rejection)) if is_fatal(broker, &rejection, &mut duplicate_since) => {
@@ -294,7 +294,7 @@ async fn request_unfence(
     // Claim at least the broker epoch as applied: it can exceed the index of the entry that holds the registration.
     let applied = image.applied().max(MetadataIndex(epoch.0.unsigned_abs()));
     let request = Command::Unfence(Unfence { node: broker.node(), epoch, applied });
-    broker.0.link.submit(&request, &broker_origin("Unfence"), COMMAND_TIMEOUT).await.map(drop)
+    broker.controller().link.submit(&request, &broker_origin("Unfence"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Keeps a session open with one controller, reconnecting as needed, until the broker stops.
@@ -304,7 +304,7 @@ async fn maintain_session(broker: Broker, address: String, epoch: BrokerEpoch, p
             return;
         }
         debug!(event = "session.ended", address, reason, "a controller session ended, reconnecting");
-        broker.0.link.session(&address).disconnect();
+        broker.controller().link.session(&address).disconnect();
         sleep(CONTROLLER_RETRY).await;
     }
 }
@@ -312,7 +312,7 @@ async fn maintain_session(broker: Broker, address: String, epoch: BrokerEpoch, p
 /// Runs one session with a controller, until the broker stops or the session fails.
 async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_address: &str) -> Result<(), String> {
     let (sender, messages) = mpsc::channel(MAX_QUEUED_SESSION_MESSAGES);
-    let cluster_id = broker.0.link.cluster().encode();
+    let cluster_id = broker.controller().link.cluster().encode();
     let node_id = broker.node().0;
     let hello = proto::Hello { cluster_id, node_id, broker_epoch: epoch.0, peer_address: peer_address.to_owned() };
     send(&sender, Message::Hello(hello)).await?;
@@ -321,8 +321,8 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
     });
     let max_silence = FEED_TIMEOUT;
     let call = |channel| async move { client(channel).session(outgoing).await };
-    let mut responses =
-        wait_for_open(&broker.0.link, address, broker.0.link.session(address).call(max_silence, call)).await?;
+    let link = &broker.controller().link;
+    let mut responses = wait_for_open(link, address, link.session(address).call(max_silence, call)).await?;
     let mut heartbeats = interval(HEARTBEAT_INTERVAL);
     heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stopping = broker.0.stopping.subscribe();
@@ -340,7 +340,7 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
             response = responses.message() => match response.map_err(|status| status.to_string())? {
                 Some(response) => {
                     last_response = Instant::now();
-                    broker.0.link.clear_suspicion(address);
+                    link.clear_suspicion(address);
                     if response.is_confirmed_active {
                         broker.0.context.lease.renew(broker.0.context.now(), response.session_timeout_ms);
                     }
@@ -354,7 +354,7 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
                     return Err("the controller stopped responding".to_owned());
                 }
                 if last_response.elapsed() > HEARTBEAT_TIMEOUT {
-                    broker.0.link.suspect(address);
+                    link.suspect(address);
                 }
                 wait_while_blocked(broker).await;
                 let applied = broker.image().applied().0;

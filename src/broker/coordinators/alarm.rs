@@ -1,10 +1,7 @@
-//! Tracks when the coordinators' background task must wake up: at the next deadline, or after a topic change.
-
-use std::sync::Arc;
+//! Tracks when the coordinators' background task must wake up for the next deadline.
 
 use tokio::sync::Notify;
 
-use crate::base::ids::TopicId;
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 
@@ -32,12 +29,4 @@ impl Alarm {
     pub fn reset(&self) {
         *self.at.lock() = None;
     }
-}
-
-/// The topic changes that coordinators must be notified of.
-#[derive(Default)]
-pub struct ChangedTopics {
-    /// Whether any topic was created, deleted or given more partitions, which may change group assignments.
-    pub any: bool,
-    pub deleted: Vec<(TopicId, Arc<str>)>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Coordinators, Shard, ShardStateMachine};
+use super::{Shard, ShardStateMachine, ShardTable};
 use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
 use crate::broker::Broker;
@@ -21,15 +21,16 @@ const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 pub(in crate::broker) async fn run(broker: Broker) {
     let executor = &broker.world().executor;
     let ticker = executor.worker("coordinator-tick");
-    let groups = Driver { coordinators: &*broker.0.groups, ticker: &*ticker };
-    let transactions = Driver { coordinators: &*broker.0.transactions, ticker: &*ticker };
-    let schemas = Driver { coordinators: &*broker.0.schemas, ticker: &*ticker };
-    let share_states = Driver { coordinators: &*broker.0.share_states, ticker: &*ticker };
+    let set = broker.coordinators().set;
+    let groups = Driver { coordinators: &set.groups, ticker: &*ticker };
+    let transactions = Driver { coordinators: &set.transactions, ticker: &*ticker };
+    let schemas = Driver { coordinators: &set.schemas, ticker: &*ticker };
+    let share_states = Driver { coordinators: &set.share_states, ticker: &*ticker };
     tokio::join!(groups.run(), transactions.run(), schemas.run(), share_states.run());
 }
 
 struct Driver<'a, C: ShardStateMachine> {
-    coordinators: &'a Coordinators<C>,
+    coordinators: &'a ShardTable<C>,
     /// The worker that runs coordinator timers. It is separate so that log replays cannot delay the timers.
     ticker: &'a dyn Worker,
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use super::Coordinators;
 use super::group_events::GroupEventCounts;
 use crate::base::clock::WallMillis;
 use crate::base::time::Millis;
-use crate::broker::Broker;
 use crate::coordinator::Reply;
 use crate::coordinator::group::{Diagnosis, GroupCoordinatorShard, GroupEvent};
 use crate::kafka_wire::{ErrorCode, Text};
@@ -19,14 +19,14 @@ pub(crate) struct GroupReport {
     pub events: Vec<(WallMillis, GroupEvent)>,
 }
 
-impl Broker {
+impl Coordinators<'_> {
     /// Reports on a group that this broker coordinates. Returns `None` if the group does not exist. Call this on a
     /// reactor, because it waits for the coordinator's lock.
     ///
     /// Unlike DescribeGroups, this does not wait for a commit, because the commit may be what is stuck.
-    pub(crate) async fn report_group(&self, id: Text) -> Result<Option<GroupReport>, ErrorCode> {
-        let shard = self.coordinator::<GroupCoordinatorShard>(&id)?;
-        let context = Arc::clone(&self.0.groups.shared);
+    pub(crate) async fn report_group(self, id: Text) -> Result<Option<GroupReport>, ErrorCode> {
+        let shard = self.shard::<GroupCoordinatorShard>(&id)?;
+        let context = Arc::clone(&self.set.groups.shared);
         let partition = Arc::clone(&shard.partition);
         let report = shard.submit(move |groups, env| {
             Reply::now(groups.diagnose(&id).map(|Reply { response, after }| GroupReport {
@@ -39,7 +39,7 @@ impl Broker {
         report.await
     }
 
-    pub(crate) fn group_event_counts(&self) -> GroupEventCounts {
-        self.0.groups.shared.events.lock().counts.clone()
+    pub(crate) fn group_event_counts(self) -> GroupEventCounts {
+        self.set.groups.shared.events.lock().counts.clone()
     }
 }

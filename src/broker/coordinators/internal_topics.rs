@@ -10,17 +10,14 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::{Coordinators, Shard, ShardStateMachine};
-use crate::base::ids::NodeId;
+use super::{Coordinators, HostedCoordinator, InternalTopic, Shard};
+use crate::base::ids::{NodeId, PartitionIndex};
 use crate::broker::controller_client::link::{SubmitError, broker_origin};
 use crate::broker::limits::INTERNAL_TOPIC_TIMEOUT;
-use crate::broker::{Broker, InternalTopic};
 use crate::config::table::topic_key;
 use crate::config::{ResolvedConfig, Value};
 use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
-use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::partition_for;
-use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::kafka_wire::ErrorCode;
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
@@ -31,23 +28,23 @@ const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for more brokers to join a new cluster before placing the replicas of an internal topic.
 const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
-impl Broker {
+impl Coordinators<'_> {
     /// Returns an image that contains the internal topic, creating the topic if necessary.
-    pub(crate) async fn ensure_internal_topic(&self, topic: &InternalTopic) -> Result<Arc<Image>, SubmitError> {
+    pub(crate) async fn ensure_internal_topic(self, topic: &InternalTopic) -> Result<Arc<Image>, SubmitError> {
         let exists = |image: &Image| image.topics().named(topic.name).is_some();
-        if exists(&self.image()) {
-            return Ok(self.image());
+        if exists(&self.broker.image()) {
+            return Ok(self.broker.image());
         }
-        let _guard = self.0.creating_internal_topics.lock().await;
-        if !exists(&self.image()) {
+        let _guard = self.set.creating_internal_topics.lock().await;
+        if !exists(&self.broker.image()) {
             self.create_internal_topic(topic).await?;
         }
-        Ok(self.image())
+        Ok(self.broker.image())
     }
 
-    async fn create_internal_topic(&self, topic: &InternalTopic) -> Result<(), SubmitError> {
+    async fn create_internal_topic(self, topic: &InternalTopic) -> Result<(), SubmitError> {
         let replication_factor = self.choose_replication_factor(topic).await?;
-        let settings = self.settings();
+        let settings = self.broker.settings();
         let new = NewTopic {
             name: topic.name.to_owned(),
             partitions: topic.partitions.map_or(1, |key| i32::try_from(settings.number(key)).unwrap_or(i32::MAX)),
@@ -57,7 +54,7 @@ impl Broker {
         };
         let command = Command::CreateTopics(CreateTopics { topics: vec![new], validate_only: false });
         let max_wait = INTERNAL_TOPIC_TIMEOUT;
-        let created = match self.submit(&command, &broker_origin("CreateTopics"), max_wait).await? {
+        let created = match self.broker.submit(&command, &broker_origin("CreateTopics"), max_wait).await? {
             Reply::CreatedTopics(created) => created,
             other => unreachable!("unexpected reply to CreateTopics: {other:?}"),
         };
@@ -68,35 +65,40 @@ impl Broker {
 
     /// Chooses an internal topic's replication factor: the configured value, capped at the number of active brokers.
     /// First waits briefly for more brokers to become active, if the cluster is known to have more.
-    async fn choose_replication_factor(&self, topic: &InternalTopic) -> Result<i16, SubmitError> {
-        let configured = usize::try_from(self.settings().number(topic.replicas)).unwrap_or(1);
+    async fn choose_replication_factor(self, topic: &InternalTopic) -> Result<i16, SubmitError> {
+        let configured = usize::try_from(self.broker.settings().number(topic.replicas)).unwrap_or(1);
         let max_wait = INTERNAL_TOPIC_TIMEOUT;
-        let voters = self.describe_quorum(max_wait).await?.voters.len();
-        let mut images = self.images();
-        let known = self.image().nodes().iter().filter(|node| node.is_broker()).count();
+        let voters = self.broker.describe_quorum(max_wait).await?.voters.len();
+        let mut images = self.broker.images();
+        let known = self.broker.image().nodes().iter().filter(|node| node.is_broker()).count();
         let has_enough = |image: &Arc<Image>| active_brokers(image) >= configured.min(voters.max(known));
         let max_wait = INTERNAL_TOPIC_BROKER_WAIT;
         drop(timeout(max_wait, images.wait_for(has_enough)).await);
-        let replicas = active_brokers(&self.image()).clamp(1, configured.max(1));
+        let replicas = active_brokers(&self.broker.image()).clamp(1, configured.max(1));
         Ok(i16::try_from(replicas).unwrap_or(i16::MAX))
     }
 
     /// Returns the local coordinator for a group or transactional id, if this broker hosts the id's partition.
-    pub fn coordinator<C: HostedCoordinator>(&self, id: &str) -> Result<Arc<Shard<C>>, ErrorCode> {
-        let image = self.image();
+    pub(crate) fn shard<C: HostedCoordinator>(self, id: &str) -> Result<Arc<Shard<C>>, ErrorCode> {
+        let image = self.broker.image();
         let topic = image.topics().named(C::TOPIC.name).ok_or(ErrorCode::CoordinatorNotAvailable)?;
         let index = partition_for(id, topic.partition_count());
-        C::coordinators(self).get(index).ok_or(ErrorCode::NotCoordinator)
+        self.shard_at(index).ok_or(ErrorCode::NotCoordinator)
+    }
+
+    /// Returns the local coordinator on a partition of the internal topic, if this broker has a replica of it.
+    pub(in crate::broker) fn shard_at<C: HostedCoordinator>(self, index: PartitionIndex) -> Option<Arc<Shard<C>>> {
+        C::table(self.set).get(index)
     }
 
     /// Returns the group or transaction coordinator of each internal topic partition that this broker leads.
-    pub(crate) fn coordinators<C: HostedCoordinator>(&self) -> Vec<Arc<Shard<C>>> {
-        C::coordinators(self).all().into_iter().filter(|shard| shard.is_leader()).collect()
+    pub(crate) fn led_shards<C: HostedCoordinator>(self) -> Vec<Arc<Shard<C>>> {
+        C::table(self.set).all().into_iter().filter(|shard| shard.is_leader()).collect()
     }
 
     /// Returns the broker that coordinates a group or transactional id, creating the internal topic on first use. If
     /// the current leader is suspected to be dead, waits briefly for a new one.
-    pub(crate) async fn find_coordinator<C: HostedCoordinator>(&self, id: &str) -> Option<NodeId> {
+    pub(crate) async fn find<C: HostedCoordinator>(self, id: &str) -> Option<NodeId> {
         if let Err(error) = self.ensure_internal_topic(C::TOPIC).await {
             warn!(
                 event = "internal_topic.create_failed",
@@ -106,11 +108,11 @@ impl Broker {
             );
             return None;
         }
-        let is_healthy = |node: &NodeId| !self.0.context.suspects.contains(*node, self.0.context.now());
-        let mut images = self.images();
+        let is_healthy = |node: &NodeId| !self.broker.0.context.suspects.contains(*node, self.broker.now());
+        let mut images = self.broker.images();
         let has_leader = images.wait_for(|image| leader_for(image, C::TOPIC, id).as_ref().is_some_and(is_healthy));
         drop(timeout(FIND_COORDINATOR_TIMEOUT, has_leader).await);
-        leader_for(&self.image(), C::TOPIC, id).filter(is_healthy)
+        leader_for(&self.broker.image(), C::TOPIC, id).filter(is_healthy)
     }
 }
 
@@ -143,24 +145,6 @@ fn ignore_already_exists(created: CreatedTopic) -> Result<(), SubmitError> {
     match created.outcome {
         Err(error) if error.code != RejectionCode::TopicAlreadyExists => Err(error.into()),
         _ => Ok(()),
-    }
-}
-
-/// A kind of coordinator that every broker hosts.
-pub trait HostedCoordinator: ShardStateMachine {
-    /// Returns the group coordinators or the transaction coordinators of `broker`, depending on `Self`.
-    fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>>;
-}
-
-impl HostedCoordinator for GroupCoordinatorShard {
-    fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>> {
-        &broker.0.groups
-    }
-}
-
-impl HostedCoordinator for TxnCoordinatorShard {
-    fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>> {
-        &broker.0.transactions
     }
 }
 

@@ -11,10 +11,9 @@ use std::sync::Arc;
 use tracing::error;
 
 use super::shard::{Shard, ShardPhase, ShardState};
-use super::{InternalTopic, ShardStateMachine, StepContext};
+use super::{Coordinators, InternalTopic, ShardStateMachine, StepContext};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
 use crate::base::time::Millis;
-use crate::broker::Broker;
 use crate::config::internal_topics::SCHEMAS;
 use crate::coordinator::registry::{Counts, Registry, noop_record};
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
@@ -102,10 +101,10 @@ pub(crate) fn check_schemas_topic(image: &Image) -> Result<(), String> {
     }
 }
 
-impl Broker {
+impl Coordinators<'_> {
     /// Returns the registry's shard, if the registry is enabled and this broker has a replica of `_schemas`.
-    pub(crate) fn registry_shard(&self) -> Option<Arc<Shard<Registry>>> {
-        self.0.schemas.get(PartitionIndex(0))
+    pub(crate) fn registry_shard(self) -> Option<Arc<Shard<Registry>>> {
+        self.set.schemas.get(PartitionIndex(0))
     }
 }
 

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tracing::{debug, warn};
 
-use super::alarm::{Alarm, ChangedTopics};
+use super::alarm::Alarm;
 use super::requests::{PendingResponse, QueuedRequest};
-use super::state_machine::{ShardStateMachine, StepContext};
+use super::state_machine::{ChangedTopics, ShardStateMachine, StepContext};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;

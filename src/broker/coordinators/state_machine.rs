@@ -1,14 +1,14 @@
 //! Defines the state machine trait for group and transaction coordinators, and implements it for groups.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
-use super::alarm::ChangedTopics;
 use super::group_events::{GroupEventLog, log_event};
 use super::{CONSUMER_OFFSETS, InternalTopic};
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
@@ -18,7 +18,8 @@ use crate::coordinator::group::{
 };
 use crate::coordinator::{CoordinatorLog, DelayedReply};
 use crate::kafka_wire::DecodeError;
-use crate::metadata::Image;
+use crate::metadata::topics::Topic;
+use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, Moment};
 
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
@@ -91,6 +92,26 @@ pub struct StepContext<'a, C: ShardStateMachine> {
     pub epoch: LeaderEpoch,
     pub log: &'a mut dyn CoordinatorLog,
     pub responses: &'a mut Vec<DelayedReply<C::Response>>,
+}
+
+/// The topic changes that coordinators must be notified of.
+#[derive(Default)]
+pub struct ChangedTopics {
+    /// Whether any topic was created, deleted or given more partitions, which may change group assignments.
+    pub any: bool,
+    pub deleted: Vec<(TopicId, Arc<str>)>,
+}
+
+impl ChangedTopics {
+    /// Returns the topics that were created, deleted or given more partitions.
+    pub(in crate::broker) fn between(old: &Image, new: &Image, delta: &Delta) -> Self {
+        let count = |image: &Image, id: &TopicId| image.topics().get(*id).map(Topic::partition_count);
+        let deleted = delta.topics.iter().filter(|(_, changed)| changed.deleted);
+        Self {
+            any: delta.topics.keys().any(|id| count(old, id) != count(new, id)),
+            deleted: deleted.filter_map(|(id, _)| Some((*id, Arc::clone(&old.topics().get(*id)?.name)))).collect(),
+        }
+    }
 }
 
 /// The resources that all group coordinators of a broker share.

@@ -1,42 +1,28 @@
 //! Sends requests to other brokers over cached peer connections.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::base::World;
+use super::Peers;
 use crate::base::ids::{NodeId, TopicId, Uuid};
-use crate::base::sync::Mutex;
-use crate::broker::Broker;
 use crate::broker::limits::PEER_REQUEST_TIMEOUT;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::peer_client::PeerClient;
-use crate::peer_transport::{Lane, Peer};
 
-/// The connections to other brokers, by address.
-#[derive(Default)]
-pub(crate) struct Peers(Mutex<BTreeMap<String, Arc<Peer>>>);
-
-impl Peers {
-    pub(crate) fn get(&self, address: &str, world: &World) -> Arc<Peer> {
-        let new = || Arc::new(Peer::new(Arc::clone(&world.network), address, Lane::Live));
-        let mut peers = self.0.lock();
-        Arc::clone(peers.entry(address.to_owned()).or_insert_with(new))
-    }
-}
-
-impl Broker {
+impl Peers<'_> {
     /// Calls another broker. Returns `None` if the call fails, or if that broker is fenced before it responds.
-    pub(crate) async fn call_peer<T, F>(&self, node: NodeId, call: impl FnOnce(PeerClient<Channel>) -> F) -> Option<T>
+    pub(in crate::broker) async fn call<T, F>(
+        self,
+        node: NodeId,
+        call: impl FnOnce(PeerClient<Channel>) -> F,
+    ) -> Option<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let peer = {
-            let image = self.image();
-            self.0.peers.get(&image.nodes().get(node)?.registration.peer_address, self.world())
+            let image = self.broker.image();
+            self.state.connection(&image.nodes().get(node)?.registration.peer_address, self.broker.world())
         };
         let call = |channel| {
             let client = PeerClient::new(channel)
@@ -52,13 +38,13 @@ impl Broker {
     }
 
     /// Returns the cluster id that each request to a peer must carry.
-    pub(in crate::broker) fn cluster_id_bytes(&self) -> Bytes {
-        Bytes::copy_from_slice(&self.cluster().0.0)
+    pub(in crate::broker) fn cluster_id_bytes(self) -> Bytes {
+        Bytes::copy_from_slice(&self.broker.cluster().0.0)
     }
 
     /// Waits until this broker's metadata shows that `node` is no longer active.
-    async fn wait_until_fenced(&self, node: NodeId) {
-        drop(self.images().wait_for(|image| !image.nodes().is_active(node)).await);
+    async fn wait_until_fenced(self, node: NodeId) {
+        drop(self.broker.images().wait_for(|image| !image.nodes().is_active(node)).await);
     }
 }
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
+use super::Peers;
+use super::requests::PeerRequest;
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::broker::Broker;
-use crate::broker::transactions::peer_requests::PeerRequest;
 use crate::kafka_wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
     ListOffsetsTopicResponse,
@@ -23,11 +24,11 @@ const METRIC_END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timestamp that selects the latest offset.
 const LATEST: i64 = -1;
 
-impl Broker {
+impl Peers<'_> {
     /// Fetches the high watermarks of partitions, given by topic name and index, from `leader` (possibly this broker).
     /// Returns `None` if the leader does not respond in time.
     pub(crate) async fn fetch_end_offsets(
-        &self,
+        self,
         leader: NodeId,
         partitions: Vec<(Text, Vec<i32>)>,
     ) -> Option<ListOffsetsResponse> {
@@ -37,8 +38,9 @@ impl Broker {
             partitions: indexes.into_iter().map(query).collect(),
             ..Default::default()
         });
-        let request = ListOffsetsRequest { replica_id: self.node().0, topics: topics.collect(), ..Default::default() };
-        timeout(METRIC_END_OFFSETS_TIMEOUT, self.send_to_broker(leader, request)).await.ok()?
+        let request =
+            ListOffsetsRequest { replica_id: self.broker.node().0, topics: topics.collect(), ..Default::default() };
+        timeout(METRIC_END_OFFSETS_TIMEOUT, self.send(leader, request)).await.ok()?
     }
 }
 

@@ -18,14 +18,14 @@ use tracing::{error, info, warn};
 use super::config::DeadLetterConfig;
 use super::groups::{ShareGroup, SharePartition};
 use super::session::MAX_SHARE_READ_BYTES;
-use super::task;
+use super::{ShareGroups, task};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use crate::broker::controller_client::link::broker_origin;
 use crate::broker::limits::{
     COORDINATOR_COMMIT_TIMEOUT, INTERNAL_TOPIC_TIMEOUT, SHARE_LOAD_BACKOFF, SHARE_WRITE_TIMEOUT,
 };
-use crate::broker::transactions::peer_requests::PeerRequest;
+use crate::broker::peers::requests::PeerRequest;
 use crate::broker::{Broker, Confirmation};
 use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
 use crate::coordinator::share::PartitionKey;
@@ -71,12 +71,12 @@ struct Destination {
     is_compacted: bool,
 }
 
-impl Broker {
+impl ShareGroups<'_> {
     /// Returns a group's dead-letter topic, if it has one, and the reason why that topic cannot be used, if any.
-    pub(crate) fn check_dead_letter_topic(&self, group: &str) -> Option<(String, Option<String>)> {
-        let image = self.image();
-        let config = DeadLetterConfig::resolve(group, &image, self.node(), self.settings())?;
-        let problem = match find_destination(self, &config, PartitionIndex(0)) {
+    pub(crate) fn check_dead_letter_topic(self, group: &str) -> Option<(String, Option<String>)> {
+        let image = self.broker.image();
+        let config = DeadLetterConfig::resolve(group, &image, self.broker.node(), self.broker.settings())?;
+        let problem = match find_destination(self.broker, &config, PartitionIndex(0)) {
             Err(Failure::Permanent(reason)) if !config.would_create_topic(&image) => Some(reason),
             _ => None,
         };
@@ -174,7 +174,7 @@ async fn send(
     let records = Some(bytes::Bytes::from(batch.parts().map(|part| &part[..]).concat()).into());
     let partition_data = vec![PartitionProduceData { index: index.0, records, ..Default::default() }];
     let topic_data = vec![TopicProduceData { topic_id: topic.0, partition_data, ..Default::default() }];
-    let response = broker.send_to_broker(leader, ProduceRequest { topic_data, ..Default::default() }).await;
+    let response = broker.peers().send(leader, ProduceRequest { topic_data, ..Default::default() }).await;
     let code = response.and_then(|it| Some(it.responses.first()?.partition_responses.first()?.error_code));
     let describe = |code: ErrorCode| format!("partition {index} of topic {} returned {code}", config.topic);
     match code.unwrap_or(ErrorCode::RequestTimedOut) {
@@ -332,7 +332,7 @@ async fn append(broker: &Broker, topic: TopicId, data: PartitionProduceData) -> 
         Validation::Done(batch, _) => Ok(batch),
         Validation::Deferred(batch) => batch.validate().map(|(batch, _)| batch),
     };
-    let batch = broker.share_worker().call(validate).await?;
+    let batch = broker.share_groups().worker().call(validate).await?;
     let Some(committed) = partition.produce(vec![batch], Acks::All)?.committed else { return Ok(()) };
     let result = timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await.ok().and_then(Result::ok);
     result.unwrap_or(Err(PartitionError::RequestTimedOut))

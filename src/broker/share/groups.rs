@@ -22,7 +22,7 @@ use crate::security::Principal;
 const MAX_SHARE_PARTITIONS: usize = 200_000;
 
 /// The share groups that have a session or dead letters on this broker, or that had a session a moment ago.
-pub(in crate::broker) struct ShareGroups {
+pub(in crate::broker) struct ShareGroupSet {
     /// Each group with its task. This lock must be acquired before that of a group.
     groups: Mutex<GroupTable>,
     pub(super) max_sessions: usize,
@@ -121,7 +121,7 @@ impl SharePartition {
     }
 }
 
-impl ShareGroups {
+impl ShareGroupSet {
     pub fn new(settings: &ResolvedConfig) -> Self {
         let max_sessions = usize::try_from(settings.number(key!("group.share.max.share.sessions"))).unwrap_or(1);
         Self {

@@ -23,6 +23,33 @@ mod session;
 mod state;
 mod task;
 
-pub(super) use groups::ShareGroups;
+use std::sync::Arc;
+
+use super::Broker;
+use crate::base::executor::Worker;
+use groups::ShareStats;
+
+pub(super) use groups::ShareGroupSet;
 pub(super) use reminders::{ReminderQueue, send_reminders};
 pub(crate) use session::{Acquisition, Confirmation, SessionGuard, ShareSession};
+
+/// The share groups of one broker. [`Broker::share_groups`] returns this handle.
+#[derive(Clone, Copy)]
+pub(crate) struct ShareGroups<'a> {
+    broker: &'a Broker,
+    set: &'a ShareGroupSet,
+}
+
+impl<'a> ShareGroups<'a> {
+    pub(super) fn new(broker: &'a Broker, set: &'a ShareGroupSet) -> Self {
+        Self { broker, set }
+    }
+
+    pub(crate) fn stats(self) -> ShareStats {
+        self.set.stats()
+    }
+
+    fn worker(self) -> &'a Arc<dyn Worker> {
+        self.set.worker.get_or_init(|| self.broker.world().executor.worker("share"))
+    }
+}

@@ -11,6 +11,7 @@ use futures_util::future::{join_all, pending};
 use tokio::sync::Notify;
 use tonic::Status;
 
+use super::ShareGroups;
 use super::session::CLOSING_GROUPS;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::sync::Mutex;
@@ -80,35 +81,36 @@ async fn remind(broker: &Broker, leader: NodeId, mut partitions: Vec<PendingDead
     let first = broker.world().entropy.next_u64() as usize % partitions.len().max(1);
     partitions.rotate_left(first);
     if leader == broker.node() {
-        return drop(broker.resume_dead_letters(&partitions));
+        return drop(broker.share_groups().resume_dead_letters(&partitions));
     }
+    let peers = broker.peers();
     for part in partitions.chunks(MAX_REMINDERS_PER_REQUEST) {
-        let request = ResumeDeadLettersRequest { cluster_id: broker.cluster_id_bytes(), partitions: part.to_vec() };
-        let call = broker.call_peer(leader, |mut client| async move { client.resume_dead_letters(request).await });
+        let request = ResumeDeadLettersRequest { cluster_id: peers.cluster_id_bytes(), partitions: part.to_vec() };
+        let call = peers.call(leader, |mut client| async move { client.resume_dead_letters(request).await });
         if call.await.is_none() {
             return;
         }
     }
 }
 
-impl Broker {
+impl ShareGroups<'_> {
     /// Loads the groups' state of these partitions, so that the groups' tasks write their dead letters.
-    pub(crate) fn resume_dead_letters(&self, partitions: &[PendingDeadLetters]) -> Result<(), Status> {
+    pub(crate) fn resume_dead_letters(self, partitions: &[PendingDeadLetters]) -> Result<(), Status> {
         for entry in partitions {
-            if let Ok(replica) = self.partition(parse_topic_id(&entry.topic_id)?, PartitionIndex(entry.partition)) {
+            let topic = parse_topic_id(&entry.topic_id)?;
+            if let Ok(replica) = self.broker.partition(topic, PartitionIndex(entry.partition)) {
                 self.load_for_dead_letters(&Text::from(entry.group.as_str()), &replica);
             }
         }
         Ok(())
     }
 
-    fn load_for_dead_letters(&self, group_id: &Text, replica: &Arc<Partition>) {
+    fn load_for_dead_letters(self, group_id: &Text, replica: &Arc<Partition>) {
         let Ok(leader_epoch) = replica.require_leader() else { return };
-        let shares = &self.0.shares;
-        let mut groups = shares.lock();
+        let mut groups = self.set.lock();
         // Dead letters that cannot be written must not use up the room for groups that have members. A group without
         // sessions is unloaded after a while, so the others get their turn.
-        if !groups.contains_key(group_id) && groups.len() >= shares.session_count() + CLOSING_GROUPS / 2 {
+        if !groups.contains_key(group_id) && groups.len() >= self.set.session_count() + CLOSING_GROUPS / 2 {
             return;
         }
         let group = self.find_or_start_group(&mut groups, group_id);

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::config::ShareConfig;
 use super::groups::{GroupState, GroupTable, SessionPartition, SessionState, ShareGroup, SharePartition};
-use super::task;
+use super::{ShareGroups, task};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
@@ -57,48 +57,47 @@ pub(crate) struct Acquisition {
     pub confirmation: Confirmation,
 }
 
-impl Broker {
+impl ShareGroups<'_> {
     /// Opens a session for a member, and ends the member's previous session on this broker.
-    pub(crate) fn open_share_session(
-        &self,
+    pub(crate) fn open_session(
+        self,
         group_id: &Text,
         member: &Text,
         owner: &Principal,
     ) -> Result<ShareSession, ErrorCode> {
-        let shares = &self.0.shares;
-        let mut groups = shares.lock();
+        let mut groups = self.set.lock();
         if let Some((group, _)) = groups.get(group_id) {
             let previous = group.lock().sessions.get(member).map(|session| (session.id, session.owner == *owner));
             match previous {
-                Some((id, true)) => self.share_session(group, member, id).close(),
+                Some((id, true)) => self.session_handle(group, member, id).close(),
                 Some((_, false)) => return Err(ErrorCode::ShareSessionNotFound),
                 None => {}
             }
-        } else if groups.len() >= shares.max_sessions + CLOSING_GROUPS {
+        } else if groups.len() >= self.set.max_sessions + CLOSING_GROUPS {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
         let _slot =
-            Arc::clone(&shares.session_slots).try_acquire_owned().or(Err(ErrorCode::ShareSessionLimitReached))?;
+            Arc::clone(&self.set.session_slots).try_acquire_owned().or(Err(ErrorCode::ShareSessionLimitReached))?;
         let group = &self.find_or_start_group(&mut groups, group_id);
-        let id = shares.next_session.fetch_add(1, Ordering::Relaxed);
+        let id = self.set.next_session.fetch_add(1, Ordering::Relaxed);
         let (partitions, changes) = Default::default();
         let session = SessionState { id, owner: owner.clone(), epoch: 1, partitions, changes, _slot };
         let mut state = group.lock();
         state.sessions.insert(member.detached(), session);
-        task::refresh_config(self, group, &mut state);
-        Ok(self.share_session(group, member, id))
+        task::refresh_config(self.broker, group, &mut state);
+        Ok(self.session_handle(group, member, id))
     }
 
     /// Returns a group, after starting its task if necessary. The caller must give the group a session or a partition
     /// before it unlocks `groups`, or the task may end.
-    pub(super) fn find_or_start_group(&self, groups: &mut GroupTable, id: &Text) -> Arc<ShareGroup> {
+    pub(super) fn find_or_start_group(self, groups: &mut GroupTable, id: &Text) -> Arc<ShareGroup> {
         let (group, _) = groups.entry(id.detached()).or_insert_with_key(|id| {
-            let image = self.image();
-            let events = Arc::clone(&self.0.shares.events);
-            let config = ShareConfig::resolve(id, &image, self.settings());
+            let image = self.broker.image();
+            let events = Arc::clone(&self.set.events);
+            let config = ShareConfig::resolve(id, &image, self.broker.settings());
             let group = Arc::new(ShareGroup::new(id.clone(), config, image.applied(), events));
-            let task =
-                self.world().executor.spawn("share.group", Box::pin(task::run(self.clone(), Arc::clone(&group))));
+            let run = task::run(self.broker.clone(), Arc::clone(&group));
+            let task = self.broker.world().executor.spawn("share.group", Box::pin(run));
             (group, task)
         });
         Arc::clone(group)
@@ -107,7 +106,7 @@ impl Broker {
     /// Returns a group's state of a partition that this broker leads, and has the group's task load it if necessary.
     /// Returns `None` if the broker already holds too many.
     pub(super) fn track_partition<'a>(
-        &self,
+        self,
         group: &ShareGroup,
         state: &'a mut GroupState,
         replica: &Arc<Partition>,
@@ -117,7 +116,7 @@ impl Broker {
         let is_current = |it: &SharePartition| it.leader_epoch >= leader_epoch && Arc::ptr_eq(&it.replica, replica);
         if !state.partitions.get(&key).is_some_and(is_current) {
             state.partitions.remove(&key);
-            let _slot = Arc::clone(&self.0.shares.partition_slots).try_acquire_owned().ok()?;
+            let _slot = Arc::clone(&self.set.partition_slots).try_acquire_owned().ok()?;
             let (watches, waiters) = Default::default();
             let partition = SharePartition {
                 replica: Arc::clone(replica),
@@ -129,7 +128,7 @@ impl Broker {
                 is_dirty: false,
                 is_writing: false,
                 expects_dead_letters: false,
-                last_used: self.0.context.now(),
+                last_used: self.broker.now(),
                 record_bytes: None,
                 _slot,
             };
@@ -140,14 +139,14 @@ impl Broker {
     }
 
     /// Returns a member's session and advances its epoch. With an `epoch` of `None`, any epoch is accepted.
-    pub(crate) fn continue_share_session(
-        &self,
+    pub(crate) fn continue_session(
+        self,
         group_id: &Text,
         member: &Text,
         owner: &Principal,
         epoch: Option<i32>,
     ) -> Result<ShareSession, ErrorCode> {
-        let group = self.0.shares.lock().get(group_id).map(|(group, _)| Arc::clone(group));
+        let group = self.set.lock().get(group_id).map(|(group, _)| Arc::clone(group));
         let group = group.ok_or(ErrorCode::ShareSessionNotFound)?;
         let mut state = group.lock();
         let session = state.sessions.get_mut(member).filter(|session| session.owner == *owner);
@@ -157,12 +156,12 @@ impl Broker {
         }
         session.epoch = session.epoch.checked_add(1).unwrap_or(1);
         let id = session.id;
-        task::refresh_config(self, &group, &mut state);
-        Ok(self.share_session(&group, member, id))
+        task::refresh_config(self.broker, &group, &mut state);
+        Ok(self.session_handle(&group, member, id))
     }
 
-    fn share_session(&self, group: &Arc<ShareGroup>, member: &Text, id: u64) -> ShareSession {
-        ShareSession { broker: self.clone(), group: Arc::clone(group), member: member.detached(), id }
+    fn session_handle(self, group: &Arc<ShareGroup>, member: &Text, id: u64) -> ShareSession {
+        ShareSession { broker: self.broker.clone(), group: Arc::clone(group), member: member.detached(), id }
     }
 }
 
@@ -178,7 +177,7 @@ impl ShareSession {
     /// Returns whether the group's state has been unavailable for longer than a request waits for it.
     pub fn is_state_unavailable(&self) -> bool {
         let outage = self.group.lock().outage;
-        outage.is_some_and(|(since, _)| self.broker.0.context.now().since(since) >= SHARE_WRITE_TIMEOUT)
+        outage.is_some_and(|(since, _)| self.broker.now().since(since) >= SHARE_WRITE_TIMEOUT)
     }
 
     pub fn lock_duration_ms(&self) -> i32 {
@@ -186,7 +185,7 @@ impl ShareSession {
     }
 
     fn new_lock(&self, config: &ShareConfig) -> Lock {
-        Lock { session: self.id, expires_at: self.broker.0.context.now().plus(config.lock_ms), is_pending: false }
+        Lock { session: self.id, expires_at: self.broker.now().plus(config.lock_ms), is_pending: false }
     }
 
     /// Ends the session, and makes its records available to other members.
@@ -209,7 +208,7 @@ impl ShareSession {
         for key in added {
             let session = self.state(&mut state).ok_or(ErrorCode::ShareSessionNotFound)?;
             if !session.partitions.contains_key(&key) {
-                let slot = Arc::clone(&self.broker.0.shares.partition_slots).try_acquire_owned();
+                let slot = Arc::clone(&self.broker.share_groups().set.partition_slots).try_acquire_owned();
                 let _slot = slot.or(Err(ErrorCode::ShareSessionLimitReached))?;
                 let log_watch = Watch::new(0, &session.changes);
                 let window_watch = Watch::new(0, &session.changes);
@@ -322,7 +321,7 @@ impl ShareSession {
     ) -> Result<Option<(FetchSpec, Arc<Watch>)>, PartitionError> {
         let key = (replica.topic.0, replica.index.0);
         let leader_epoch = replica.require_leader()?;
-        let now = self.broker.0.context.now();
+        let now = self.broker.now();
         let mut state = self.group.lock();
         let Some(entry) = self.state(&mut state).and_then(|session| session.partitions.get(&key)) else {
             return Ok(None);
@@ -330,7 +329,7 @@ impl ShareSession {
         let log_watch = Arc::clone(&entry.log_watch);
         let window_watch = Arc::clone(&entry.window_watch);
         let ShareConfig { limits, isolation, .. } = state.config;
-        let partition = self.broker.track_partition(&self.group, &mut state, replica, leader_epoch);
+        let partition = self.broker.share_groups().track_partition(&self.group, &mut state, replica, leader_epoch);
         let partition = partition.ok_or(PartitionError::Coordinator { code: ErrorCode::UnknownServerError })?;
         partition.last_used = now;
         partition.watches.arm(&window_watch);

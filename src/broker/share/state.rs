@@ -8,16 +8,13 @@
 
 use std::sync::Arc;
 
-use super::groups::ShareStats;
+use super::ShareGroups;
 use super::reminders::ReminderQueue;
-use crate::base::executor::Worker;
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
 use crate::base::time::Millis;
 use crate::broker::Broker;
-use crate::broker::coordinators::{
-    ChangedTopics, Coordinators, HostedCoordinator, InternalTopic, ShardStateMachine, StepContext,
-};
-use crate::broker::transactions::peer_requests::PeerRequest;
+use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext};
+use crate::broker::peers::requests::PeerRequest;
 use crate::config::internal_topics::SHARE_GROUP_STATE;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::share::{
@@ -86,35 +83,23 @@ impl ShardStateMachine for ShareCoordinatorShard {
     }
 }
 
-impl HostedCoordinator for ShareCoordinatorShard {
-    fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>> {
-        &broker.0.share_states
-    }
-}
-
 /// Requests to a group's coordinators. Each method returns `None` if the coordinator is unavailable.
-impl Broker {
-    pub(crate) fn share_stats(&self) -> ShareStats {
-        self.0.shares.stats()
-    }
-
-    pub(super) fn share_worker(&self) -> &Arc<dyn Worker> {
-        self.0.shares.worker.get_or_init(|| self.world().executor.worker("share"))
-    }
-
-    async fn call_share_coordinator<R: PeerRequest>(&self, group: &Text, request: R) -> Option<R::Response> {
-        self.send_to_broker(self.find_coordinator::<ShareCoordinatorShard>(group).await?, request).await
+impl ShareGroups<'_> {
+    async fn call_coordinator<R: PeerRequest>(self, group: &Text, request: R) -> Option<R::Response> {
+        let coordinator = self.broker.coordinators().find::<ShareCoordinatorShard>(group).await?;
+        self.broker.peers().send(coordinator, request).await
     }
 
     /// Describes a share group. A group that does not exist has no members.
-    pub(super) async fn describe_share_group(&self, group: &Text) -> Option<DescribedGroup> {
+    pub(super) async fn describe(self, group: &Text) -> Option<DescribedGroup> {
         let request = ShareGroupDescribeRequest { group_ids: vec![group.clone()], ..Default::default() };
-        self.send_to_broker(self.find_coordinator::<GroupCoordinatorShard>(group).await?, request).await?.groups.pop()
+        let coordinator = self.broker.coordinators().find::<GroupCoordinatorShard>(group).await?;
+        self.broker.peers().send(coordinator, request).await?.groups.pop()
     }
 
     /// See [`ShareCoordinatorShard::read`].
-    pub(super) async fn read_share_state(
-        &self,
+    pub(super) async fn read_state(
+        self,
         group: &Text,
         partitions: impl Iterator<Item = (PartitionKey, LeaderEpoch)>,
     ) -> Option<Vec<Result<StoredState, ErrorCode>>> {
@@ -128,7 +113,7 @@ impl Broker {
             ..Default::default()
         };
         let count = request.topics.len();
-        let response = self.call_share_coordinator(group, request).await?;
+        let response = self.call_coordinator(group, request).await?;
         let results = response.results.into_iter().flat_map(|topic| topic.partitions).map(|result| {
             let read::PartitionResult { error_code, state_epoch, start_offset, offset_epoch, .. } = result;
             let state_batches = convert_batches!(result.state_batches => StateBatch);
@@ -139,8 +124,8 @@ impl Broker {
     }
 
     /// See [`ShareCoordinatorShard::write`].
-    pub(super) async fn write_share_state(
-        &self,
+    pub(super) async fn write_state(
+        self,
         group: &Text,
         states: Vec<(PartitionKey, StoredState)>,
     ) -> Option<Vec<ErrorCode>> {
@@ -163,13 +148,13 @@ impl Broker {
             ..Default::default()
         };
         let count = request.topics.len();
-        let response = self.call_share_coordinator(group, request).await?;
+        let response = self.call_coordinator(group, request).await?;
         collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
     }
 
     /// See [`ShareCoordinatorShard::initialize`].
-    pub(crate) async fn initialize_share_state(
-        &self,
+    pub(crate) async fn initialize_state(
+        self,
         group: &Text,
         offsets: Vec<(PartitionKey, StartPosition)>,
         reset: Option<StateVersion>,
@@ -188,13 +173,13 @@ impl Broker {
             ..Default::default()
         };
         let count = request.topics.len();
-        let response = self.call_share_coordinator(group, request).await?;
+        let response = self.call_coordinator(group, request).await?;
         collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
     }
 
     /// Deletes a group's state of some topics, or of all if `topics` is `None`. Returns the topics that had state.
-    pub(crate) async fn delete_share_state(
-        &self,
+    pub(crate) async fn delete_state(
+        self,
         group: &Text,
         topics: Option<Vec<Uuid>>,
         version: StateVersion,
@@ -205,7 +190,7 @@ impl Broker {
             .map(|topic_id| delete::DeleteStateData { topic_id, partitions: partitions.clone(), ..Default::default() })
             .collect();
         let request = delete::DeleteShareGroupStateRequest { group_id: group.clone(), topics, ..Default::default() };
-        let mut results = self.call_share_coordinator(group, request).await?.results;
+        let mut results = self.call_coordinator(group, request).await?.results;
         if let Some(rejection) = results.pop()?.partitions.pop() {
             return Some(Err(rejection.error_code));
         }
@@ -213,15 +198,15 @@ impl Broker {
     }
 
     /// See [`ShareCoordinatorShard::summarize`].
-    pub(crate) async fn summarize_share_state(
-        &self,
+    pub(crate) async fn summarize_state(
+        self,
         group: &Text,
     ) -> Option<(Vec<(PartitionKey, StoredState)>, StateVersion)> {
-        if self.image().topics().named(SHARE_GROUP_STATE.name).is_none() {
+        if self.broker.image().topics().named(SHARE_GROUP_STATE.name).is_none() {
             return Some((Vec::new(), StateVersion::of(std::iter::empty()))); // a query must not create the topic
         }
         let request = summary::ReadShareGroupStateSummaryRequest { group_id: group.clone(), ..Default::default() };
-        let mut results = self.call_share_coordinator(group, request).await?.results;
+        let mut results = self.call_coordinator(group, request).await?.results;
         let version = StateVersion(results.pop()?.partitions.pop()?.state_epoch);
         let states = results.into_iter().flat_map(|topic| {
             topic.partitions.into_iter().map(move |result| {
@@ -235,12 +220,12 @@ impl Broker {
 
     /// Runs `action` on the local share coordinator of a group, and waits for the commit. The sender of a request
     /// retries after any error, except for the rejection NON_EMPTY_GROUP.
-    async fn run_share_coordinator<T: Send + 'static>(
-        &self,
+    async fn run_coordinator<T: Send + 'static>(
+        self,
         group: Text,
         action: impl FnOnce(&mut ShareCoordinatorShard, &mut Env<'_>, &Text) -> Results<T> + Send + 'static,
     ) -> Result<Vec<T>, ErrorCode> {
-        let shard = self.coordinator::<ShareCoordinatorShard>(&group)?;
+        let shard = self.broker.coordinators().shard::<ShareCoordinatorShard>(&group)?;
         shard.submit(move |coordinator, env| action(coordinator, env, &group)).await?
     }
 }
@@ -257,8 +242,10 @@ impl PeerRequest for read::ReadShareGroupStateRequest {
             topic.partitions.iter().map(|partition| ((topic.topic_id, partition.partition), partition.leader_epoch))
         });
         let partitions = partitions.collect();
-        let states =
-            broker.run_share_coordinator(self.group_id, |it, env, group| it.read(env, group, partitions)).await;
+        let states = broker
+            .share_groups()
+            .run_coordinator(self.group_id, |it, env, group| it.read(env, group, partitions))
+            .await;
         let results = states.into_iter().flatten().map(|state| {
             let result = match state {
                 Ok(StoredState { state_epoch, start_offset, offset_epoch, state_batches, .. }) => {
@@ -294,7 +281,8 @@ impl PeerRequest for write::WriteShareGroupStateRequest {
                 states.push(((topic.topic_id, partition), state));
             }
         }
-        let written = broker.run_share_coordinator(self.group_id, |it, env, group| it.write(env, group, states)).await;
+        let written =
+            broker.share_groups().run_coordinator(self.group_id, |it, env, group| it.write(env, group, states)).await;
         let results = written.into_iter().flatten().map(|result| {
             let result =
                 write::PartitionResult { error_code: result.err().unwrap_or(ErrorCode::None), ..Default::default() };
@@ -319,7 +307,8 @@ impl PeerRequest for initialize::InitializeShareGroupStateRequest {
         }
         let count = offsets.len();
         let created = broker
-            .run_share_coordinator(self.group_id, move |it, env, group| it.initialize(env, group, offsets, reset));
+            .share_groups()
+            .run_coordinator(self.group_id, move |it, env, group| it.initialize(env, group, offsets, reset));
         let created = match created.await {
             Err(rejection @ ErrorCode::NonEmptyGroup) => vec![Err(rejection); count],
             created => created.unwrap_or_default(),
@@ -347,7 +336,8 @@ impl PeerRequest for delete::DeleteShareGroupStateRequest {
         let version = StateVersion(first.partition);
         let is_selected = move |topic| [Uuid::ZERO, topic].iter().any(|id| topics.binary_search(id).is_ok());
         let deleted = broker
-            .run_share_coordinator(self.group_id, move |it, env, group| it.delete(env, group, is_selected, version));
+            .share_groups()
+            .run_coordinator(self.group_id, move |it, env, group| it.delete(env, group, is_selected, version));
         let mut deleted = match deleted.await {
             Ok(deleted) => deleted,
             Err(error_code @ ErrorCode::NonEmptyGroup) => {
@@ -369,7 +359,7 @@ impl PeerRequest for summary::ReadShareGroupStateSummaryRequest {
     const VERSION: i16 = 1;
 
     async fn handle(self, _version: i16, broker: &Broker) -> Self::Response {
-        let states = broker.run_share_coordinator(self.group_id, |it, _, group| it.summarize(group)).await;
+        let states = broker.share_groups().run_coordinator(self.group_id, |it, _, group| it.summarize(group)).await;
         let Ok(states) = states else { return Self::Response::default() };
         let StateVersion(state_epoch) = StateVersion::of(states.iter().map(|(key, state)| (key, state)));
         let partitions = vec![summary::PartitionResult { state_epoch, ..Default::default() }];
@@ -395,7 +385,7 @@ impl PeerRequest for ShareGroupDescribeRequest {
     async fn handle(self, _version: i16, broker: &Broker) -> ShareGroupDescribeResponse {
         let mut groups = Vec::new();
         for id in self.group_ids {
-            if let Ok(shard) = broker.coordinator::<GroupCoordinatorShard>(&id) {
+            if let Ok(shard) = broker.coordinators().shard::<GroupCoordinatorShard>(&id) {
                 groups.extend(shard.submit(move |groups, env| groups.describe_share_group(env, &id)).await);
             }
         }

@@ -64,7 +64,7 @@ async fn sweep_until_unused(broker: &Broker, group: &ShareGroup) {
         sleep(SHARE_SWEEP_INTERVAL).await;
         if sweep(broker, group) {
             // Check again with both locks held, so that no session or partition is added to a group without a task.
-            let mut groups = broker.0.shares.lock();
+            let mut groups = broker.share_groups().set.lock();
             if group.lock().is_unused() {
                 return drop(groups.remove(&group.id));
             }
@@ -79,7 +79,7 @@ fn sweep(broker: &Broker, group: &ShareGroup) -> bool {
     let mut deposed: Vec<_> = group.lock().partitions.iter().map(to_entry).collect();
     deposed.retain(|(_, epoch, replica)| replica.epoch_if_leader() != Some(*epoch));
 
-    let now = broker.0.context.now();
+    let now = broker.now();
     let mut state = group.lock();
     refresh_config(broker, group, &mut state);
     group.release(&mut state, |lock| lock.expires_at <= now && !Mutant::ShareLocksNeverExpire.is_enabled());
@@ -110,7 +110,7 @@ async fn write_changes(broker: &Broker, group: &ShareGroup) {
             continue;
         }
         let written: Vec<_> = states.iter().map(|(key, state)| (*key, LeaderEpoch(state.leader_epoch))).collect();
-        let codes = track_outage(broker, group, pin!(broker.write_share_state(&group.id, states))).await;
+        let codes = track_outage(broker, group, pin!(broker.share_groups().write_state(&group.id, states))).await;
         for (at, ((key, epoch), waiters)) in written.into_iter().zip(waiters).enumerate() {
             finish_write(group, key, epoch, waiters, codes.as_ref().map(|codes| codes[at]));
         }
@@ -122,7 +122,7 @@ async fn write_changes(broker: &Broker, group: &ShareGroup) {
 
 /// Runs a request to the group's coordinators. The request counts as part of an outage until it has succeeded.
 async fn track_outage<T>(broker: &Broker, group: &ShareGroup, request: impl Future<Output = Option<T>>) -> Option<T> {
-    group.lock().outage.get_or_insert((broker.0.context.now(), false));
+    group.lock().outage.get_or_insert((broker.now(), false));
     request.await.inspect(|_| group.lock().outage = None)
 }
 
@@ -211,7 +211,8 @@ async fn load_partitions(broker: &Broker, group: &ShareGroup) {
 /// Loads the partitions that have a stored state, and creates that of the others for the next attempt. Returns whether
 /// every partition made progress, or `None` if a coordinator is unavailable.
 async fn load(broker: &Broker, group: &ShareGroup, partitions: &[Unloaded]) -> Option<bool> {
-    let states = broker.read_share_state(&group.id, partitions.iter().map(|(key, epoch, _)| (*key, *epoch))).await?;
+    let share_groups = broker.share_groups();
+    let states = share_groups.read_state(&group.id, partitions.iter().map(|(key, epoch, _)| (*key, *epoch))).await?;
     let mut missing = Vec::new();
     let mut is_complete = true;
     for ((key, epoch, replica), stored) in partitions.iter().zip(states) {
@@ -276,7 +277,7 @@ fn validate(
 /// Stores the start offsets of partitions that the group has not consumed before. Returns whether all were stored.
 async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded>) -> Option<bool> {
     // State that belongs to no group could be neither listed nor deleted.
-    let members = broker.describe_share_group(&group.id).await?.members;
+    let members = broker.share_groups().describe(&group.id).await?.members;
     let subscribed: BTreeSet<&str> =
         members.iter().flat_map(|member| &member.subscribed_topic_names).map(|name| name.as_str()).collect();
     let reset = group.lock().config.offset_reset;
@@ -288,7 +289,7 @@ async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded
     let count = offsets.len();
     if count > 0
         && let Some(code) =
-            broker.initialize_share_state(&group.id, offsets, None).await?.into_iter().find(|it| it.is_error())
+            broker.share_groups().initialize_state(&group.id, offsets, None).await?.into_iter().find(|it| it.is_error())
     {
         warn!(event = "share.state_not_created", group = %group.id.escape_debug(), %code,
             "failed to store a share group's state, because there is too much; delete unused share groups");
@@ -303,7 +304,7 @@ async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetRe
         OffsetReset::Earliest => Ok(replica.earliest_offset()?.0),
         OffsetReset::Latest => latest(),
         OffsetReset::ByDurationMs(ago) => {
-            let time = WallMillis(broker.0.context.moment().wall.0.saturating_sub(ago).max(0));
+            let time = WallMillis(broker.world().clock.now().0.saturating_sub(ago).max(0));
             // Preparing the search opens files, so it must not start on a stalled disk either.
             let find = async {
                 let end = latest()?;
@@ -324,7 +325,7 @@ pub(super) async fn read_unless_stalled<T>(
     replica: &Partition,
     read: impl Future<Output = Result<T, PartitionError>>,
 ) -> Result<T, PartitionError> {
-    let log_dirs = &broker.0.log_dirs;
+    let log_dirs = &broker.storage().log_dirs;
     let is_responsive = |disk: usize| log_dirs.dirs()[disk].is_usable() && !log_dirs.is_stalled(disk);
 
     // The log can move to another disk while the read is queued on the first.

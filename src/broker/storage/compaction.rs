@@ -89,7 +89,8 @@ async fn compact(
             let Some(dirty_range) = partition.dirty_range()? else { return Ok(None) };
             // `begin_compaction` requires that the recovery point has been checkpointed.
             let written = broker.0.log_dirs.checkpoint(disk, std::iter::once(&partition));
-            let is_written = broker.check_checkpoint(disk, written) && broker.0.log_dirs.disk_of(&partition) == disk;
+            let is_written =
+                broker.storage().check_checkpoint(disk, written) && broker.0.log_dirs.disk_of(&partition) == disk;
             if is_written { partition.begin_compaction(&dirty_range, key_bytes) } else { Ok(None) }
         };
         worker.call(begin).await

@@ -54,7 +54,7 @@ pub(crate) async fn run(broker: Broker) {
 
 async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
     let queue = broker.0.partitions.queue(disk);
-    let workers = &broker.0.disks[disk];
+    let workers = &broker.storage().disks[disk];
     let mut has_discarded = true; // the last run may have left some
     loop {
         if has_discarded {
@@ -68,7 +68,7 @@ async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
         };
         let handle = broker.clone();
         let run_batch = move || {
-            let fail_disk = |disk, cause: &str| handle.fail_log_dir(disk, cause);
+            let fail_disk = |disk, cause: &str| handle.storage().fail_log_dir(disk, cause);
             handle.0.partitions.run_batch(disk, &image, work, fail_disk)
         };
         let batch = workers.directories.call(run_batch).await;
@@ -90,10 +90,10 @@ async fn write_checkpoints(broker: Broker, disk: DiskIndex) {
         let handle = broker.clone();
         let job = move || {
             handle.0.log_dirs.note_metadata(&handle.image());
-            handle.check_checkpoint(disk, handle.0.log_dirs.checkpoint_all(disk));
-            handle.recheck_full_dir(disk);
+            handle.storage().check_checkpoint(disk, handle.0.log_dirs.checkpoint_all(disk));
+            handle.storage().recheck_full_dir(disk);
         };
-        broker.0.disks[disk].checkpoint.call(job).await;
+        broker.storage().disks[disk].checkpoint.call(job).await;
         broker.0.partitions.queue(disk).retry_delayed();
         sleep(MIN_CHECKPOINT_PAUSE).await;
         tokio::select! {
@@ -116,7 +116,7 @@ async fn maintain_logs(broker: Broker, disk: DiskIndex) {
         tokio::select! {
             biased;
             Some(()) = follow_ups.next() => {}
-            requested = broker.0.disks[disk].next_maintenance() => {
+            requested = broker.storage().disks[disk].next_maintenance() => {
                 requested.iter().for_each(|partition| maintenance.schedule_now(partition));
             }
             Some(mut outcome) = OptionFuture::from(round.as_mut()) => {
@@ -149,7 +149,8 @@ fn start_follow_ups(broker: &Broker, outcome: &mut MaintenanceOutcome) -> Vec<Bo
     let transactions = std::mem::take(&mut outcome.old_transactions);
     if !transactions.is_empty() {
         let (broker, handle) = (broker.clone(), broker.clone());
-        let task = Box::pin(async move { handle.end_hanging(transactions, IfUncertain::LeaveOpen).await });
+        let task =
+            Box::pin(async move { handle.transactions().end_hanging(transactions, IfUncertain::LeaveOpen).await });
         tasks.push(Box::pin(async move { broker.run_on_reactor(task).await }));
     }
     tasks
@@ -202,10 +203,10 @@ async fn probe(broker: Broker, disk: DiskIndex) {
         if let Err(cause) = is_present
             && has_other_dir
         {
-            handle.fail_log_dir(disk, &cause.to_string());
+            handle.storage().fail_log_dir(disk, &cause.to_string());
         }
     };
-    broker.0.disks[disk].probe.call(job).await;
+    broker.storage().disks[disk].probe.call(job).await;
 }
 
 fn log_stall(dir: &Path, is_stalled: bool, waited: Duration) {

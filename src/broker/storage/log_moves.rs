@@ -15,13 +15,14 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::Storage;
 use super::copies::PartitionKey;
 use super::log_dirs::Relocation;
 use super::relocation_state::{LogMove, MoveError};
 use crate::base::ids::PartitionIndex;
 use crate::broker::Broker;
 use crate::log::copy::MAX_LOG_MOVE_STEP_BYTES;
-use crate::partition::PartitionError;
+use crate::metadata::Image;
 
 /// A move is abandoned after this many of its steps have failed.
 const LOG_MOVE_ATTEMPTS: u32 = 5;
@@ -30,41 +31,47 @@ const LOG_MOVE_ATTEMPTS: u32 = 5;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 const THROTTLE_KEY: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 
-impl Broker {
+impl Storage {
     /// Queues the move of a replica to the log directory `target`.
-    pub fn move_replica(&self, topic: &str, index: PartitionIndex, target: &Path) -> Result<(), MoveError> {
-        let image = self.image();
-        self.0.log_dirs.check_target(target, 0)?;
+    pub(crate) fn move_replica(
+        &self,
+        image: &Image,
+        topic: &str,
+        index: PartitionIndex,
+        target: &Path,
+    ) -> Result<(), MoveError> {
+        self.log_dirs.check_target(target, 0)?;
         let topic = image.topics().named(topic).ok_or(MoveError::NoReplica)?.id;
-        let partition = self.partition(topic, index).map_err(|error| match error {
-            PartitionError::Storage(reason) => MoveError::Storage(reason),
-            _ => MoveError::NoReplica,
-        })?;
+        let partition =
+            self.partitions.get(topic, index).ok_or_else(|| match self.partitions.offline_reason(topic, index) {
+                Some(reason) => MoveError::Storage(reason.to_string()),
+                None => MoveError::NoReplica,
+            })?;
         let is_queued = |it: &LogMove| Arc::ptr_eq(&it.partition, &partition) && *it.target == *target;
-        if self.0.log_moves.borrow().get(&(topic, index)).is_some_and(is_queued) {
+        if self.moves.borrow().get(&(topic, index)).is_some_and(is_queued) {
             return Ok(());
         }
         if *partition.log_dir() != *target {
-            self.0.log_dirs.check_target(target, partition.size())?;
+            self.log_dirs.check_target(target, partition.size())?;
         }
         // A cancellation is queued too. If the canceled move finishes at this moment, the replica moves back.
         let copied_offset = partition.log_ends().log_start;
         let request = LogMove { partition, target: target.into(), copied_bytes: 0, copied_offset };
-        self.0.log_moves.send_modify(|moves| drop(moves.insert((topic, index), request)));
+        self.moves.send_modify(|moves| drop(moves.insert((topic, index), request)));
         Ok(())
     }
 
     /// Returns the moves that are running or waiting.
     pub(crate) fn log_moves(&self) -> Vec<LogMove> {
-        let mut moves: Vec<_> = self.0.log_moves.borrow().values().cloned().collect();
-        moves.retain(|it| it.partition.log_dir() != it.target && self.has_partition(&it.partition));
+        let mut moves: Vec<_> = self.moves.borrow().values().cloned().collect();
+        moves.retain(|it| it.partition.log_dir() != it.target && self.partitions.contains(&it.partition));
         moves
     }
 }
 
 /// Carries out the requested moves, for as long as the broker runs.
 pub(crate) async fn run(broker: Broker) {
-    let mut requests = broker.0.log_moves.subscribe();
+    let mut requests = broker.storage().moves.subscribe();
     let mut stalled = broker.0.log_dirs.watch_stalled();
     let mut running: BTreeMap<PartitionKey, LogMove> = BTreeMap::new();
     let mut tasks = FuturesUnordered::new();
@@ -109,7 +116,7 @@ impl Mover {
 
     /// Returns false if the request was replaced, or if the replica was removed or has gone offline.
     fn is_wanted(&self) -> bool {
-        let is_current = self.broker.0.log_moves.borrow().get(&self.key()).is_some_and(|it| self.is_for(it));
+        let is_current = self.broker.storage().moves.borrow().get(&self.key()).is_some_and(|it| self.is_for(it));
         is_current && self.broker.has_partition(&self.request.partition)
     }
 
@@ -129,7 +136,7 @@ impl Mover {
                 }
             }
         }
-        self.broker.0.log_moves.send_modify(|moves| {
+        self.broker.storage().moves.send_modify(|moves| {
             if moves.get(&self.key()).is_some_and(|it| self.is_for(it)) {
                 moves.remove(&self.key());
             }
@@ -175,14 +182,14 @@ impl Mover {
     /// Waits for `duration`, or until the request is replaced.
     async fn pause(&self, duration: Duration) {
         let is_replaced = |moves: &BTreeMap<_, LogMove>| !moves.get(&self.key()).is_some_and(|it| self.is_for(it));
-        drop(timeout(duration, self.broker.0.log_moves.subscribe().wait_for(is_replaced)).await);
+        drop(timeout(duration, self.broker.storage().moves.subscribe().wait_for(is_replaced)).await);
     }
 
     /// Runs one step and publishes the progress. Returns the number of bytes copied, or `None` if the move is done.
     fn step(&self, relocation: &mut Relocation, max_bytes: u64) -> Result<Option<u64>, MoveError> {
         let copied = self.broker.0.log_dirs.move_step(relocation, max_bytes);
         let copy = &relocation.copy;
-        self.broker.0.log_moves.send_if_modified(|moves| {
+        self.broker.storage().moves.send_if_modified(|moves| {
             if let Some(it) = moves.get_mut(&self.key()).filter(|it| self.is_for(it)) {
                 (it.copied_bytes, it.copied_offset) = (copy.size(), copy.reached_offset().unwrap_or(it.copied_offset));
             }
@@ -195,7 +202,7 @@ impl Mover {
         let partition = &self.request.partition;
         let broker = &self.broker;
         let disk = broker.0.log_dirs.disk_of(partition);
-        broker.0.log_dirs.finish_move(relocation, |error| broker.fail_log_dir(disk, &error.to_string()));
+        broker.0.log_dirs.finish_move(relocation, |error| broker.storage().fail_log_dir(disk, &error.to_string()));
         // The target may have failed, and its replicas gone offline, just before this replica arrived.
         if let Some(cause) = broker.0.log_dirs.failure_reason(partition) {
             broker.0.partitions.fail_dir(disk, cause);

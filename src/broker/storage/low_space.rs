@@ -43,7 +43,7 @@ pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {
             log_dirs.remove_discarded(disk);
             (sizes, log_dirs.dirs()[disk].measure_space())
         };
-        let (sizes, Some(space)) = broker.0.disks[disk].remover.call(measure).await else { continue };
+        let (sizes, Some(space)) = broker.storage().disks[disk].remover.call(measure).await else { continue };
         let is_full = broker.0.context.full_log_dirs.is_full(&dir);
         let needed = if is_full { u64::MAX } else { shortfall(&space, previous.as_ref()) };
         previous = Some(space);

@@ -171,13 +171,13 @@ fn run_round(
     let log_dirs = &broker.0.log_dirs;
     due.retain(|partition| broker.has_partition(partition));
     for moved in due.extract_if(.., |partition| log_dirs.disk_of(partition) != disk) {
-        broker.workers_of(&moved).request_maintenance(Arc::clone(&moved));
+        broker.storage().workers_of(&moved).request_maintenance(Arc::clone(&moved));
     }
     // Capture the log start offsets before checkpointing, so that segments are deleted only up to durable offsets.
     let mut expiring: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
     if !expiring.is_empty() {
         let written = log_dirs.checkpoint(disk, expiring.iter().map(|(partition, _)| *partition));
-        let is_written = broker.check_checkpoint(disk, written);
+        let is_written = broker.storage().check_checkpoint(disk, written);
         expiring.retain(|(partition, _)| is_written && log_dirs.disk_of(partition) == disk);
     }
     let obsolete = expiring.into_iter().filter_map(|(partition, start)| delete_segments(partition, start)).collect();

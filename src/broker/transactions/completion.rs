@@ -23,7 +23,6 @@ use super::state_machine::{CompletionQueue, TxnCompletion};
 use crate::base::ids::NodeId;
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
-use crate::broker::coordinators::HostedCoordinator;
 use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinatorShard};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::write_txn_markers::WriteTxnMarkersResponse;
@@ -80,15 +79,15 @@ async fn complete_all(broker: &Broker, completions: &CompletionQueue) {
 /// Fetches producer ids on demand. Ending a transaction needs a new id if the producer's epoch is exhausted.
 pub(in crate::broker) async fn refill_producer_ids(broker: Broker) {
     loop {
-        broker.0.producer_ids.refill_needed.notified().await;
-        if let Err(error) = broker.ensure_producer_ids().await {
+        broker.controller().wait_until_ids_are_needed().await;
+        if let Err(error) = broker.controller().ensure_producer_ids().await {
             warn!(event = "producer_ids.allocation_failed", %error, "failed to fetch producer ids for transactions");
         }
     }
 }
 
 async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition, epoch, markers }: TxnCompletion) {
-    let Some(shard) = TxnCoordinatorShard::coordinators(broker).get(partition) else { return };
+    let Some(shard) = broker.coordinators().shard_at::<TxnCoordinatorShard>(partition) else { return };
     let MarkerRequest { transactional_id, marker, partitions: mut remaining, after } = markers;
     let after = after.filter(|_| !Mutant::MarkersBeforeDecision.is_enabled());
     if !shard.wait_for_commit(epoch, after).await {
@@ -123,7 +122,7 @@ async fn send_markers(broker: &Broker, marker: &TransactionMarker, partitions: V
     let mut requests = Vec::new();
     for (leader, partitions) in &by_leader {
         for part in partitions.chunks(MAX_MARKERS_PER_REQUEST) {
-            let response = broker.send_to_broker(*leader, build_request(&image, marker, part));
+            let response = broker.peers().send(*leader, build_request(&image, marker, part));
             requests.push(async move { (part, response.await) });
         }
     }

@@ -17,9 +17,10 @@ use futures_util::future::join_all;
 use tonic::Status;
 use tracing::{error, warn};
 
+use super::Transactions;
 use crate::base::ids::{NodeId, PartitionIndex, ProducerEpoch, ProducerId};
+use crate::broker::TRANSACTION_STATE;
 use crate::broker::peers::connections::parse_topic_id;
-use crate::broker::{Broker, TRANSACTION_STATE};
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict};
 use crate::grpc::peer::{
     self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
@@ -56,10 +57,10 @@ enum Certainty {
     Presumed,
 }
 
-impl Broker {
+impl Transactions<'_> {
     /// Queries the coordinators about these transactions, and ends those that hang. After any failure, a transaction
     /// stays open, and the next maintenance run of its partition tries again.
-    pub(in crate::broker) async fn end_hanging(&self, transactions: Vec<LocalTransaction>, if_uncertain: IfUncertain) {
+    pub(in crate::broker) async fn end_hanging(self, transactions: Vec<LocalTransaction>, if_uncertain: IfUncertain) {
         for part in transactions.chunks(MAX_TRANSACTIONS_PER_REQUEST) {
             let (known, have_all_responded) = self.query_coordinators(part, false).await;
             let mut ended = Vec::new();
@@ -84,7 +85,7 @@ impl Broker {
 
     /// Appends an operator's marker, unless a coordinator is going to end the transaction or may know its outcome.
     pub(super) async fn end_if_hanging(
-        &self,
+        self,
         partition: &Arc<Partition>,
         marker: TransactionMarker,
         validate_only: bool,
@@ -104,14 +105,17 @@ impl Broker {
     /// Returns the outcomes of the transactions that some coordinator knows, by their positions. Also returns whether
     /// every coordinator has responded. Set `confirm_leadership` before acting on a transaction that none knows.
     async fn query_coordinators(
-        &self,
+        self,
         open: &[LocalTransaction],
         confirm_leadership: bool,
     ) -> (BTreeMap<u32, Option<TransactionOutcome>>, bool) {
         let (leaders, coordinator_count) = self.find_txn_coordinators();
         let transactions = open.iter().map(to_proto).collect();
-        let request =
-            CheckTransactionsRequest { cluster_id: self.cluster_id_bytes(), transactions, confirm_leadership };
+        let request = CheckTransactionsRequest {
+            cluster_id: self.broker.peers().cluster_id_bytes(),
+            transactions,
+            confirm_leadership,
+        };
         let replies = join_all(leaders.into_iter().map(|node| self.send_check(node, request.clone()))).await;
 
         let mut coordinators = BTreeSet::new();
@@ -124,22 +128,22 @@ impl Broker {
     }
 
     /// Returns the brokers that lead partitions of `__transaction_state`, and the number of its partitions.
-    fn find_txn_coordinators(&self) -> (BTreeSet<NodeId>, usize) {
-        let image = self.image();
+    fn find_txn_coordinators(self) -> (BTreeSet<NodeId>, usize) {
+        let image = self.broker.image();
         let Some(topic) = image.topics().named(TRANSACTION_STATE.name) else { return (BTreeSet::new(), 0) };
         let mut leaders = BTreeSet::new();
         leaders.extend(topic.partitions().filter_map(|(_, partition)| partition.state.leader));
         (leaders, topic.partition_count())
     }
 
-    async fn send_check(&self, node: NodeId, request: CheckTransactionsRequest) -> Option<CheckTransactionsReply> {
-        if node == self.node() {
-            return self.check_transactions(request).await.ok();
+    async fn send_check(self, node: NodeId, request: CheckTransactionsRequest) -> Option<CheckTransactionsReply> {
+        if node == self.broker.node() {
+            return self.check_open(request).await.ok();
         }
-        self.call_peer(node, |mut client| async move { client.check_transactions(request).await }).await
+        self.broker.peers().call(node, |mut client| async move { client.check_transactions(request).await }).await
     }
 
-    async fn apply_outcome(&self, transaction: &LocalTransaction, outcome: TransactionOutcome, certainty: Certainty) {
+    async fn apply_outcome(self, transaction: &LocalTransaction, outcome: TransactionOutcome, certainty: Certainty) {
         let (partition, open) = transaction;
         let Ok(epoch) = i16::try_from(outcome.producer_epoch) else { return };
         let marker = TransactionMarker {
@@ -175,19 +179,16 @@ impl Broker {
     }
 
     /// Handles the request of a partition's leader, with all transaction coordinators of this broker.
-    pub(crate) async fn check_transactions(
-        &self,
-        request: CheckTransactionsRequest,
-    ) -> Result<CheckTransactionsReply, Status> {
+    pub(crate) async fn check_open(self, request: CheckTransactionsRequest) -> Result<CheckTransactionsReply, Status> {
         if request.transactions.len() > MAX_TRANSACTIONS_PER_REQUEST {
             return Err(Status::invalid_argument("the request has too many transactions"));
         }
         let open = Arc::new(request.transactions.iter().map(from_proto).collect::<Result<Vec<_>, _>>()?);
-        if request.confirm_leadership && !self.sync_metadata().await {
+        if request.confirm_leadership && !self.broker.sync_metadata().await {
             return Err(Status::unavailable("this broker cannot confirm that it is still a coordinator"));
         }
         // A coordinator that is still loading would make the request wait, so it is left out.
-        let mut shards = self.coordinators::<TxnCoordinatorShard>();
+        let mut shards = self.broker.coordinators().led_shards::<TxnCoordinatorShard>();
         shards.retain(|shard| shard.check_active().is_ok());
         let mut results = Vec::new();
         for shard in &shards {

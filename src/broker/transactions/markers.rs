@@ -7,12 +7,13 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::peer_requests::PeerRequest;
+use super::Transactions;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
-use crate::broker::coordinators::{CONSUMER_OFFSETS, HostedCoordinator};
+use crate::broker::coordinators::CONSUMER_OFFSETS;
 use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
+use crate::broker::peers::requests::PeerRequest;
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::PartitionId;
@@ -32,7 +33,7 @@ impl PeerRequest for WriteTxnMarkersRequest {
     const VERSION: i16 = 2;
 
     async fn handle(self, _version: i16, broker: &Broker) -> WriteTxnMarkersResponse {
-        broker.write_markers(self, "a coordinator").await
+        broker.transactions().write_markers(self, "a coordinator").await
     }
 }
 
@@ -66,15 +67,15 @@ pub(super) fn build_request(
     WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() }
 }
 
-impl Broker {
+impl Transactions<'_> {
     /// Writes transaction markers to partitions that this broker leads, and waits until each write commits or fails.
     /// `client` identifies the sender when a rejected marker is logged.
-    pub(crate) async fn write_markers(&self, request: WriteTxnMarkersRequest, client: &str) -> WriteTxnMarkersResponse {
+    pub(crate) async fn write_markers(self, request: WriteTxnMarkersRequest, client: &str) -> WriteTxnMarkersResponse {
         let markers = join_all(request.markers.into_iter().map(|marker| self.write_marker(marker, client))).await;
         WriteTxnMarkersResponse { markers, ..Default::default() }
     }
 
-    async fn write_marker(&self, request: WritableTxnMarker, client: &str) -> WritableTxnMarkerResult {
+    async fn write_marker(self, request: WritableTxnMarker, client: &str) -> WritableTxnMarkerResult {
         let marker = TransactionMarker {
             producer: ProducerId(request.producer_id),
             epoch: ProducerEpoch(request.producer_epoch),
@@ -105,7 +106,7 @@ impl Broker {
 
     /// Appends a marker to one partition and waits for it to commit.
     async fn append_marker(
-        &self,
+        self,
         name: &str,
         (id, index): PartitionId,
         marker: TransactionMarker,
@@ -119,14 +120,14 @@ impl Broker {
     }
 
     /// Returns the local replica of a partition. If the topic id is zero, `name` selects the topic.
-    fn find_partition(&self, name: &str, (id, index): PartitionId) -> Result<Arc<Partition>, PartitionError> {
-        let id = if id.0.is_zero() { self.image().topics().named(name).map(|topic| topic.id) } else { Some(id) };
-        self.partition(id.ok_or(PartitionError::UnknownTopicOrPartition)?, index)
+    fn find_partition(self, name: &str, (id, index): PartitionId) -> Result<Arc<Partition>, PartitionError> {
+        let id = if id.0.is_zero() { self.broker.image().topics().named(name).map(|topic| topic.id) } else { Some(id) };
+        self.broker.partition(id.ok_or(PartitionError::UnknownTopicOrPartition)?, index)
     }
 
     /// Appends a marker if `open` still describes its producer's transaction, and waits for the marker to commit.
     pub(super) async fn append_marker_if_unchanged(
-        &self,
+        self,
         partition: &Arc<Partition>,
         open: UnendedTransaction,
         marker: TransactionMarker,
@@ -143,13 +144,13 @@ impl Broker {
     /// Appends a marker through the group coordinator. `is_wanted` runs under the coordinator's lock, so nothing else
     /// is appended between it and the marker.
     async fn append_offsets_marker(
-        &self,
+        self,
         index: PartitionIndex,
         marker: TransactionMarker,
         is_wanted: impl FnOnce() -> bool + Send + 'static,
     ) -> Result<(), PartitionError> {
         let no_replica = PartitionError::NotLeader { leader: None, reason: NotLeaderReason::NoReplica };
-        let shard = GroupCoordinatorShard::coordinators(self).get(index).ok_or(no_replica)?;
+        let shard = self.broker.coordinators().shard_at::<GroupCoordinatorShard>(index).ok_or(no_replica)?;
         let ended = shard.submit(move |groups, env| {
             if !is_wanted() {
                 return Reply::now(Err(ErrorCode::InvalidTxnState));

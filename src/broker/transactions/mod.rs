@@ -10,17 +10,31 @@
 //!   leader has an old open transaction ─► the coordinators check it ─► if it has ended, append a marker
 //! ```
 //!
-//! Brokers use Kafka requests for the first two flows (`peer_requests.rs`), even to themselves. An administrator who
+//! Brokers use Kafka requests for the first two flows (`peers/requests.rs`), even to themselves. An administrator who
 //! writes a marker, or a client that adds a partition, therefore takes the same code path.
 
 mod completion;
 mod hanging;
 mod markers;
-pub(super) mod peer_requests;
 mod state_machine;
 mod verification;
+
+use super::Broker;
 
 pub(super) use completion::{refill_producer_ids, run};
 pub(super) use hanging::{IfUncertain, LocalTransaction};
 pub(super) use state_machine::{CompletionQueue, TransactionContext, transaction_settings};
 pub(crate) use verification::{TransactionClaim, offset_commit_error};
+
+/// Verifies and ends the transactions in the partitions that a broker leads. [`Broker::transactions`] returns this
+/// handle. It has no state, because the partitions and the coordinators record every transaction.
+#[derive(Clone, Copy)]
+pub(crate) struct Transactions<'a> {
+    broker: &'a Broker,
+}
+
+impl<'a> Transactions<'a> {
+    pub(super) fn new(broker: &'a Broker) -> Self {
+        Self { broker }
+    }
+}

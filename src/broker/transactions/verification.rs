@@ -14,10 +14,11 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+use super::Transactions;
 use super::hanging::IfUncertain;
-use super::peer_requests::PeerRequest;
 use crate::base::ids::{ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
+use crate::broker::peers::requests::PeerRequest;
 use crate::broker::{Broker, Shard, TRANSACTION_STATE};
 use crate::config::key;
 use crate::coordinator::group::GroupCoordinatorShard;
@@ -51,16 +52,16 @@ pub(crate) struct TransactionClaim {
     pub add_partitions: bool,
 }
 
-impl Broker {
+impl Transactions<'_> {
     /// Verifies that the partitions are in the producer's transaction. Returns one error code per partition, in order.
-    pub(crate) async fn verify_transaction(
-        &self,
+    pub(crate) async fn verify_partitions(
+        self,
         claim: &TransactionClaim,
         partitions: &[Arc<Partition>],
     ) -> Vec<ErrorCode> {
         let mut codes = vec![ErrorCode::None; partitions.len()];
         let must_verify =
-            claim.add_partitions || self.settings().boolean(key!("transaction.partition.verification.enable"));
+            claim.add_partitions || self.broker.settings().boolean(key!("transaction.partition.verification.enable"));
         let must_verify = must_verify && (claim.add_partitions || !Mutant::LateBatchTaken.is_enabled());
         for attempt in 0..=MAX_ATTEMPTS {
             let unverified = partitions.iter().zip(&mut codes).filter(|(_, code)| !code.is_error());
@@ -106,26 +107,22 @@ impl Broker {
 
     /// Verifies that the producer's transaction includes the group's `__consumer_offsets` partition, before offsets are
     /// committed. This broker must be the group's coordinator.
-    pub(crate) async fn verify_txn_offsets(
-        &self,
-        version: i16,
-        request: &TxnOffsetCommitRequest,
-    ) -> Result<(), ErrorCode> {
-        let shard = self.coordinator::<GroupCoordinatorShard>(&request.group_id)?;
+    pub(crate) async fn verify_offsets(self, version: i16, request: &TxnOffsetCommitRequest) -> Result<(), ErrorCode> {
+        let shard = self.broker.coordinators().shard::<GroupCoordinatorShard>(&request.group_id)?;
         let claim = TransactionClaim {
             transactional_id: request.transactional_id.clone(),
             producer: ProducerId(request.producer_id),
             epoch: ProducerEpoch(request.producer_epoch),
             add_partitions: version >= MIN_IMPLICIT_ADD_VERSION,
         };
-        let codes = self.verify_transaction(&claim, slice::from_ref(&shard.partition)).await;
+        let codes = self.verify_partitions(&claim, slice::from_ref(&shard.partition)).await;
         let error = codes.into_iter().find(|code| code.is_error());
         error.map_or(Ok(()), |code| Err(offset_commit_error(version, code)))
     }
 
     /// Verifies that `producer` and `epoch` are the current ones of the transactional id.
     pub(crate) async fn verify_producer(
-        &self,
+        self,
         transactional_id: &Text,
         producer: ProducerId,
         epoch: ProducerEpoch,
@@ -149,10 +146,10 @@ impl Broker {
     }
 
     /// Sends AddPartitionsToTxn to the transaction's coordinator. Returns `None` if the coordinator is unreachable.
-    async fn query_coordinator(&self, transaction: AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
-        let coordinator = self.find_coordinator::<TxnCoordinatorShard>(&transaction.transactional_id).await?;
+    async fn query_coordinator(self, transaction: AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
+        let coordinator = self.broker.coordinators().find::<TxnCoordinatorShard>(&transaction.transactional_id).await?;
         let request = AddPartitionsToTxnRequest { transactions: vec![transaction], ..Default::default() };
-        self.send_to_broker(coordinator, request).await?.results_by_transaction.pop()
+        self.broker.peers().send(coordinator, request).await?.results_by_transaction.pop()
     }
 }
 
@@ -211,7 +208,7 @@ impl PeerRequest for AddPartitionsToTxnRequest {
     async fn handle(self, version: i16, broker: &Broker) -> AddPartitionsToTxnResponse {
         let results = join_all(self.transactions.into_iter().map(async |request| {
             let added = async {
-                let shard = broker.coordinator::<TxnCoordinatorShard>(&request.transactional_id)?;
+                let shard = broker.coordinators().shard::<TxnCoordinatorShard>(&request.transactional_id)?;
                 shard.add_partitions(version, request.clone()).await
             };
             added.await.unwrap_or_else(|code| build_result(&request, |_, _| code))

@@ -42,7 +42,7 @@ impl RequestContext {
 
     pub(crate) fn group_coordinator(&self, group: &str) -> Result<Arc<Shard<GroupCoordinatorShard>>, ErrorCode> {
         self.authorize_group(group)?;
-        self.listener_context().raw_broker().coordinator(group)
+        self.listener_context().raw_broker().coordinators().shard(group)
     }
 
     /// Checks the API's permission on a group. A handler that also checks topics must call this first.
@@ -68,7 +68,8 @@ impl RequestContext {
         epoch: ProducerEpoch,
     ) -> Result<(), ErrorCode> {
         if !self.is_producer_confirmed(transactional_id, producer) {
-            self.listener_context().raw_broker().verify_producer(transactional_id, producer, epoch).await?;
+            let transactions = self.listener_context().raw_broker().transactions();
+            transactions.verify_producer(transactional_id, producer, epoch).await?;
             self.client.confirmed_producer.replace(Some((producer, transactional_id.detached())));
         }
         Ok(())
@@ -98,7 +99,7 @@ impl RequestContext {
         permission: Permission,
     ) -> Result<Arc<Shard<TxnCoordinatorShard>>, ErrorCode> {
         self.authorize_one_with(permission, Resource::TransactionalId(transactional_id)).map_err(|error| error.code)?;
-        self.listener_context().raw_broker().coordinator(transactional_id)
+        self.listener_context().raw_broker().coordinators().shard(transactional_id)
     }
 
     /// Runs `list` on every local coordinator of type `C`. Returns the visible items and the first error, if any.
@@ -107,7 +108,7 @@ impl RequestContext {
         list: impl Fn(Arc<Shard<C>>) -> F,
         is_visible: impl Fn(&T) -> bool,
     ) -> (Vec<T>, ErrorCode) {
-        let shards = self.listener_context().raw_broker().coordinators::<C>();
+        let shards = self.listener_context().raw_broker().coordinators().led_shards::<C>();
         let listed = join_all(shards.into_iter().map(list)).await;
         let error = listed.iter().find_map(|it| it.as_ref().err().copied()).unwrap_or(ErrorCode::None);
         (listed.into_iter().flatten().flatten().filter(is_visible).collect(), error)

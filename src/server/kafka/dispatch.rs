@@ -255,7 +255,7 @@ impl RequestHandler for Dispatcher {
 
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
         let is_stalled =
-            self.stalled.poll(cx) && self.client.listener_context.raw_broker().may_have_stale_coordinators();
+            self.stalled.poll(cx) && self.client.listener_context.raw_broker().peers().may_have_stale_coordinators();
         if is_stalled { Err(DisconnectReason::StalledProducer) } else { Ok(()) }
     }
 

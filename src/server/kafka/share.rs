@@ -50,7 +50,8 @@ impl RequestContext {
         create: bool,
     ) -> Result<StateVersion, ErrorCode> {
         let broker = self.broker(&self.authorize_share_group(group)?);
-        let (_, version) = broker.summarize_share_state(group).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
+        let (_, version) =
+            broker.share_groups().summarize_state(group).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
         let id = group.clone();
         self.call_group(group, move |groups, env| groups.require_empty_share_group(env, &id, create)).await??;
         Ok(version)
@@ -70,9 +71,10 @@ impl RequestContext {
         let owner = self.client.principal();
         rejection.map_or(Ok(()), Err)?;
         if epoch != OPEN_EPOCH {
-            return broker.continue_share_session(group, member, owner, Some(epoch).filter(|it| *it != CLOSE_EPOCH));
+            let epoch = Some(epoch).filter(|it| *it != CLOSE_EPOCH);
+            return broker.share_groups().continue_session(group, member, owner, epoch);
         }
-        let session = broker.open_share_session(group, member, owner)?;
+        let session = broker.share_groups().open_session(group, member, owner)?;
         let mut guards = self.client.share_sessions.borrow_mut();
         guards.retain(|guard| guard.0.is_open());
         guards.push(SessionGuard(session.clone()));

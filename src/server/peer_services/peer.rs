@@ -52,7 +52,7 @@ impl Peer for PeerService {
         let request = request.into_inner();
         let handler = self.broker.get()?;
         let broker = handler.broker_for(&request.cluster_id)?;
-        broker.check_transactions(request).await.map(Response::new)
+        broker.transactions().check_open(request).await.map(Response::new)
     }
 
     async fn resume_dead_letters(
@@ -61,7 +61,7 @@ impl Peer for PeerService {
     ) -> Result<Response<ResumeDeadLettersReply>, Status> {
         let request = request.into_inner();
         let handler = self.broker.get()?;
-        handler.broker_for(&request.cluster_id)?.resume_dead_letters(&request.partitions)?;
+        handler.broker_for(&request.cluster_id)?.share_groups().resume_dead_letters(&request.partitions)?;
         Ok(Response::new(ResumeDeadLettersReply {}))
     }
 }

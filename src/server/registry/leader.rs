@@ -74,7 +74,7 @@ impl Leader {
     /// after its sender has retried it in a later epoch. Without an epoch, this only creates the topic.
     pub async fn execute(&self, operation: &Operation, epoch: Option<LeaderEpoch>) -> Result<Response, Failure> {
         let Some(epoch) = epoch else { return self.create_topic().await };
-        let shard = self.broker.registry_shard().ok_or(Failure::NotApplied)?;
+        let shard = self.broker.coordinators().registry_shard().ok_or(Failure::NotApplied)?;
         match operation {
             Operation::Rest { rest, request, caller } => {
                 let bytes = REGISTRY_REQUEST_OVERHEAD_BYTES + rest.target.len() + rest.body.len();
@@ -100,7 +100,7 @@ impl Leader {
     /// Creates the topic, after which the request must be sent again. Responds only if an operator has to act first.
     async fn create_topic(&self) -> Result<Response, Failure> {
         if self.broker.image().has_schema_registry()
-            && let Err(error) = self.broker.ensure_internal_topic(&SCHEMAS).await
+            && let Err(error) = self.broker.coordinators().ensure_internal_topic(&SCHEMAS).await
         {
             warn!(event = "registry.topic_creation_failed", %error, "failed to create the schema registry's topic");
             if let SubmitError::Rejected(rejection) = error

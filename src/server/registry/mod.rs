@@ -182,7 +182,7 @@ impl SchemaRegistry {
     }
 
     fn read_committed<T>(&self, read: impl FnOnce(&Registry) -> T) -> Option<T> {
-        self.0.leader.as_ref()?.broker.registry_shard()?.read_committed(read)
+        self.0.leader.as_ref()?.broker.coordinators().registry_shard()?.read_committed(read)
     }
 
     fn count(&self, name: &'static str, response: &Response) {

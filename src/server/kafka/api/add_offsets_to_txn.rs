@@ -29,7 +29,7 @@ async fn add(
         .map_err(|it| it.code)?;
     let authorized = context.authorize_one(Resource::Group(&request.group_id)).map_err(|error| error.code)?;
     // Create the offsets topic in case no FindCoordinator request has yet. If this fails, the client retries.
-    drop(context.broker(&authorized).ensure_internal_topic(&CONSUMER_OFFSETS).await);
+    drop(context.broker(&authorized).coordinators().ensure_internal_topic(&CONSUMER_OFFSETS).await);
     let id = request.transactional_id.clone();
     let version = context.version();
     let pending = context.call_txn_coordinator(&id, move |transactions, env, reply_to| {

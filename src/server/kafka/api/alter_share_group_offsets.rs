@@ -64,8 +64,10 @@ async fn alter(
     }
     let version = context.require_empty_share_group(&request.group_id, true).await?;
     if !offsets.is_empty() {
-        let codes =
-            broker.initialize_share_state(&request.group_id, offsets.into_iter().collect(), Some(version)).await;
+        let codes = broker
+            .share_groups()
+            .initialize_state(&request.group_id, offsets.into_iter().collect(), Some(version))
+            .await;
         codes
             .ok_or(ErrorCode::CoordinatorNotAvailable)?
             .into_iter()

@@ -38,8 +38,10 @@ async fn delete(
     let view = context.view_with(READ_TOPIC);
     let ids: Vec<_> =
         request.topics.iter().map(|it| view.topic(TopicRef::Name(&it.topic_name)).map(|it| it.id.0)).collect();
-    let deleted =
-        broker.delete_share_state(&request.group_id, Some(ids.iter().flatten().copied().collect()), version).await;
+    let deleted = broker
+        .share_groups()
+        .delete_state(&request.group_id, Some(ids.iter().flatten().copied().collect()), version)
+        .await;
     let deleted = deleted.ok_or(ErrorCode::CoordinatorNotAvailable)??;
     let responses = request.topics.into_iter().zip(ids).map(|(topic, id)| {
         let mut response = ResponseTopic { topic_name: topic.topic_name, ..Default::default() };

@@ -45,7 +45,8 @@ pub(crate) async fn handle(
 
 async fn describe(context: &RequestContext, group: RequestGroup) -> Result<Vec<ResponseTopic>, ErrorCode> {
     let broker = context.broker(&context.authorize_share_group(&group.group_id)?);
-    let (states, _) = broker.summarize_share_state(&group.group_id).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
+    let (states, _) =
+        broker.share_groups().summarize_state(&group.group_id).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
     let view = context.view_with(Permission::topic(Operation::Describe));
     let states: BTreeMap<_, _> =
         states.into_iter().filter(|(key, _)| view.topic_by_id(TopicId(key.0)).is_some()).collect();
@@ -96,7 +97,8 @@ async fn fetch_ends(
             by_leader.entry(leader).or_default().push(key);
         }
     }
-    let queries = by_leader.into_iter().map(|(leader, keys)| broker.fetch_end_offsets(leader, by_topic(view, keys)));
+    let queries =
+        by_leader.into_iter().map(|(leader, keys)| broker.peers().fetch_end_offsets(leader, by_topic(view, keys)));
     let mut ends = BTreeMap::new();
     for topic in join_all(queries).await.into_iter().flatten().flat_map(|response| response.topics) {
         let known = topic.partitions.iter().filter(|partition| !partition.error_code.is_error());

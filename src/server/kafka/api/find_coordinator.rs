@@ -70,7 +70,7 @@ async fn find_endpoint<C: HostedCoordinator>(
     id: &str,
 ) -> Result<Endpoint, ErrorCode> {
     let authorized = context.authorize_one_with(permission, resource).map_err(|error| error.code)?;
-    let node = context.broker(&authorized).find_coordinator::<C>(id).await;
+    let node = context.broker(&authorized).coordinators().find::<C>(id).await;
     let view = context.view();
     let node = node.and_then(|node| view.nodes().get(node));
     node.and_then(|node| context.endpoint(node)).ok_or(ErrorCode::CoordinatorNotAvailable)

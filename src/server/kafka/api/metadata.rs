@@ -153,7 +153,8 @@ async fn create_missing(context: &RequestContext, view: &MetadataView, topics: &
     }
     // Internal topics have special settings, as the defaults could lose their data.
     for topic in allowed.iter().filter_map(|name| internal(name)) {
-        drop(context.broker(&authorized).ensure_internal_topic(topic).await); // the client retries either way
+        // The client retries whether or not the topic is created.
+        drop(context.broker(&authorized).coordinators().ensure_internal_topic(topic).await);
     }
     allowed.retain(|name| !view.is_internal_topic(name));
     if !allowed.is_empty() {

@@ -33,7 +33,9 @@ pub(crate) async fn handle(
     let permission = if is_operator { Permission::cluster(Operation::Alter) } else { NEEDS };
     let error_code = match context.authorize_one_with(permission, Resource::Cluster) {
         Ok(_) if has_too_many_checks(&request) => ErrorCode::InvalidRequest,
-        Ok(authorized) => return context.broker(&authorized).write_markers(request, context.client_id()).await,
+        Ok(authorized) => {
+            return context.broker(&authorized).transactions().write_markers(request, context.client_id()).await;
+        }
         Err(error) => error.code,
     };
     let markers = request.markers.into_iter().map(|marker| error_result(marker, error_code)).collect();

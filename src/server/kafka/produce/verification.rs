@@ -81,7 +81,7 @@ async fn verify(context: &RequestContext, appends: &[UnverifiedAppend]) -> Vec<(
             for append in appends {
                 append.partition.begin_verification(claim.producer, claim.epoch, Some(append.first_sequence));
             }
-            context.listener_context().raw_broker().verify_transaction(claim, &partitions).await
+            context.listener_context().raw_broker().transactions().verify_partitions(claim, &partitions).await
         }
         Err(code) => vec![code; partitions.len()],
     };

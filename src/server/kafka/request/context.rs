@@ -289,8 +289,8 @@ impl RequestContext {
 
     /// Returns the endpoints of the brokers that are active or were active a moment ago, sorted by broker id.
     pub(crate) fn endpoints(&self, nodes: &Nodes) -> Vec<Endpoint> {
-        let brokers =
-            nodes.iter().filter(|node| node.is_broker() && self.listener_context().raw_broker().is_advertised(node));
+        let peers = self.listener_context().raw_broker().peers();
+        let brokers = nodes.iter().filter(|node| node.is_broker() && peers.is_advertised(node));
         brokers.filter_map(|node| self.endpoint(node)).collect()
     }
 }

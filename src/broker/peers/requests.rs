@@ -1,4 +1,5 @@
-//! Sends and handles Kafka requests between brokers, for transactions and share groups. A broker may call itself.
+//! Sends and handles Kafka requests between brokers, for transactions, share groups and end offsets. A broker may call
+//! itself.
 
 use std::error::Error;
 use std::future::Future;
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::Peers;
 use crate::base::ids::NodeId;
 use crate::broker::Broker;
 use crate::broker::limits::PEER_REQUEST_TIMEOUT;
@@ -32,30 +34,26 @@ pub(in crate::broker) trait PeerRequest: Request {
     fn handle(self, version: i16, broker: &Broker) -> impl Future<Output = Self::Response> + Send;
 }
 
-impl Broker {
+impl Peers<'_> {
     /// Sends a request to `node`, which may be this broker. Returns `None` on a timeout or if `node` gets fenced.
-    pub(in crate::broker) async fn send_to_broker<R: PeerRequest>(
-        &self,
-        node: NodeId,
-        request: R,
-    ) -> Option<R::Response> {
-        if node == self.node() {
+    pub(in crate::broker) async fn send<R: PeerRequest>(self, node: NodeId, request: R) -> Option<R::Response> {
+        if node == self.broker.node() {
             let max_wait = PEER_REQUEST_TIMEOUT;
-            return timeout(max_wait, request.handle(R::VERSION, self)).await.ok();
+            return timeout(max_wait, request.handle(R::VERSION, self.broker)).await.ok();
         }
         let response = self.send_frame(node, encode_request(&request)?).await?;
         let (_, body) = ResponseHeader::decode(R::API, R::VERSION, response).ok()?;
         R::Response::decode(R::VERSION, body).ok()
     }
 
-    async fn send_frame(&self, node: NodeId, frame: Bytes) -> Option<Bytes> {
+    async fn send_frame(self, node: NodeId, frame: Bytes) -> Option<Bytes> {
         let request = KafkaRequest { cluster_id: self.cluster_id_bytes(), frame };
-        let response = self.call_peer(node, |mut client| async move { client.ask(request).await }).await?;
+        let response = self.call(node, |mut client| async move { client.ask(request).await }).await?;
         Some(response.frame)
     }
 
     /// Handles a Kafka request from another broker.
-    pub(crate) async fn handle_peer_request(&self, frame: Bytes) -> Result<Bytes, Status> {
+    pub(crate) async fn handle_request(self, frame: Bytes) -> Result<Bytes, Status> {
         let (header, body) =
             RequestHeader::decode(frame).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let response = match header.api {
@@ -81,11 +79,11 @@ impl Broker {
     }
 
     async fn decode_and_handle<R: PeerRequest>(
-        &self,
+        self,
         header: &RequestHeader,
         body: Bytes,
     ) -> Result<Frame, Box<dyn Error + Send + Sync>> {
-        let response = R::decode(header.version, body)?.handle(header.version, self).await;
+        let response = R::decode(header.version, body)?.handle(header.version, self.broker).await;
         Ok(Frame::response(&mut Writer::new(), header, &response)?)
     }
 }

@@ -1,0 +1,48 @@
+//! Gives access to the parts of a broker, each of which has its own type and methods.
+//!
+//! A part that needs the rest of the broker, for example its metadata, is a handle that borrows the broker and the
+//! part's state. Such a handle is only one or two references, so its methods take it by value.
+
+use std::path::Path;
+
+use super::Broker;
+use super::controller_client::ControllerAccess;
+use super::coordinators::Coordinators;
+use super::peers::Peers;
+use super::share::ShareGroups;
+use super::storage::Storage;
+use super::storage::relocation_state::MoveError;
+use super::transactions::Transactions;
+use crate::base::ids::PartitionIndex;
+
+impl Broker {
+    pub(crate) fn controller(&self) -> &ControllerAccess {
+        &self.0.controller
+    }
+
+    pub(crate) fn storage(&self) -> &Storage {
+        &self.0.storage
+    }
+
+    /// Queues the move of a replica to the log directory `target`. Request handlers call this, because they may not
+    /// read the whole metadata image themselves.
+    pub(crate) fn move_replica(&self, topic: &str, index: PartitionIndex, target: &Path) -> Result<(), MoveError> {
+        self.storage().move_replica(&self.image(), topic, index, target)
+    }
+
+    pub(crate) fn peers(&self) -> Peers<'_> {
+        Peers::new(self, &self.0.peers)
+    }
+
+    pub(crate) fn coordinators(&self) -> Coordinators<'_> {
+        Coordinators::new(self, &self.0.coordinators)
+    }
+
+    pub(crate) fn transactions(&self) -> Transactions<'_> {
+        Transactions::new(self)
+    }
+
+    pub(crate) fn share_groups(&self) -> ShareGroups<'_> {
+        ShareGroups::new(self, &self.0.share_groups)
+    }
+}
