@@ -1,6 +1,7 @@
 //! Monotonic time as a plain number, which is passed to the state machines.
 
 use std::fmt;
+use std::ops::Add;
 use std::time::Duration;
 
 /// Monotonic milliseconds since an arbitrary start. Values from different processes are not comparable.
@@ -23,8 +24,21 @@ impl Millis {
     }
 }
 
+impl Add<Duration> for Millis {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        self.plus(to_millis(duration))
+    }
+}
+
 impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ms", self.0)
     }
+}
+
+/// Returns the whole milliseconds in `duration`, or `u64::MAX` if there are more.
+pub(crate) const fn to_millis(duration: Duration) -> u64 {
+    duration.as_secs().saturating_mul(1_000).saturating_add(duration.subsec_millis() as u64)
 }

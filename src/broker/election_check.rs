@@ -22,10 +22,16 @@ use crate::replication_rules::Durability;
 use cluster::Cluster;
 use model::{Bounds, Outage, Settings, Step, Violation};
 
+/// The bounds of the usual search. They are small enough for every test run.
 const DEFAULT_BOUNDS: Bounds = Bounds { appends: 1, flushes: 0, lags: 1, stops: 2, losses: 1 };
+
+/// The bounds for `durability=fsync`, where a commit needs flushes. Lags are left out to keep the search small.
 const FSYNC_BOUNDS: Bounds = Bounds { appends: 1, flushes: 2, lags: 0, stops: 2, losses: 1 };
+
+/// The bounds of the nightly search, which takes minutes.
 const LARGE_BOUNDS: Bounds = Bounds { appends: 2, flushes: 0, lags: 1, stops: 2, losses: 2 };
 
+/// The default durability, without a planted defect.
 const DEFAULT_SETTINGS: Settings = Settings { durability: Durability::Replicated, trusts_page_cache: false };
 
 /// A shortest sequence of steps that leads to a violation.

@@ -14,12 +14,12 @@ pub(super) const FEED_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a coordinator waits for its records to commit before responding: Kafka's `offsets.commit.timeout.ms`.
 pub(super) const COORDINATOR_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a request waits for a coordinator that is being loaded.
-pub(super) const COORDINATOR_LOAD_TIMEOUT_MS: u64 = 1_000;
+/// How long a request waits for a coordinator that is being loaded. A failed load is retried after the same time.
+pub(super) const COORDINATOR_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for a Kafka request between brokers. It is longer than a coordinator may take to load and commit.
 pub(crate) const PEER_REQUEST_TIMEOUT: Duration =
-    Duration::from_millis(2 * COORDINATOR_LOAD_TIMEOUT_MS).saturating_add(COORDINATOR_COMMIT_TIMEOUT);
+    COORDINATOR_LOAD_TIMEOUT.saturating_mul(2).saturating_add(COORDINATOR_COMMIT_TIMEOUT);
 
 /// How long the first request that needs an internal topic waits for an active controller to create it.
 pub(super) const INTERNAL_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);

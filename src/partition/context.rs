@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::effects::PartitionEffects;
 use super::full_log_dirs::FullLogDirs;
-use super::limits::PRODUCER_RETRY_WINDOW_MS;
+use super::limits::PRODUCER_RETRY_WINDOW;
 use super::read::tail_memory::TailMemory;
 use super::read::workers::ReadWorkers;
 use super::roles::lease::Lease;
@@ -18,11 +18,12 @@ use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Reactor;
 use crate::base::ids::NodeId;
-use crate::base::time::Millis;
+use crate::base::time::{Millis, to_millis};
 use crate::replication_rules::StreamId;
 
-/// The value of `BrokerContext::now` at process start.
-const START_TIME: Millis = Millis(PRODUCER_RETRY_WINDOW_MS);
+/// The value of `BrokerContext::now` at process start. It leaves room for the times of batches that an earlier process
+/// appended.
+const START_TIME: Millis = Millis(to_millis(PRODUCER_RETRY_WINDOW));
 
 /// The state shared by all partitions on a broker.
 pub struct BrokerContext {
@@ -118,9 +119,9 @@ pub struct Moment {
 
 impl Moment {
     /// Converts the timestamp of a batch appended by another broker or an earlier process to monotonic time. Clients
-    /// can set any timestamp, so the age is capped at `PRODUCER_RETRY_WINDOW_MS`. Producers do not retry older batches.
+    /// can set any timestamp, so the age is capped at `PRODUCER_RETRY_WINDOW`. Producers do not retry older batches.
     pub(super) fn to_monotonic(self, timestamp: WallMillis) -> Millis {
         let age = u64::try_from(self.wall.0.saturating_sub(timestamp.0)).unwrap_or(0);
-        Millis(self.now.0.saturating_sub(age.min(PRODUCER_RETRY_WINDOW_MS)))
+        Millis(self.now.0.saturating_sub(age.min(to_millis(PRODUCER_RETRY_WINDOW))))
     }
 }

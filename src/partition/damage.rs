@@ -22,7 +22,7 @@ use crate::log::{Compaction, CompactionStep, LogError, LogSlice, ReadRequest};
 use crate::record::{Batch, check};
 
 /// The time from a read error to the next attempt. Failing disks retry for a long time, which delays their other reads.
-const RECHECK_PAUSE_MS: u64 = 5_000;
+const RECHECK_PAUSE: Duration = Duration::from_secs(5);
 /// How much of a log is read again in one step. The disk's other maintenance runs between the steps.
 const RECHECK_STEP_BYTES: usize = 8 << 20;
 
@@ -52,7 +52,7 @@ impl Partition {
     }
 
     fn unreadable(&self, unchecked: Option<Range<Offset>>) -> Damage {
-        Damage::Unreadable { unchecked, due: self.context.now().plus(RECHECK_PAUSE_MS) }
+        Damage::Unreadable { unchecked, due: self.context.now() + RECHECK_PAUSE }
     }
 
     /// Records damage, which also restarts a check that is under way. Only the first report reaches the broker.

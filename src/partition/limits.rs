@@ -1,5 +1,8 @@
 //! The limits and timeouts that several parts of `partition` and its users share.
 
+use std::time::Duration;
+
+/// The most characters of a client-supplied name that are logged, so that a client cannot fill the log with long names.
 pub(crate) const MAX_LOGGED_NAME_CHARS: usize = 255;
 
 /// Maximum number of producers tracked per partition, as clients can choose any producer id. Above this limit, the
@@ -7,4 +10,4 @@ pub(crate) const MAX_LOGGED_NAME_CHARS: usize = 255;
 pub(super) const MAX_PRODUCERS_PER_PARTITION: usize = 10_000;
 
 /// How long a producer may keep retrying a batch: the `delivery.timeout.ms` of Kafka's clients.
-pub(crate) const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
+pub(crate) const PRODUCER_RETRY_WINDOW: Duration = Duration::from_secs(120);

@@ -32,7 +32,7 @@ const PARTITION_IDLE: Duration = Duration::from_secs(20);
 const IDLE_PERIODS_PER_FLUSH: u8 = 3;
 
 /// The longest interval between maintenance checks of a non-empty partition, in case the wall clock jumps.
-const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;
+const MAX_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The result of DeleteRecords on the leader.
 pub struct DeleteResult {
@@ -139,7 +139,7 @@ impl Partition {
             let next = delays.into_iter().flatten().min();
             state.maintenance.run_scheduled = next.is_some();
             // Cap the delay, so that a producer that first writes after this run still expires roughly on time.
-            next.map(|next| next.min(Duration::from_millis(MAX_MAINTENANCE_INTERVAL_MS.min(producer_idle_ms / 4))))
+            next.map(|next| next.min(MAX_MAINTENANCE_INTERVAL).min(Duration::from_millis(producer_idle_ms / 4)))
         })
     }
 

@@ -1,8 +1,11 @@
 //! Resolves the effective settings of a topic. A topic override takes precedence, followed by the dynamic broker
 //! configuration, the cluster-wide default and the node's startup configuration.
 
+use std::time::Duration;
+
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, TopicId};
+use crate::base::time::to_millis;
 use crate::config::key::{Key, Value};
 use crate::config::{ResolvedConfig, TopicKeyName, key, table};
 use crate::log::{CleanerConfig, LogOptions, Retention};
@@ -15,7 +18,7 @@ use crate::replication_rules::Durability;
 use crate::replication_rules::isr::IsrPolicy;
 
 /// The flush interval for `durability=interval` if `flush.ms` is not set.
-const FLUSH_INTERVAL_MS: u64 = 1_000;
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The part of a topic's configuration that its partitions need.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -198,7 +201,7 @@ impl TopicConfigLookup<'_> {
 
     fn flush(&self) -> FlushPolicy {
         let configured = Some(self.number(key!("flush.ms"))).filter(|ms| *ms < i64::MAX).map(i64::unsigned_abs);
-        let default = (self.durability() == Durability::Interval).then_some(FLUSH_INTERVAL_MS);
+        let default = (self.durability() == Durability::Interval).then_some(to_millis(FLUSH_INTERVAL));
         FlushPolicy { ms: configured.or(default), records: self.number(key!("flush.messages")) }
     }
 

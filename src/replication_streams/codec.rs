@@ -43,8 +43,10 @@ pub(crate) const REPLICATE_PATH: &str = "/dohle.replication.v1.Replication/Repli
 /// Each gRPC message starts with a compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
 
-/// The field numbers of `LeaderFrame.data` and `Data.records`.
+/// The field number of `LeaderFrame.data`. It must match the protobuf definition.
 const DATA_FIELD: u32 = 3;
+
+/// The field number of `Data.records`. It must match the protobuf definition.
 const RECORDS_FIELD: u32 = 6;
 
 /// An upper bound for the bytes that precede the records in a `Data` message.

@@ -36,7 +36,7 @@ const MIN_SUBSCRIPTION: Duration = Duration::from_secs(1);
 
 /// How long ListOffsets assumes that this broker's metadata is current after the controller has confirmed it. This
 /// reduces controller load. Replacing an unresponsive partition leader takes longer than this interval.
-const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
+const METADATA_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long ListOffsets waits for the active controller to confirm that this broker's metadata is current.
 const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -259,7 +259,7 @@ impl Broker {
         !context.lease.is_expired(context.now()) && self.sync_within(COMMAND_TIMEOUT).await
     }
 
-    /// Tries to catch up with the controller's metadata, at most once per `METADATA_REFRESH_INTERVAL_MS`.
+    /// Tries to catch up with the controller's metadata, at most once per `METADATA_REFRESH_INTERVAL`.
     ///
     /// This is for frequent requests that must also be served without a controller.
     pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
@@ -267,7 +267,7 @@ impl Broker {
         let called_at = self.0.context.now();
         async move {
             let refreshed_at = &broker.controller().metadata_refreshed_at;
-            if called_at.ms_since(Millis(refreshed_at.load(Ordering::Acquire))) >= METADATA_REFRESH_INTERVAL_MS {
+            if called_at.since(Millis(refreshed_at.load(Ordering::Acquire))) >= METADATA_REFRESH_INTERVAL {
                 // Record when the sync started, not ended: the process may be frozen while the reply is in flight.
                 let started_at = broker.0.context.now();
                 broker.sync_within(METADATA_REFRESH_TIMEOUT).await;

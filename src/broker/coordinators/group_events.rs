@@ -4,6 +4,7 @@
 //! The counters are always exact. The history stays on this broker when a group's coordinator moves.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use tracing::info;
 
@@ -21,7 +22,9 @@ const MAX_GROUP_HISTORY_BYTES: usize = 16 * 1024 * 1024;
 
 /// A broker logs at most this many group events per interval, so that clients cannot flood its log.
 const MAX_LOGGED_GROUP_EVENTS: usize = 200;
-const GROUP_EVENT_LOG_INTERVAL_MS: u64 = 10_000;
+
+/// The interval to which `MAX_LOGGED_GROUP_EVENTS` applies. It lets a burst of events, as in a rebalance, be logged.
+const GROUP_EVENT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The estimated memory of an event, excluding its strings. It includes unused queue capacity and map entries.
 const EVENT_OVERHEAD_BYTES: usize = 1_024;
@@ -64,7 +67,7 @@ impl GroupEventLog {
         *self.counts.by_kind_and_reason.entry(key).or_default() += 1;
         self.store(event, wall);
         if now >= self.interval.0 {
-            self.interval = (now.plus(GROUP_EVENT_LOG_INTERVAL_MS), 0);
+            self.interval = (now + GROUP_EVENT_LOG_INTERVAL, 0);
         }
         if self.interval.1 == MAX_LOGGED_GROUP_EVENTS {
             self.suppressed += 1;
@@ -143,6 +146,7 @@ pub(super) fn log_event(event: &GroupEvent, suppressed: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::time::to_millis;
     use crate::coordinator::group::Reason;
 
     fn record(log: &mut GroupEventLog, group: &str, generation: i32, now: u64) -> Option<u64> {
@@ -159,7 +163,7 @@ mod tests {
         assert_eq!(log.counts.by_kind_and_reason[&("rebalance_started", "topics_changed")], total as u64);
         let generations: Vec<i32> = log.recent(&"g".into()).iter().map(|(_, event)| event.generation).collect();
         assert_eq!(generations, Vec::from_iter(total - MAX_EVENTS_PER_GROUP as i32..total));
-        assert_eq!(record(&mut log, "g", 0, GROUP_EVENT_LOG_INTERVAL_MS), Some(7));
+        assert_eq!(record(&mut log, "g", 0, to_millis(GROUP_EVENT_LOG_INTERVAL)), Some(7));
     }
 
     #[test]

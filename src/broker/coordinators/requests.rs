@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -11,7 +10,7 @@ use super::shard::{Shard, ShardPhase, ShardState};
 use super::state_machine::ShardStateMachine;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::time::Millis;
-use crate::broker::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT_MS};
+use crate::broker::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT};
 use crate::coordinator::{Reply, RequestId};
 use crate::kafka_wire::ErrorCode;
 use crate::partition::PartitionError;
@@ -100,7 +99,7 @@ impl<C: ShardStateMachine> Shard<C> {
         });
         let expired = state.queued.partition_point(|queued| queued.deadline <= now);
         state.queued.drain(..expired);
-        state.queued.push(QueuedRequest { action, epoch, deadline: now.plus(COORDINATOR_LOAD_TIMEOUT_MS) });
+        state.queued.push(QueuedRequest { action, epoch, deadline: now + COORDINATOR_LOAD_TIMEOUT });
         Submission::Queued(receiver)
     }
 
@@ -110,7 +109,7 @@ impl<C: ShardStateMachine> Shard<C> {
         let result = match submission {
             Submission::Done(result) => return Ok(result),
             Submission::Rejected(code) => return Err(code),
-            Submission::Queued(receiver) => timeout(Duration::from_millis(COORDINATOR_LOAD_TIMEOUT_MS), receiver).await,
+            Submission::Queued(receiver) => timeout(COORDINATOR_LOAD_TIMEOUT, receiver).await,
         };
         if let Ok(Ok(result)) = result {
             return Ok(result);

@@ -16,7 +16,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::sync::Mutex;
-use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT_MS;
+use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT;
 use crate::coordinator::{AppendError, CoordinatorLog, DelayedReply, LogRecord, RequestId};
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Partition, PartitionError, ReplayRange, Watch};
@@ -223,7 +223,7 @@ impl<C: ShardStateMachine> Shard<C> {
                     %error,
                     "failed to load a coordinator"
                 );
-                self.alarm.schedule(self.context.now().plus(COORDINATOR_LOAD_TIMEOUT_MS));
+                self.alarm.schedule(self.context.now() + COORDINATOR_LOAD_TIMEOUT);
                 return false;
             }
         };

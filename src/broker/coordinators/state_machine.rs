@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tracing::warn;
 
@@ -23,8 +24,9 @@ use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, Moment};
 
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
-const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
+const GROUP_MEMORY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The setting that limits the memory for group members. The warning names it, so that an operator can raise it.
 const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
 
 /// A coordinator's state machine, whose state is rebuilt by replaying one partition of its internal topic.
@@ -136,7 +138,7 @@ impl GroupContext {
 
     fn log_rejections(&self, now: Millis) {
         if self.member_budget.take_rejection() && now.0 >= self.next_warning_ms.load(Ordering::Relaxed) {
-            self.next_warning_ms.store(now.plus(GROUP_MEMORY_WARNING_INTERVAL_MS).0, Ordering::Relaxed);
+            self.next_warning_ms.store((now + GROUP_MEMORY_WARNING_INTERVAL).0, Ordering::Relaxed);
             warn!(
                 event = "coordinator.member_memory_exhausted",
                 used_bytes = self.member_budget.used_bytes(),
@@ -217,7 +219,8 @@ impl ShardStateMachine for GroupCoordinatorShard {
     }
 }
 
-const MINUTE_MS: i64 = 60_000;
+/// Converts `offsets.retention.minutes`, because the coordinator counts time in milliseconds.
+const MILLIS_PER_MINUTE: i64 = 60_000;
 
 pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings {
     let number = |name| node.number(name);
@@ -228,7 +231,7 @@ pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings 
         min_session_timeout_ms: int(key!("group.min.session.timeout.ms")),
         max_session_timeout_ms: int(key!("group.max.session.timeout.ms")),
         max_size: count(key!("group.max.size")),
-        offsets_retention_ms: number(key!("offsets.retention.minutes")).saturating_mul(MINUTE_MS),
+        offsets_retention_ms: number(key!("offsets.retention.minutes")).saturating_mul(MILLIS_PER_MINUTE),
         offsets_retention_check_ms: number(key!("offsets.retention.check.interval.ms")).unsigned_abs(),
         offset_metadata_max_bytes: count(key!("offset.metadata.max.bytes")),
         consumer: ConsumerSettings {

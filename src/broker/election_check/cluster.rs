@@ -1,6 +1,7 @@
 //! One state of the search: the metadata and three replicas, with the steps that lead to the next states.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::model::{Bounds, MIN_ISR, Outage, REPLICAS, Settings, Step, Violation};
 use super::replica::{Log, Replica, Role};
@@ -9,7 +10,7 @@ use crate::base::ids::{
     ClusterId, ClusterIdentity, IncarnationId, LeaderEpoch, LogState, MetadataIndex, NodeId, Offset, PartitionIndex,
     RecoveryId, TopicId, Uuid,
 };
-use crate::base::time::Millis;
+use crate::base::time::{Millis, to_millis};
 use crate::controller::{
     AlterPartition, AlterPartitions, Command, CreateCluster, CreateTopics, Defaults, ElectLeaders, ElectionKind, Env,
     Fence, IsrMember, NewTopic, Register, Unfence, decide,
@@ -24,16 +25,19 @@ use crate::replication_rules::isr::{BrokerStatus, IsrPolicy, IsrProposal, Propos
 use crate::replication_rules::leader::{Leader, LeaderAssignment, LeaderEffects};
 use crate::replication_rules::{Durability, StreamId};
 
+/// The id of the cluster. Its value does not affect the search.
 const CLUSTER: ClusterId = ClusterId(Uuid([0x4d; 16]));
+/// The only topic. Its name does not affect the search.
 const TOPIC_NAME: &str = "orders";
+/// The topic's only partition. Elections treat each partition separately, so one is enough.
 const INDEX: PartitionIndex = PartitionIndex(0);
 
 /// The time that a follower may lag. It is so long that only [`Step::Lag`] exceeds it.
-const MAX_LAG_MS: u64 = 1_000_000;
+const MAX_LAG: Duration = Duration::from_secs(1_000);
 /// A time after which a leader has ended its backoff from a rejected proposal.
-const BACKOFF_MS: u64 = 1_000;
+const BACKOFF: Duration = Duration::from_secs(1);
 /// The controller's time between commands. No node then counts as recently registered, which the key could not express.
-const COMMAND_INTERVAL_MS: i64 = 60_000;
+const COMMAND_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) struct Cluster {
@@ -175,7 +179,7 @@ impl Cluster {
             Step::Flush(position) => self.flush(position)?,
             Step::Lag => {
                 self.remaining.lags -= 1;
-                self.advance_time(MAX_LAG_MS + 1);
+                self.advance_time(MAX_LAG + Duration::from_millis(1));
             }
             Step::ChangeIsr => self.change_isr()?,
             Step::ElectPreferred => {
@@ -217,8 +221,8 @@ impl Cluster {
         self.run_follower_effects(position, effects)
     }
 
-    fn advance_time(&mut self, ms: u64) {
-        self.now = self.now.plus(ms);
+    fn advance_time(&mut self, duration: Duration) {
+        self.now = self.now + duration;
         self.drive_leader(|leader, _, now, effects| leader.tick(now, effects));
     }
 
@@ -314,7 +318,7 @@ impl Cluster {
             self.drive_leader(|leader, _, now, effects| {
                 leader.on_proposal_outcome(&proposal, ProposalOutcome::Rejected, now, effects);
             });
-            self.advance_time(BACKOFF_MS);
+            self.advance_time(BACKOFF);
         }
         Ok(())
     }
@@ -372,7 +376,7 @@ impl Cluster {
         self.index = MetadataIndex(self.index.0 + 1);
         let env = Env {
             index: self.index,
-            now: WallMillis(self.index.0 as i64 * COMMAND_INTERVAL_MS),
+            now: WallMillis(self.index.0 as i64 * to_millis(COMMAND_INTERVAL) as i64),
             seed: 1,
             defaults: Defaults { partitions: 1, replication_factor: 1, is_factor_capped: false, delete_grace_ms: 0 },
             recovery: RecoveryId::default(),
@@ -411,7 +415,8 @@ impl Cluster {
         let state = self.partition.state;
         let assignment = (state.leader == Some(node_at(position))).then(|| self.assignment());
         let durability = self.settings.durability;
-        let policy = IsrPolicy { min_insync_replicas: Some(MIN_ISR), durability, replica_lag_time_max_ms: MAX_LAG_MS };
+        let policy =
+            IsrPolicy { min_insync_replicas: Some(MIN_ISR), durability, replica_lag_time_max_ms: to_millis(MAX_LAG) };
         let leadership = state.leader.map(|leader| Leadership {
             leader,
             leader_epoch: state.leader_epoch,

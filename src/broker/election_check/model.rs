@@ -2,7 +2,10 @@
 
 use crate::replication_rules::Durability;
 
+/// The usual replication factor. Each further replica would multiply the number of states.
 pub(super) const REPLICAS: usize = 3;
+
+/// The usual `min.insync.replicas` for three replicas, with which one replica may fail.
 pub(super) const MIN_ISR: usize = 2;
 
 /// How often each kind of step may occur on one path. The steps that are not listed are unlimited.

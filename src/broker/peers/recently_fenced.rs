@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
+use std::time::Duration;
 
 use crate::base::ids::NodeId;
 use crate::base::sync::Mutex;
@@ -17,10 +18,10 @@ use crate::metadata::{Delta, Image};
 
 /// How long a fenced broker is still advertised, so that its clients can learn the new leaders and coordinators. Kafka
 /// takes this long to detect a dead broker, and clients rely on that.
-const FENCED_ADVERTISE_MS: u64 = 9_000;
+const FENCED_ADVERTISE_TIME: Duration = Duration::from_secs(9);
 
 /// The time for which librdkafka caches a coordinator.
-const COORDINATOR_CACHE_MS: u64 = 15 * 60_000;
+const COORDINATOR_CACHE_TIME: Duration = Duration::from_secs(15 * 60);
 
 /// The time at which each recently fenced broker was fenced.
 #[derive(Default)]
@@ -32,7 +33,7 @@ impl RecentlyFenced {
         let is_unfenced = |image: &Image, node: &NodeId| image.nodes().get(*node).is_some_and(|node| !node.is_fenced());
         let fenced = delta.nodes.iter().filter(|node| is_unfenced(old, node) && !is_unfenced(new, node));
         let mut fenced_at = self.lock();
-        fenced_at.retain(|_, at| now.ms_since(*at) < COORDINATOR_CACHE_MS);
+        fenced_at.retain(|_, at| now.since(*at) < COORDINATOR_CACHE_TIME);
         fenced_at.extend(fenced.map(|node| (*node, now)));
     }
 
@@ -43,7 +44,7 @@ impl RecentlyFenced {
 
     /// Returns whether a broker was fenced recently enough that clients may still have it cached as a coordinator.
     pub(crate) fn may_be_cached(&self, now: Millis) -> bool {
-        self.lock().values().any(|at| now.ms_since(*at) < COORDINATOR_CACHE_MS)
+        self.lock().values().any(|at| now.since(*at) < COORDINATOR_CACHE_TIME)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Millis>> {
@@ -52,7 +53,7 @@ impl RecentlyFenced {
 }
 
 fn is_recent(at: Millis, now: Millis) -> bool {
-    now.since(at).as_millis() < u128::from(FENCED_ADVERTISE_MS)
+    now.since(at) < FENCED_ADVERTISE_TIME
 }
 
 #[cfg(test)]
@@ -60,6 +61,7 @@ mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
     use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, Uuid};
+    use crate::base::time::to_millis;
     use crate::metadata::MetadataRecord;
     use crate::metadata::nodes::Registration;
 
@@ -90,7 +92,7 @@ mod tests {
         assert!(is_listed(&unfenced, 0));
         assert!(!is_listed(&fenced, 0), "a broker that was never unfenced should not be advertised");
         recently_fenced.on_metadata(&unfenced, &fenced, &delta, Millis(1_000));
-        assert!(is_listed(&fenced, 1_000 + FENCED_ADVERTISE_MS - 1));
-        assert!(!is_listed(&fenced, 1_000 + FENCED_ADVERTISE_MS));
+        assert!(is_listed(&fenced, 1_000 + to_millis(FENCED_ADVERTISE_TIME) - 1));
+        assert!(!is_listed(&fenced, 1_000 + to_millis(FENCED_ADVERTISE_TIME)));
     }
 }

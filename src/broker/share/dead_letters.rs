@@ -42,15 +42,22 @@ use crate::record::check::{self, BatchRules, MAX_STORED_EXPANDED_BYTES, Validati
 use crate::record::{Batch, BatchBuilder, Record};
 use crate::replication_rules::leader::Acks;
 
-/// The limits of one batch of dead letters. A record that does not fit gets a dead letter without its key and value.
+/// The most dead letters in one batch. A group's partitions take turns, so a backlog in one cannot delay the others for
+/// long.
 const MAX_DEAD_LETTER_BATCH_RECORDS: usize = 1_000;
+
+/// The largest batch of dead letters, which must fit in a request to another broker. A record that does not fit gets a
+/// dead letter without its key and value.
 const MAX_DEAD_LETTER_BATCH_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 
-/// The minimum interval between two log messages about the dead letters of one group.
+/// The minimum interval between two log messages about the dead letters of one group. A failed write is retried several
+/// times a second.
 const SHARE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The values of the header `__dlq.errors.message`, which are the same as in Kafka.
+/// The header `__dlq.errors.message` of a record that a client has rejected. The text is the same as in Kafka.
 const REJECTED: &str = "Offset rejected by client.";
+
+/// The header `__dlq.errors.message` of a record that was delivered too often. The text is the same as in Kafka.
 const EXHAUSTED: &str = "Offset delivery count exceeded the threshold.";
 
 /// An upper bound for the size of a dead letter without its key, its value and the names of its topic and group.

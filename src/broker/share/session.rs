@@ -26,8 +26,11 @@ use crate::partition::{FetchSpec, NotLeaderReason, Partition, PartitionError, Tr
 use crate::record::{AbortedTransaction, BatchHeader};
 use crate::security::Principal;
 
-/// The range of the size of one log read. Within it, the size follows the size of recently delivered records.
+/// The least that one log read asks for. The size follows that of recently delivered records, and the next records may
+/// be larger.
 const MIN_SHARE_READ_BYTES: usize = 64 * 1024;
+
+/// The most that one log read asks for, because batches that are read but not acquired are wasted work.
 pub(super) const MAX_SHARE_READ_BYTES: usize = 4 * 1024 * 1024;
 
 /// The number of groups that may be writing their last changes or their dead letters, in addition to those that have

@@ -29,6 +29,8 @@ const LOG_MOVE_ATTEMPTS: u32 = 5;
 
 /// The longest pause after a step. It limits how long a changed throttle goes unnoticed.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// Kafka's setting for the rate of moves. It is read before each step, so a change applies to a running move.
 const THROTTLE_KEY: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 
 impl Storage {

@@ -21,9 +21,14 @@ use crate::metadata::limits::PURGE_CHECK_INTERVAL;
 use crate::metadata::record::RecordOrigin;
 
 /// A broker has deleted topics purged when less than this percentage of a disk and less than `PURGE_FREE_BYTES` are
-/// free, or if the disk would fill within `PURGE_LEAD_CHECKS` checks. The margin lasts until their files are deleted.
+/// free. The margin lasts until their files are deleted.
 const PURGE_FREE_PERCENT: u64 = 10;
+
+/// The largest margin of free space. On a large disk, the percentage alone would purge topics much too early.
 const PURGE_FREE_BYTES: u64 = 5 * 1024 * 1024 * 1024;
+
+/// Deleted topics are also purged if the disk would fill within this many checks, because fast writes could use up the
+/// margin before the files are deleted.
 const PURGE_LEAD_CHECKS: u64 = 10;
 
 /// Purges deleted topics whenever `disk` holds their replicas and is low on space. Never returns.

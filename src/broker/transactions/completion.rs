@@ -32,11 +32,15 @@ use crate::record::TransactionMarker;
 /// Maximum number of transactions whose markers are written concurrently. Further transactions are queued.
 const MAX_COMPLETING_TRANSACTIONS: usize = 256;
 
-/// Maximum number of partitions in one request to write transaction markers.
+/// Maximum number of partitions in one request to write transaction markers, so that a large transaction cannot exceed
+/// the size limit of a peer message.
 const MAX_MARKERS_PER_REQUEST: usize = 1_000;
 
-/// Backoff before retrying failed transaction markers. It doubles from the minimum to the maximum.
+/// The first backoff before retrying failed transaction markers, which then doubles. It is short, because
+/// `read_committed` consumers wait for the markers.
 const MIN_MARKER_BACKOFF: Duration = Duration::from_millis(20);
+
+/// The longest backoff. It bounds how long a transaction stays open after its partition has become available again.
 const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The result of one attempt to write a marker to a set of partitions.

@@ -27,6 +27,7 @@ use crate::partition::{NotLeaderReason, Partition, PartitionError};
 use crate::record::TransactionMarker;
 use crate::replication_rules::producers::UnendedTransaction;
 
+/// The API that the log line of a rejected marker names.
 const API: ApiKey = ApiKey::WriteTxnMarkers;
 
 impl PeerRequest for WriteTxnMarkersRequest {

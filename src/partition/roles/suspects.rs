@@ -4,9 +4,10 @@
 //! suspected broker is likely to be stale soon, and would cost the client a retry backoff. Such responses are delayed
 //! briefly, until the metadata shows whether the broker is alive.
 //!
-//! There is one entry per broker, and each suspicion expires after `SUSPICION_MS`.
+//! There is one entry per broker, and each suspicion expires after `SUSPICION_TIME`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -14,7 +15,7 @@ use crate::base::ids::NodeId;
 use crate::base::time::Millis;
 
 /// How long a broker is suspected to be dead after a connection to it broke, unless newer information arrives.
-const SUSPICION_MS: u64 = 1_000;
+const SUSPICION_TIME: Duration = Duration::from_secs(1);
 
 /// The brokers whose connection dropped, each with the time of the most recent drop.
 #[derive(Default)]
@@ -35,7 +36,7 @@ impl Suspects {
 
     /// Returns whether `node` is currently suspected of having failed.
     pub fn contains(&self, node: NodeId, now: Millis) -> bool {
-        self.0.borrow().get(&node).is_some_and(|lost| now.since(*lost).as_millis() < u128::from(SUSPICION_MS))
+        self.0.borrow().get(&node).is_some_and(|lost| now.since(*lost) < SUSPICION_TIME)
     }
 
     /// Returns all brokers that are currently suspected of having failed.
@@ -53,6 +54,7 @@ impl Suspects {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::time::to_millis;
 
     const NODE: NodeId = NodeId(3);
 
@@ -61,8 +63,8 @@ mod tests {
         let suspects = Suspects::default();
         assert!(!suspects.contains(NODE, Millis(0)));
         suspects.on_disconnected(NODE, Millis(1_000));
-        assert!(suspects.contains(NODE, Millis(1_000 + SUSPICION_MS - 1)));
-        assert!(!suspects.contains(NODE, Millis(1_000 + SUSPICION_MS)));
+        assert!(suspects.contains(NODE, Millis(1_000 + to_millis(SUSPICION_TIME) - 1)));
+        assert!(!suspects.contains(NODE, Millis(1_000 + to_millis(SUSPICION_TIME))));
         suspects.on_connected(NODE);
         assert!(!suspects.contains(NODE, Millis(1_000)));
     }

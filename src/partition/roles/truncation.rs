@@ -13,6 +13,7 @@
 //!   reappear after its own.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::time::Millis;
@@ -23,7 +24,7 @@ use crate::replication_rules::leader::LeaderAssignment;
 use crate::replication_rules::verifications::Verifications;
 
 /// The pause before another flush, if a flush has left a truncation unsynced.
-const FLUSH_RETRY_MS: u64 = 1_000;
+const FLUSH_RETRY: Duration = Duration::from_secs(1);
 
 impl Partition {
     /// Executes a [`PartitionEffect::Truncate`] unless it is already done or the epoch has changed. Blocks on disk I/O.
@@ -164,7 +165,7 @@ impl PartitionInner {
     /// after every flush, including one that failed.
     pub(crate) fn settle_truncation(&mut self, partition: &Arc<Partition>, now: Millis, after: &mut PostUnlock) {
         if self.log.has_unsynced_truncation() {
-            let retry_at = now.plus(FLUSH_RETRY_MS);
+            let retry_at = now + FLUSH_RETRY;
             let can_flush = self.log.failure_reason().is_none() && !self.log.is_removed();
             if can_flush && self.maintenance.flush_at.is_none_or(|at| at > retry_at) {
                 self.maintenance.flush_at = Some(retry_at);

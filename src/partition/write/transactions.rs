@@ -11,10 +11,12 @@
 
 use std::slice;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
+use crate::base::time::to_millis;
 use crate::log::{ProducerEntry, ProducerVisitor};
 use crate::partition::effects::PostUnlock;
 use crate::partition::limits::MAX_PRODUCERS_PER_PARTITION;
@@ -29,7 +31,7 @@ use crate::replication_rules::verifications::VerificationGuard;
 
 /// How long an open transaction must have been idle before its leader queries the coordinators. Most
 /// transactions end much sooner. The value affects only the number of requests, and how long a transaction can hang.
-const OLD_TRANSACTION_IDLE_MS: u64 = 10_000;
+const OLD_TRANSACTION_IDLE: Duration = Duration::from_secs(10);
 
 impl Partition {
     /// Appends a transaction marker and returns its leader epoch and offset. The transaction ends once that offset is
@@ -127,7 +129,7 @@ impl Partition {
         let now = self.context.now();
         let state = self.lock();
         match state.role {
-            Role::Leading(_) => state.producers.idle_transactions(now, OLD_TRANSACTION_IDLE_MS),
+            Role::Leading(_) => state.producers.idle_transactions(now, to_millis(OLD_TRANSACTION_IDLE)),
             _ => Vec::new(),
         }
     }

@@ -13,6 +13,7 @@ use super::outbox::Outbox;
 use super::{FollowerShared, LaneKey};
 use crate::base::entropy::Entropy;
 use crate::base::ids::{BrokerEpoch, ClusterId, NodeId};
+use crate::base::time::to_millis;
 use crate::grpc::replication as proto;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
 use crate::partition::Partition;
@@ -21,9 +22,12 @@ use crate::peer_transport::{self, Peer, PeerError};
 use crate::replication_streams::limits::REPLICATION_HELLO_TIMEOUT;
 use crate::replication_streams::{codec, frames};
 
-/// Backoff before a follower reconnects to a leader. It doubles from the minimum to the maximum.
-const MIN_REPLICATION_BACKOFF_MS: u64 = 20;
-const MAX_REPLICATION_BACKOFF_MS: u64 = 1_000;
+/// The first backoff before a follower reconnects to a leader, which then doubles. It is short, because producers with
+/// `acks=all` wait for the follower.
+const MIN_REPLICATION_BACKOFF: Duration = Duration::from_millis(20);
+
+/// The longest backoff. It bounds how long a follower stays disconnected after its leader has become reachable again.
+const MAX_REPLICATION_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The state of the task that replicates from one leader.
 pub(super) struct FollowerLane {
@@ -173,12 +177,12 @@ impl FollowerLane {
 /// The exponential backoff between attempts to connect to a leader.
 #[derive(Clone, Copy)]
 struct ReconnectBackoff {
-    ms: u64,
+    current: Duration,
 }
 
 impl Default for ReconnectBackoff {
     fn default() -> Self {
-        Self { ms: MIN_REPLICATION_BACKOFF_MS }
+        Self { current: MIN_REPLICATION_BACKOFF }
     }
 }
 
@@ -186,8 +190,9 @@ impl ReconnectBackoff {
     /// Sleeps for a random 50 to 100 % of the current backoff, so that followers do not reconnect all at once. A
     /// metadata change ends the sleep and resets the backoff.
     async fn wait(&mut self, entropy: &dyn Entropy, metadata: &mut watch::Receiver<()>) {
-        let ms = self.ms / 2 + entropy.next_u64() % (self.ms / 2 + 1);
-        self.ms = (self.ms * 2).min(MAX_REPLICATION_BACKOFF_MS);
+        let half_ms = to_millis(self.current) / 2;
+        let ms = half_ms + entropy.next_u64() % (half_ms + 1);
+        self.current = (self.current * 2).min(MAX_REPLICATION_BACKOFF);
         let until = Instant::now() + Duration::from_millis(ms);
         tokio::select! {
             biased;

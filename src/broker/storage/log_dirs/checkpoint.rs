@@ -19,6 +19,7 @@ use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
 use crate::log::{LastShutdown, LogError, Manifest, TxnIndexCount};
 
+/// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
     [(LastShutdown::CleanStop, "closed"), (LastShutdown::Crash, "open"), (LastShutdown::MissedSync, "failed")];
 

@@ -27,6 +27,7 @@ use crate::metadata::nodes::{BootKind, Node};
 use crate::metadata::topics::Topic;
 use crate::metadata::{Image, StateHash};
 
+/// The file in the data directory that tells the next start how this run ended.
 const FILE: &str = "session.toml";
 
 /// The format of `session.toml`.

@@ -16,6 +16,7 @@ use crate::base::disk::Disk;
 use crate::base::ids::DirectoryId;
 use crate::log::LogDir;
 
+/// The file that holds the ids. It has the same name in the data directory and in each log directory.
 const FILE: &str = "log_dirs.toml";
 
 /// The id of each log directory, by path.

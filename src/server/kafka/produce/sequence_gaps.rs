@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, Uuid};
 use crate::metadata::topics::check_name;
-use crate::partition::limits::PRODUCER_RETRY_WINDOW_MS;
+use crate::partition::limits::PRODUCER_RETRY_WINDOW;
 use crate::partition::{Partition, PartitionError};
 use crate::record::{Batch, BatchHeader};
 use crate::replication_rules::producers::Sequence;
@@ -66,7 +66,7 @@ impl SequenceGaps {
         let now = self.sweep();
         if self.gaps.len() < MAX_SEQUENCE_GAPS {
             let first = Sequence(header.base_sequence);
-            let expiry = now + Duration::from_millis(PRODUCER_RETRY_WINDOW_MS);
+            let expiry = now + PRODUCER_RETRY_WINDOW;
             let key = (header.producer_id, header.producer_epoch, index, topic);
             let gap = self.gaps.entry(key).or_insert(Gap { first, expiry });
             if !gap.first.is_before(first) {
