@@ -87,6 +87,8 @@ impl Policy {
         if self.super_users.contains(principal.as_str()) {
             return Decision::SuperUser;
         }
+
+        // A matching ALLOW cannot end the search, because a DENY on any other covering pattern overrides it.
         let patterns = covering_patterns(acls, resource_type, name);
         let mut allowed_by = None;
         for pattern in &patterns {
@@ -99,6 +101,9 @@ impl Policy {
                 }
             }
         }
+
+        // `patterns` covers the ACLs of all principals. A single ACL for another user therefore ends the default access
+        // to a resource, as in Kafka.
         match allowed_by {
             Some(acl) => Decision::Acl(acl.clone()),
             None if patterns.is_empty() && self.allow_if_no_acl => Decision::NoAclFound,
@@ -122,6 +127,9 @@ impl Policy {
         if self.decide(acls, principal, address, operation, resource_type, SAMPLE_NAME).is_allowed() {
             return true;
         }
+
+        // The principal may still have access to resources with other names. That is so if it has an ALLOW that no DENY
+        // cancels completely.
         let of_type = acls.range_from(&lower_bound(resource_type, PatternType::Literal, ""));
         let own = of_type.take_while(|acl| acl.resource_type == resource_type).filter(|acl| {
             [operation, Operation::All].contains(&acl.operation)
@@ -137,6 +145,8 @@ impl Policy {
 /// Returns whether one of `denies` covers every resource that `allow` covers.
 fn is_overridden(allow: &Acl, denies: &Acls) -> bool {
     let is_wildcard = |acl: &Acl| acl.pattern_type == PatternType::Literal && &*acl.name == WILDCARD;
+
+    // A DENY of one name cannot cancel a prefix, which covers further names. No prefix can cancel the wildcard.
     covering_patterns(denies, allow.resource_type, &allow.name).into_iter().any(|deny| match deny.pattern_type {
         PatternType::Literal => is_wildcard(deny) || allow.pattern_type == PatternType::Literal,
         PatternType::Prefixed => !is_wildcard(allow),

@@ -82,12 +82,17 @@ impl KeySet {
         if !header["crit"].is_null() {
             return Err(TokenError::Malformed); // the token depends on an extension, and none is supported
         }
+
+        // The header is not verified yet, so it may only choose among the trusted keys and the algorithms that each
+        // permits. A token without a key id is accepted only if there is no choice.
         let has_id = |key: &PublicKey| match header["kid"].as_str() {
             Some(id) => key.id.as_deref() == Some(id),
             None => self.0.len() == 1,
         };
         let key = self.0.iter().find(|key| has_id(key) && key.algorithms.contains(&algorithm));
         let key = key.ok_or(TokenError::UnknownKey)?;
+
+        // Anyone can write claims, so they are not even parsed until the signature is known to be valid.
         match jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.key, algorithm) {
             Ok(true) => check_claims(&decode_json(claims)?, rules, now),
             Ok(false) | Err(_) => Err(TokenError::Signature),
@@ -123,15 +128,22 @@ fn decode_json(part: &str) -> Result<Value, TokenError> {
 
 fn check_claims(claims: &Value, rules: &TokenRules, now: WallMillis) -> Result<VerifiedToken, TokenError> {
     let millis = |claim: &str| claims[claim].as_f64().map(|seconds| (seconds * 1000.0) as i64);
+
+    // A token cannot be revoked, so one without an expiry time is rejected.
     let expires_at = millis("exp").filter(|end| now.0 < end.saturating_add(rules.clock_skew_ms));
     let expires_at = WallMillis(expires_at.ok_or(TokenError::Expired)?);
+
+    // The start time is optional, but one that is not a number must not count as absent.
     let has_started = |start: i64| start.saturating_sub(rules.clock_skew_ms) <= now.0;
     if !claims["nbf"].is_null() && !millis("nbf").is_some_and(has_started) {
         return Err(TokenError::NotYetValid);
     }
+
+    // A valid signature does not identify the issuer, because several issuers can share a key set.
     if rules.issuer.as_ref().is_some_and(|issuer| claims["iss"] != *issuer) {
         return Err(TokenError::Issuer);
     }
+
     // As in Kafka, a token that names an audience is rejected if none is expected: it was issued for another service.
     let is_expected = |audience: &Value| rules.audiences.iter().any(|expected| audience == expected);
     let is_for_us = match &claims["aud"] {
@@ -142,6 +154,7 @@ fn check_claims(claims: &Value, rules: &TokenRules, now: WallMillis) -> Result<V
     if !is_for_us {
         return Err(TokenError::Audience);
     }
+
     let user = claims[&rules.user_claim].as_str().filter(|user| !user.trim().is_empty()).ok_or(TokenError::Subject)?;
     Ok(VerifiedToken { principal: Principal::user(user), expires_at })
 }

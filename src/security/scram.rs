@@ -138,12 +138,20 @@ impl ScramServer {
         if !client_nonce.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(ScramError::Malformed);
         }
+
+        // With this extension, the name is the id of a delegation token, and must not be looked up as a user.
         if fields.any(|extension| extension.eq_ignore_ascii_case("tokenauth=true")) {
             return Err(ScramError::DelegationToken);
         }
+
+        // Acting as another user is not supported. Ignoring the request would give the client a different identity than
+        // it requested.
         if !authorization_id.is_empty() && unescape(attribute(Some(authorization_id), "a=")?)? != user {
             return Err(ScramError::AuthorizationId);
         }
+
+        // An unknown user gets a challenge like any other, so the reply does not reveal who exists. The server's random
+        // part of the nonce makes a recorded proof useless in another exchange.
         let credential = lookup(&user);
         let nonce = format!("{client_nonce}{}", to_nonce(random));
         let reply = format!("r={nonce},s={},i={}", STANDARD.encode(&credential.salt), credential.iterations);
@@ -161,14 +169,21 @@ impl ScramServer {
     pub fn finish(&self, message: &[u8], credential: &ScramCredential) -> Result<Vec<u8>, ScramError> {
         let message = str::from_utf8(message).map_err(|_| ScramError::Malformed)?;
         let (without_proof, proof) = message.rsplit_once(",p=").ok_or(ScramError::Malformed)?;
+
+        // The transcript omits the header of the first message. The client repeats it here, where the proof covers it,
+        // so that a change to the header is noticed.
         let mut fields = without_proof.split(',');
         if decode(attribute(fields.next(), "c=")?)? != self.header.as_bytes() {
             return Err(ScramError::Malformed);
         }
+
         // librdkafka before 2.6.1 repeats its own part of the nonce, so only the end is compared, as in Kafka.
         if !attribute(fields.next(), "r=")?.ends_with(&self.nonce) {
             return Err(ScramError::WrongNonce);
         }
+
+        // The proof is the client key XOR a signature of the transcript. Undoing the XOR gives that key, whose hash
+        // must be the stored key (RFC 5802, section 3). `xor` ignores surplus bytes, so the length needs its own check.
         let transcript = format!("{},{without_proof}", self.transcript);
         let proof = decode(proof)?;
         let signature = sign(self.mechanism, &credential.stored_key, transcript.as_bytes());
@@ -211,12 +226,18 @@ impl ScramClient {
         let nonce = attribute(fields.next(), "r=")?;
         let salt = decode(attribute(fields.next(), "s=")?)?;
         let iterations = attribute(fields.next(), "i=")?.parse().map_err(|_| ScramError::Malformed)?;
+
+        // Without this client's nonce, an impostor could replay the messages of an earlier exchange.
         if !nonce.starts_with(&self.nonce) {
             return Err(ScramError::WrongNonce);
         }
+
+        // The server has proved nothing yet. With a low count, it could cheaply guess the password from the proof. With
+        // a high one, it could keep this client busy for a very long time.
         if !(DEFAULT_ITERATIONS..=MAX_ITERATIONS).contains(&iterations) {
             return Err(ScramError::Iterations);
         }
+
         let mechanism = self.mechanism;
         let salted_password = salt_password(mechanism, &self.password, &salt, iterations);
         let credential = credential(mechanism, &salted_password, &salt, iterations);

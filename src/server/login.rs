@@ -91,12 +91,16 @@ impl Logins {
             // The client never sees this salt, so the decoy needs no secret.
             (mechanism, credential.unwrap_or_else(|| scram::decoy_credential(image.users(), mechanism, &[], user)))
         });
+
+        // The job owns the permits, because it runs even if this future is dropped. Otherwise a client could fill the
+        // worker's queue by disconnecting after each attempt.
         let turn = self.0.queue.wait_for_turn(from).await?;
         let password = password.to_owned();
         let check = move || {
             let _turn = turn;
             credentials.iter().any(|(mechanism, credential)| scram::verify_password(credential, *mechanism, &password))
         };
+
         let worker = self.0.worker.get_or_init(|| self.0.world.executor.worker("password"));
         worker.call(check).await.then(|| Principal::user(user))
     }

@@ -99,8 +99,11 @@ pub(crate) fn check_access(
     has_authorizer: bool,
 ) -> Result<(), &'static str> {
     match access {
+        // A value that this broker does not know is decoded as this variant.
         RelayAccess::Unspecified => Err("the broker does not know this kind of caller"),
+        // The caller has proved nothing, and would get full access to a broker that is already locked.
         RelayAccess::Open if is_admin_locked => Err("the broker requires credentials, but this admin port does not"),
+        // The admin port leaves the ACL checks of relayed requests to the broker, which would make none.
         RelayAccess::Acls if !has_authorizer => Err("this admin port enforces ACLs, but the broker does not"),
         RelayAccess::Open | RelayAccess::Acls | RelayAccess::Login | RelayAccess::Token => Ok(()),
     }

@@ -42,10 +42,10 @@ use crate::web_console::AllowedHosts;
 const MAX_ADMIN_CONNECTIONS: usize = 1_024;
 const MAX_ADMIN_CONNECTIONS_PER_USER: usize = 64;
 
-/// Token checks of the admin port that run at once, so that Kafka clients can still log in.
+/// The most token checks that the admin port runs concurrently, so that Kafka clients can still log in.
 const MAX_CONCURRENT_ADMIN_TOKEN_CHECKS: usize = 2;
 
-/// Request bodies that one user may send to a locked admin port at once. Further ones wait.
+/// The most request bodies that one user may send to a locked admin port concurrently. Further ones wait.
 const MAX_ADMIN_BODIES_PER_USER: usize = 4;
 
 /// The minimum time between two log lines about failed admin logins, so that an attacker cannot flood the log.
@@ -190,7 +190,7 @@ impl AdminGate {
         }
     }
 
-    /// Returns the semaphore that limits how many request bodies `principal` may send at once.
+    /// Returns the semaphore that limits how many request bodies `principal` may send concurrently.
     pub(super) fn body_slots(&self, principal: &Principal) -> Arc<Semaphore> {
         let mut all = self.body_slots.lock();
         all.retain(|_, slots| slots.strong_count() > 0);
@@ -217,6 +217,9 @@ impl AdminGate {
             authorizer,
             acl_version: None,
         };
+
+        // The holder of `admin.token` needs neither metadata nor a connection slot. An operator can therefore still get
+        // in when the users cannot be loaded, or when others have used up the connections.
         if is_local_operator {
             connection.set_authenticated();
             return Ok(caller(Principal::user(LOCAL_OPERATOR), None));
@@ -224,6 +227,7 @@ impl AdminGate {
         if !self.is_locked(connection.port) {
             return Ok(caller(Principal::anonymous(), None));
         }
+
         let mut caller = caller(self.authenticate(claim).await?, Some(self.security.authorizer.clone()));
         // A connection above the limit counts as unauthenticated, so it is soon closed.
         if !connection.has_authenticated() {
@@ -234,6 +238,9 @@ impl AdminGate {
             connection.permit.get_or_init(|| permit);
             connection.set_authenticated();
         }
+
+        // Note the version of the ACLs before any of them is checked. This node's metadata can lag, so the controller
+        // rejects the request's change if its own ACLs have another version.
         let image = self.image()?;
         caller.acl_version = caller.depends_on_acls().then(|| image.acl_version());
         match access {
@@ -254,12 +261,16 @@ impl AdminGate {
     }
 
     async fn authenticate(&self, Claim { connection, credentials }: &Claim) -> Result<Principal, Status> {
+        // HTTP/2 lets one connection send many guesses in parallel. They take turns, and a turn includes the delay
+        // after a failure. A connection that has never logged in may queue only a few.
         let busy = |_| Status::unavailable("too many requests on this connection are waiting for a login");
         let waiting = (!connection.has_authenticated()).then(|| connection.waiting_logins.try_acquire());
         let _waiting = waiting.transpose().map_err(busy)?;
         let _turn = connection.login_turn.lock().await;
+
         let started_at = Instant::now();
         let outcome = match credentials {
+            // A request without credentials has guessed nothing, so it is neither counted nor delayed.
             Credentials::Missing if connection.port == PortKind::Registry => {
                 return Err(Status::unauthenticated("this schema registry requires credentials"));
             }
@@ -275,6 +286,7 @@ impl AdminGate {
                 self.security.logins.verify_token(token).await.ok_or("the token is invalid or has expired")
             }
         };
+
         if let Err(reason) = outcome {
             self.record_failed_login(connection.address, reason);
             // The delay includes the check, whose duration depends on the iteration count of the user's credentials.
@@ -292,8 +304,12 @@ impl AdminGate {
             if verified.is_none() {
                 return Ok(None);
             }
+
+            // Cache the password with the credentials that it was checked against, not with the current ones. Otherwise
+            // a password that was replaced during the check would stay valid.
             self.passwords.insert(image.users(), user, password);
         }
+
         // The user may have been changed during the check.
         Ok(self.passwords.contains(self.image()?.users(), user, password).then(|| Principal::user(user)))
     }

@@ -65,6 +65,8 @@ const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
 pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: Request, next: Next) -> Response {
     let content_type = request.headers().get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+
+    // A path that is not listed is rejected, so a new method stays closed until it is given a permission.
     let access = permissions::required(request.uri().path());
     if access == Some(Access::Open) {
         return next.run(request).await;
@@ -73,6 +75,8 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
         // gRPC clients report this status as UNIMPLEMENTED.
         return StatusCode::NOT_FOUND.into_response();
     };
+
+    // Check the caller before the body is read, so that a sender without credentials cannot make the node buffer it.
     let unwritten = connection.unwritten.clone();
     let mut recheck = Recheck::new(Arc::clone(&gate), Claim::new(connection, request.headers()), access);
     let caller = match recheck.admit().await {
@@ -80,10 +84,15 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
         Err(status) if is_grpc => return status.into_http::<Body>(),
         Err(status) => return to_http(&status),
     };
+
     let is_reserved = caller.is_local_operator || request.uri().path() == "/metrics";
     let budget = if is_reserved { &gate.reserved_responses } else { &gate.responses };
     let principal = caller.principal.clone();
+
+    // One check is not enough, because the caller decides how long the request and the response take. Both bodies
+    // therefore repeat it.
     let mut request = request.map(|body| recheck.clone().guard_request(body));
+
     // Only Dohle's own methods change metadata, and each of their requests is a single message.
     let response = if caller.authorizer.is_some() && request.uri().path().starts_with("/dohle.") {
         run_with_current_acls(&gate, &mut recheck, caller, request, next).await.unwrap_or_else(Status::into_http)
@@ -103,13 +112,17 @@ async fn run_with_current_acls(
     request: Request,
     next: Next,
 ) -> Result<Response, Status> {
+    // Keep the body, because the handler may have to run again. Read it before the check below, so that a slow sender
+    // cannot make that check outdated.
     let (head, body) = request.into_parts();
     let body = read_body(gate, &caller, body).await?;
+
     // A node that was frozen or cut off may still know a revoked password, which could then be made valid again.
     if recheck.changes_cluster() {
         gate.sync_metadata().await?;
         caller = recheck.admit().await?;
     }
+
     let deadline = Instant::now() + ADMIN_REAUTHORIZATION_TIMEOUT;
     loop {
         let mut request = Request::from_parts(head.clone(), Body::from(body.clone()));

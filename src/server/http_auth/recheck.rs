@@ -50,8 +50,12 @@ impl Recheck {
     }
 
     pub async fn admit(&mut self) -> Result<Caller, Status> {
+        // Mark the changes as seen before the check, so that a change during the check triggers another one.
         self.ignore_past_changes();
         let caller = self.gate.admit(&self.claim, self.access).await?;
+
+        // A handler that started on an open port has a `Caller` who may do everything. Valid credentials cannot
+        // restrict that handler afterwards, so the request must start again.
         let is_restricted = caller.authorizer.is_some();
         if !*self.is_restricted.get_or_insert(is_restricted) && is_restricted {
             return Err(Status::unauthenticated("the admin port was locked during the request; send it again"));
@@ -125,6 +129,7 @@ impl HttpBody for GuardedBody {
     type Error = axum::BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        // Poll the check before the body, so that no frame passes between a change and the check that it triggers.
         while let Some(step) = &mut self.step {
             match step.as_mut().poll(cx) {
                 Poll::Pending if self.is_checking => return Poll::Pending,
@@ -135,6 +140,7 @@ impl HttpBody for GuardedBody {
                 }
                 Poll::Ready(Err(status)) => {
                     self.step = None;
+                    // The headers of a response have already been sent, so its gRPC status must go into the trailers.
                     let mut trailers = HeaderMap::new();
                     let has_trailers = self.is_response && status.add_header(&mut trailers).is_ok();
                     return Poll::Ready(Some(if has_trailers {

@@ -37,6 +37,8 @@ impl<'a> RegistryLogin<'a> {
     /// Returns the reason to reject a web page's request while the port requires no credentials. A browser adds
     /// `Origin` to every request that can change something, and other clients do not.
     pub fn check_origin(&self, request: &Request) -> Result<(), &'static str> {
+        // A locked port needs no check here, because `Claim::new` treats every request with `Origin` as
+        // unauthenticated.
         if self.gate.is_locked(PortKind::Registry) || !request.headers().contains_key(ORIGIN) {
             return Ok(());
         }

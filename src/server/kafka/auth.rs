@@ -114,6 +114,8 @@ impl ClientAccess {
 
     /// Authorizes an idempotent producer, which needs IDEMPOTENT_WRITE on the cluster or WRITE on any topic (KIP-679).
     pub(crate) fn authorize_idempotent_write(&self) -> Result<Authorized, ApiError> {
+        // Test the topics first, because `check` reports a denial. A producer that may write to a topic does not need
+        // the cluster permission, which must then not be listed as missing.
         Resource::Cluster.authorize_if(self.can_write_any_topic() || self.check(IdempotentWrite, Resource::Cluster))
     }
 }

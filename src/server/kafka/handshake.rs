@@ -54,22 +54,34 @@ pub(super) async fn negotiate(
     server_tls: Option<&ServerTls>,
 ) -> Result<(Connection, Identity), DisconnectReason> {
     wait_for_metadata(context).await?;
+
     // The later steps are boxed, so that a silent client does not occupy the memory for them.
     let (first_byte, mut stream) = tls::peek(stream).await?;
+
+    // The first byte distinguishes TLS from a Kafka request, so one port can serve both while a cluster is being
+    // secured.
     if protocol != Protocol::SaslPlaintext {
         if first_byte != tls::HANDSHAKE_BYTE {
+            // Only a `PLAINTEXT` listener may skip both handshakes. The stage is read after the first byte has arrived,
+            // because a client can hold that byte back until TLS is required.
             let is_allowed =
                 protocol == Protocol::Plaintext && current_stage(context) < SecurityStage::ClientTlsRequired;
             return if is_allowed { Ok((stream, Identity::Plaintext)) } else { Err(DisconnectReason::TlsRequired) };
         }
+
         let server_tls = server_tls.ok_or_else(|| tls_failure(io::Error::other("the TLS settings are invalid")))?;
         let certificate;
         (stream, certificate) = Box::pin(tls::accept(stream, server_tls.config())).await.map_err(tls_failure)?;
+
+        // On an `SSL` listener, the certificate takes the place of a login. If it cannot be mapped to a principal, the
+        // connection fails instead of becoming anonymous.
         if protocol == Protocol::Ssl {
             let principal = certificate.map(|certificate| server_tls.principal(&certificate)).transpose();
             return Ok((stream, Identity::Tls(principal.map_err(tls_failure)?.unwrap_or_else(Principal::anonymous))));
         }
     }
+
+    // Every other connection must log in, including one that has used TLS on a `PLAINTEXT` listener.
     let session = Box::pin(sasl::authenticate(&mut stream, context, from)).await;
     let session = session.inspect_err(|_| stream.notify_close())?;
     Ok((stream, Identity::Sasl(session)))

@@ -117,6 +117,7 @@ impl ClientAccess {
         if cache.stages.has_changed().unwrap_or(true) {
             let stage = *cache.stages.borrow_and_update();
             if stage != cache.stage {
+                // The stage also decides who is a super user, so the cached decisions may no longer hold.
                 cache.stage = stage;
                 cache.clear();
                 self.mode.set(self.authorizer.mode(stage));
@@ -184,6 +185,8 @@ impl ClientAccess {
     /// ACLs are not enforced.
     pub(crate) fn topic_filter(&self) -> Option<TopicFilter> {
         self.is_enforced().then(|| -> TopicFilter {
+            // The filter outlives this request. It therefore uses the ACLs of the image that it is given, and not this
+            // connection's cache.
             let authorizer = self.authorizer.clone();
             let principal = self.principal.clone();
             let address = self.address;
@@ -225,6 +228,8 @@ impl ClientAccess {
         self.refresh();
         let mut cache = self.cache.borrow_mut();
         if cache.images.has_changed().unwrap_or(true) {
+            // Most new images share their ACLs with the previous one, and then the decisions stay valid. Comparing
+            // pointers is safe, because the cache keeps the old ACLs alive and so their address cannot be reused.
             let acls = Arc::clone(cache.images.borrow_and_update().acls());
             if !Arc::ptr_eq(&acls, &cache.acls) {
                 cache.acls = acls;

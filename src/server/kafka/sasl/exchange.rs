@@ -149,9 +149,13 @@ impl Exchange {
 
     async fn try_step(&mut self, message: &[u8]) -> Result<(SaslAuthenticateResponse, Step), LoginError> {
         let (mechanism, max_lifetime) = self.selected.ok_or(LoginError::IllegalState)?;
+
+        // A re-authentication arrives in an ordinary request, whose frame may be much larger than that of a first
+        // login.
         if message.len() > self.max_frame_bytes() {
             return Err(LoginError::Malformed);
         }
+
         let (reply, identity) = match mechanism {
             SaslMechanism::Plain => self.evaluate_plain(message).await?,
             SaslMechanism::ScramSha256 => self.evaluate_scram(ScramMechanism::Sha256, message)?,
@@ -160,13 +164,20 @@ impl Exchange {
         };
         let mut response = SaslAuthenticateResponse { auth_bytes: Bytes::from(reply), ..Default::default() };
         let Some((principal, credential_lifetime)) = identity else { return Ok((response, Step::Continue)) };
+
+        // The connection keeps the permissions of its first principal. Another user's credentials must therefore not
+        // extend the session (KIP-368).
         if self.previous.as_ref().is_some_and(|before| before.principal != principal || before.mechanism != mechanism) {
             return Err(LoginError::IdentityChanged);
         }
+
+        // A session must not outlive the token that started it.
         let lifetime = max_lifetime.into_iter().chain(credential_lifetime).min();
+
         // A lifetime of 0 would tell the client that its session never expires.
         response.session_lifetime_ms =
             lifetime.map_or(0, |it| i64::try_from(it.as_millis()).unwrap_or(i64::MAX).max(1));
+
         let from = self.from;
         let listener = &self.context.listener;
         let event = if self.previous.is_some() { LoginEvent::Renewed } else { LoginEvent::Succeeded };
@@ -178,6 +189,8 @@ impl Exchange {
 
     async fn evaluate_plain(&self, message: &[u8]) -> Result<Evaluation, LoginError> {
         let (user, password) = plain::parse(message).ok_or(LoginError::Malformed)?;
+
+        // Check the password even if the user does not exist, so that the time taken does not reveal who does.
         let listed = &self.logins.config.plain_users;
         let (exists, is_correct) = if listed.is_empty() {
             let image = self.context.raw_broker().image();
@@ -187,6 +200,9 @@ impl Exchange {
             let expected = listed.get(user);
             (expected.is_some(), plain::is_same_password(expected.map_or("", String::as_str), password))
         };
+
+        // A correct password is not enough. An unlisted user was compared with the empty password, and anyone may have
+        // created the users in metadata that was rolled back.
         match (exists, is_correct) {
             (true, true) => Ok((Vec::new(), Some((Principal::user(user), None)))),
             (true, false) => Err(LoginError::WrongPassword(Principal::user(user))),
@@ -203,6 +219,7 @@ impl Exchange {
             self.scram = Some(server);
             return Ok((reply, None));
         };
+
         // The credential is read again, so that a client cannot keep an exchange open to outlast its own deletion.
         let (credential, exists) = self.lookup(mechanism, server.user());
         let principal = Principal::user(server.user());
@@ -239,9 +256,12 @@ impl Exchange {
     async fn evaluate_token(&self, message: &[u8]) -> Result<Evaluation, LoginError> {
         let (authorization_id, token) = oauth::parse_message(message).ok_or(LoginError::Malformed)?;
         let token = self.logins.verify_token(token).await?;
+
+        // Only the token is signed. The client chooses the authorization id, so that id must not name another user.
         if authorization_id.is_some_and(|id| id != token.principal.name()) {
             return Err(LoginError::Malformed);
         }
+
         // A token that is valid only thanks to the tolerated clock skew gets a session that has already expired.
         let remaining_ms = token.expires_at.0.saturating_sub(self.context.world().clock.now().0).max(0);
         Ok((Vec::new(), Some((token.principal, Some(Duration::from_millis(remaining_ms.unsigned_abs()))))))

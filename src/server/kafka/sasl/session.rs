@@ -101,6 +101,9 @@ impl SaslSession {
         mechanism: &str,
     ) -> Option<SaslHandshakeResponse> {
         self.stop_if_failed().await;
+
+        // An expired session may still send SASL requests. A client that could restart the exchange again and again
+        // would keep its connection forever without valid credentials.
         let login = self.login.borrow().clone();
         let is_too_soon = self.last_renewal_start.get().is_some_and(|at| at.elapsed() < MIN_REAUTHENTICATION_INTERVAL);
         let is_late_restart = self.has_expired() && self.exchange.take().is_some();
@@ -108,6 +111,7 @@ impl SaslSession {
             self.fail_if_expired().await;
             return None;
         }
+
         self.last_renewal_start.set(Some(Instant::now()));
         let mut exchange = Box::new(Exchange::new(Arc::clone(context), from, Some(login)));
         let response = exchange.handshake(mechanism).await;
@@ -124,11 +128,13 @@ impl SaslSession {
             self.fail_if_expired().await;
             return None;
         };
+
         let (response, step) = exchange.step(message).await;
         match step {
             Step::Continue => self.exchange.set(Some(exchange)),
             Step::Done(login) => {
                 self.login.replace(login);
+                // The timer is still set to the end of the old session.
                 self.timer.take();
             }
             Step::Failed => self.has_failed.set(true),
