@@ -87,8 +87,12 @@ pub(crate) enum Disposition {
 /// Returns the disposition of each of a partition's copies. At most one is live.
 pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery: RecoveryId) -> Vec<Disposition> {
     let keep_if = |condition: bool| if condition { Disposition::Kept } else { Disposition::Garbage };
+
     // A copy that has no usable files is only an entry in memory or in a checkpoint, so dropping it deletes nothing.
     let has_files = |copy: &CopyInfo| matches!(copy.access, Access::Open | Access::Closed);
+
+    // Start with what the metadata alone decides. An unknown topic is no order to delete, because the metadata may have
+    // been restored from an old backup. Only an assigned replica goes on to choose a live copy.
     let disposition = |copy: &CopyInfo| match assignment {
         Assignment::Here { .. } | Assignment::Deleted => Disposition::Kept,
         Assignment::Purged => Disposition::Garbage,
@@ -106,6 +110,7 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     let generations = || copies.iter().filter(|it| !has_files(it) || is_candidate(it)).map(|copy| copy.generation);
     let newest = generations().max();
     let is_newest_unique = generations().filter(|generation| Some(*generation) == newest).count() == 1;
+
     // An intact copy that is newer than all others has every record that this replica has acknowledged. Without one,
     // the most complete copy is the best, for the same reason as in an election.
     let rank = |copy: &CopyInfo| {
@@ -116,6 +121,8 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     let candidates = copies.iter().enumerate().filter(|(_, copy)| is_candidate(copy));
     let Some((position, live)) = candidates.max_by_key(|(_, copy)| rank(copy)) else { return dispositions };
 
+    // A copy that was not chosen may have diverged from the live one, and hold records that exist nowhere else. Its
+    // files are deleted only if a move has provably copied them.
     for (copy, disposition) in copies.iter().zip(&mut dispositions) {
         *disposition = match copy.access {
             Access::Gone => Disposition::Garbage,
@@ -124,6 +131,7 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
             _ => Disposition::Replaced,
         };
     }
+
     // A later copy may have acknowledged records that the live one lacks, and so may an unread copy of the same log.
     let is_unread = |copy: &CopyInfo| copy.end.is_none() && copy.access != Access::Gone;
     let mut others = copies.iter().enumerate().filter(|(other, _)| *other != position);
@@ -147,8 +155,10 @@ fn may_use(copy: &CopyInfo, partition: &Partition, is_being_added: bool, recover
     if !copy.is_detached || copy.access == Access::Open {
         return true;
     }
+
     // A detached log cannot have seen the current epoch, unless the metadata has gone back and used it a second time.
     let is_older = copy.end.is_some_and(|end| end.epoch < partition.state.leader_epoch);
+
     // A new replica can start empty, so it has no reason to use up a copy that an operator may still need.
     let is_reserved = is_being_added && may_have_other_records(copy, partition, recovery);
     is_older && !is_reserved
@@ -157,11 +167,18 @@ fn may_use(copy: &CopyInfo, partition: &Partition, is_being_added: bool, recover
 /// Returns whether a copy may have committed records that the partition's current replicas lack.
 fn may_have_other_records(copy: &CopyInfo, partition: &Partition, recovery: RecoveryId) -> bool {
     let state = &partition.state;
+
+    // A copy that could not be read may hold anything.
     let Some(end) = copy.end else { return true };
-    // A copy that is still catching up ends in an old epoch, but it has only seen the history since its creation.
+
+    // Replicas lose committed records only in an unclean election or a recovery of the metadata, so the question is
+    // whether the copy predates one. A copy that is still catching up ends in an old epoch, but it has only seen the
+    // history since its creation.
     let last_seen = end.epoch.max(copy.created_in);
     let missed_recovery = recovery.separates(last_seen, state.leader_epoch);
     let missed_election = state.unclean_epoch > Some(last_seen);
+
+    // An epoch that the metadata has not reached shows that the metadata was rolled back.
     end.epoch > state.leader_epoch || end.offset > Offset(0) && (missed_recovery || missed_election)
 }
 

@@ -101,10 +101,15 @@ struct Evidence {
 
 /// Lowers the state of a log to what the evidence allows, and chooses its recovery.
 fn assess(entry: &mut Entry, evidence: Evidence) {
+    // This comes first, because an outdated disk's own checkpoint proves nothing. Its log may have been closed
+    // properly, and still lack what the replica acknowledged later.
     if evidence.is_outdated {
         entry.shutdown = LastShutdown::MissedSync;
         return entry.distrust(LogState::Truncated);
     }
+
+    // A log that was neither closed nor synced may have had records only in the page cache. A reboot has dropped that
+    // cache. Without a reboot, it has probably survived, which is enough for step 2 of the election rule.
     let planted_bug = if evidence.is_same_boot { Mutant::RemountUnnoticed } else { Mutant::MachineCrashUnnoticed };
     if entry.shutdown == LastShutdown::CleanStop || evidence.is_synced || planted_bug.is_enabled() {
         return;
@@ -116,11 +121,16 @@ impl LogDirs {
     /// Begins the run that `image` has registered as `me`. No log may be opened earlier. Blocks on disk I/O.
     pub fn begin_run(&self, image: &Image, me: &Node) {
         let is_node_outdated = me.registration.boot == BootKind::Outdated;
+
+        // Draw the conclusions from the last run while its record still exists.
         {
             let mut catalog = self.catalog();
             self.assess_copies(&mut catalog, image, is_node_outdated);
             self.note_absent_copies(&mut catalog, image, is_node_outdated);
         }
+
+        // Make them durable, and mark the logs as open before anything is written to them. Otherwise, a crash in this
+        // run would look like the clean stop of the last one.
         self.update_stamp(|stamp| stamp.epoch = me.epoch);
         self.note_metadata(image);
         for (disk, dir) in self.usable() {
@@ -132,6 +142,8 @@ impl LogDirs {
                 log_open_failure(&dir.path, &error);
             }
         }
+
+        // These two files are the evidence of a lost disk and of a reboot, so they are replaced only now.
         self.save_directory_ids();
         self.write_session();
     }
@@ -150,6 +162,7 @@ impl LogDirs {
                 entry.may_be_open = entry.place == Place::Top;
             });
         }
+
         // Choosing between several copies can lower a state too, which must be durable before the others are moved.
         for id in ids {
             self.classify(catalog, id.0, Assignment::of(image, id.0, self.me));
@@ -158,6 +171,9 @@ impl LogDirs {
 
     /// Adds an entry for each replica that has no copy, if there is a reason to believe that it had one.
     fn note_absent_copies(&self, catalog: &mut Catalog, image: &Image, is_node_outdated: bool) {
+        // A replica without an entry gets a new, empty log that may count as intact, and could win an election. The
+        // entry prevents that. It is placed on a disk that could not be read if there is one, because the log may be
+        // there.
         let has_lost_logs = is_node_outdated || self.has_lost_disk || self.dirs.iter().any(|dir| dir.is_outdated);
         let unscanned = self.dirs.iter().position(|dir| dir.is_unscanned);
         let usable = self.usable().next().map(|(disk, _)| disk);
@@ -165,6 +181,7 @@ impl LogDirs {
             Some(disk) => Some((disk, Place::Top)),
             None => usable.filter(|_| has_lost_logs).map(|disk| (disk, Place::Gone)),
         };
+
         let deleted = image.restorable().iter().map(|it| &*it.topic);
         let mut missing = Vec::new();
         for topic in image.topics().iter().chain(deleted) {
@@ -184,6 +201,7 @@ impl LogDirs {
                 }
             }
         }
+
         if !missing.is_empty() {
             warn!(
                 event = "broker.replicas_lost",
@@ -205,6 +223,9 @@ impl LogDirs {
             let unused: Vec<CopyId> = catalog.iter().filter(|(_, it)| it.is_free()).map(|(id, _)| id).collect();
             unused.into_iter().for_each(|id| catalog.update(id, |entry| entry.may_be_open = false));
         }
+
+        // The checkpoints are written before the record of the run. The next start takes a disk whose checkpoint is
+        // behind that record for outdated, which is right only for a disk that was skipped or failed here.
         self.update_stamp(|stamp| stamp.has_stopped = true);
         for (disk, _) in self.usable().filter(|(disk, _)| !self.is_stalled(*disk)) {
             if let Err(error) = self.write_checkpoint(disk) {

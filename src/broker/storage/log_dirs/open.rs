@@ -57,6 +57,9 @@ impl LogDirs {
     pub fn open_log(&self, request: &OpenRequest<'_>) -> Result<OpenOutcome, OpenError> {
         let key = (request.topic.id, request.index);
         let is_being_added = request.assigned.is_copying_to(self.me);
+
+        // Choose the copy and claim it under one lock, so that nothing moves, deletes or opens it in between. The lock
+        // is released before any disk call.
         let mut catalog = self.catalog();
         if catalog.of(key).any(|(_, entry)| !entry.is_free()) {
             return Ok(OpenOutcome::InUse);
@@ -76,6 +79,8 @@ impl LogDirs {
         catalog.update(id, |entry| entry.user = User::Opener);
         drop(catalog);
 
+        // A damaged log is archived instead of deleted, because it may hold records that no other replica has. Its
+        // entry stays as evidence of the loss, so the second call creates a log that starts as `Missing`.
         if request.may_rebuild && self.can_replace(&entry) {
             let archived = self.archive(&entry);
             self.catalog().update(id, |entry| {
@@ -87,6 +92,7 @@ impl LogDirs {
             archived.map_err(|error| self.describe(&entry, request, &error))?;
             return self.open_log(request);
         }
+
         self.open_existing(id, &entry, request).map(OpenOutcome::Opened)
     }
 
@@ -111,6 +117,9 @@ impl LogDirs {
             });
             self.describe(entry, request, &error)
         })?;
+
+        // The log is written to from now on, so it needs a crash recovery unless it is closed again. If it ends below
+        // its saved high watermark, it has lost committed records, and an election must know that.
         let ends = partition.log_ends();
         self.catalog().update(id, |entry| {
             (entry.user, entry.shutdown) = (User::Replica(Arc::clone(&partition)), LastShutdown::Crash);
@@ -120,6 +129,7 @@ impl LogDirs {
                 entry.distrust(LogState::Truncated);
             }
         });
+
         // Replication would truncate such a log, or reuse its leader epochs.
         if partition.end_with_epoch().epoch > request.assigned.state.leader_epoch {
             self.release(&partition);
@@ -143,6 +153,9 @@ impl LogDirs {
         let disk = self.dirs[entry.disk].disk();
         let now = self.world.clock.now();
         let mut found = ProducerLoader::new(request.context.moment());
+
+        // Only the last copy saves the tail that recovery truncates. Any other replica gets those records from its
+        // leader.
         let is_last_copy = request.assigned.is_only_copy(self.me);
         let mut opened = if is_last_copy {
             let save_tail = |tail| self.save_tail(entry, tail);
@@ -150,6 +163,7 @@ impl LogDirs {
         } else {
             Log::open(disk, &path, request.settings.log, params, &mut found, now)?
         };
+
         if let Some(reason) = find_inconsistency(&opened, entry, &request.settings) {
             let error = LogError::Corrupt { path: path.clone(), position: 0, reason };
             if !is_last_copy {
@@ -157,10 +171,13 @@ impl LogDirs {
             }
             opened.damage.get_or_insert(error);
         }
+
+        // An interrupted compaction pass may have removed records beyond the checkpointed offset.
         opened.log.set_cleaned_to(offsets.cleaned_to);
         if request.settings.cleanup.compact.is_some() {
             opened.log.assume_compacted();
         }
+
         if let Some(cut) = &opened.truncated {
             let end = cut.end;
             let bytes = cut.bytes;
@@ -168,6 +185,7 @@ impl LogDirs {
             let partition = path.display();
             info!(event = "log.tail_truncated", %partition, %end, bytes, reason, "truncated an incomplete log tail");
         }
+
         let partition = request.host(opened.log, found, offsets.high_watermark);
         if let Some(error) = opened.damage {
             partition.report_loss(error);
@@ -229,6 +247,9 @@ impl LogDirs {
         if request.disk.is_some_and(|allowed| allowed != disk) {
             return Ok(OpenOutcome::OnDisk(disk));
         }
+
+        // The generation ranks this log above the replica's earlier copies, so one on a disk that returns later cannot
+        // pass for the current one. The entry is added under the lock, so that no second log is created concurrently.
         let sequence = self.created.fetch_add(1, Ordering::Relaxed) + 1;
         let manifest = Manifest {
             topic: key.0,
@@ -259,6 +280,9 @@ impl LogDirs {
         request: &OpenRequest<'_>,
     ) -> Result<Option<(LogState, u64)>, OpenError> {
         let assigned = request.assigned;
+
+        // An empty log must not hide records that still exist. Any other copy therefore blocks the creation, unless it
+        // is lost, may be rebuilt, has no records, or the replica is new and will copy everything from its leader.
         let mut replaced_bytes = None;
         for (_, entry) in catalog.of((request.topic.id, request.index)) {
             let dir = &self.dirs[entry.disk];
@@ -283,7 +307,9 @@ impl LogDirs {
                 }
             }
         }
+
         Ok(match replaced_bytes {
+            // A replacement needs a leader to copy from. Until there is one, the old log can still return.
             Some(bytes) => assigned.state.leader.map(|_| (LogState::Missing, bytes)),
             // Metadata that the recovery lost may have moved or deleted the replica.
             None if assigned.state.awaits_recovery => None,
@@ -301,9 +327,12 @@ impl LogDirs {
             Some(_) => OpenError::Delayed(error.to_string()),
             None => OpenError::Unusable(error.to_string()),
         })?;
+
+        // `Log::create` deletes whatever is at this path, which may be the log of an earlier topic with the same name.
         if !dir.files.is_vacant(&path).map_err(|error| self.describe(entry, request, &error))? {
             return Err(OpenError::Delayed(format!("{} still holds another log", path.display())));
         }
+
         match Log::create(dir.disk(), &path, &entry.manifest, request.settings.log, self.world.clock.now()) {
             Ok(log) => Ok(request.host(log, ProducerLoader::new(request.context.moment()), Offset(0))),
             Err(error) => {

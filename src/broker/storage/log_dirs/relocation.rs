@@ -64,6 +64,9 @@ impl LogDirs {
         if relocation.copy.remaining(&files) != Some(0) {
             return Ok(Some(bytes));
         }
+
+        // A restart finds the copy once it is published, so it must be recoverable by then. It must be published before
+        // the switch, because a restart deletes an unpublished copy with all the records that only it has.
         relocation.copy.make_recoverable(&files)?;
         self.publish(relocation, offsets)?;
         relocation.is_switched = self.switch(relocation, offsets)?;
@@ -81,6 +84,8 @@ impl LogDirs {
             relocation.spare = Some(catalog.insert(target));
             manifest
         };
+
+        // The checkpoint comes first, so that a restart never finds the directory without the offsets to recover it.
         self.write_checkpoint(relocation.to)?;
         Ok(relocation.copy.publish(&manifest)?)
     }
@@ -113,6 +118,8 @@ impl LogDirs {
     pub fn finish_move(&self, mut relocation: Relocation, on_sync_failure: impl Fn(&LogError)) {
         let partition = &relocation.partition;
         let target = &self.dirs[relocation.to];
+
+        // The switch has synced nothing, so the source may hold the only durable copy of some records until this flush.
         let result = match relocation.is_switched {
             true => partition.flush(on_sync_failure),
             false => target.check_usable().and_then(|()| relocation.copy.delete()).map_err(PartitionError::from),
@@ -123,6 +130,9 @@ impl LogDirs {
         {
             warn!(event = "log_move.cleanup_failed", %error, "failed to clean up after a move");
         }
+
+        // A copy that still has files keeps its entry, and `classify` decides about it. The source counts as superseded
+        // only if the flush has succeeded.
         let Some(spare) = relocation.spare else { return };
         let mut catalog = self.catalog();
         let has_spare_files = relocation.is_switched || relocation.copy.is_published() && target.is_usable();

@@ -112,6 +112,8 @@ pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskConten
         }
     }
 
+    // The remaining lines have no directory. Without them, a replica that has lost its records would look like a new
+    // one, and get an empty log that counts as intact.
     let Scan { saved, mut catalog, .. } = scan;
     for entry in saved.into_values().flatten() {
         let had_records = entry.offsets.recovery_point.max(entry.offsets.high_watermark) > Offset(0);
@@ -193,8 +195,12 @@ impl Scan<'_> {
         if files.is_vacant(path)? {
             return files.remove_all(path); // a crash interrupted its creation
         }
+
+        // Records whose topic is unknown get an id that no topic has. They are then kept as a stray, and never taken
+        // for the log of a topic with the same name.
         let topic = found.valid_manifest().map(|it| it.topic).or(found.topic_hint());
         let topic = topic.unwrap_or_else(|| TopicId(self.world.entropy.uuid()));
+
         // A second directory with the same manifest is an operator's copy. It must not pass for the rest of a move.
         let mut siblings = self.catalog.of((topic, found.log.partition));
         let is_duplicate = siblings.any(|(_, entry)| found.has_identity_of(entry));
@@ -202,6 +208,8 @@ impl Scan<'_> {
         let manifest = found.valid_manifest().filter(|_| !is_duplicate);
         let manifest = manifest.unwrap_or_else(|| Manifest::unknown(topic, found.log.partition));
 
+        // A log that the last run created after its last checkpoint has no line yet, and the offsets of a new log are
+        // right for it. Any other directory has an unknown past.
         let mut entry = Entry::new(manifest, "".into(), found.disk, found.place());
         let is_from_last_run = manifest.node == meta.node
             && manifest.generation != Generation::UNKNOWN
@@ -222,9 +230,12 @@ impl Scan<'_> {
     /// Adds a directory to the catalog, and repairs its manifest if that differs from `entry`.
     fn add(&mut self, found: &FoundLog, mut entry: Entry) {
         (entry.name, entry.disk, entry.place) = (found.log.topic.as_str().into(), found.disk, found.place());
+
+        // The saved end is reliable only for a log that was closed and set aside. Any other may have changed since.
         if entry.place == Place::Top || entry.shutdown != LastShutdown::CleanStop {
             (entry.end, entry.bytes) = (None, None);
         }
+
         match found.valid_manifest().filter(|_| found.has_identity_of(&entry)) {
             Some(manifest) => entry.manifest = manifest,
             None => {

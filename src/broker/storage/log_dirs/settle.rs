@@ -83,6 +83,7 @@ impl LogDirs {
         if steps.is_empty() {
             return settled;
         }
+
         steps.sort();
         if let Err(error) = self.prepare(disk, &steps) {
             // Only a deletion needs no checkpoint, and it may free the space for one.
@@ -105,6 +106,7 @@ impl LogDirs {
                 }
             }
         }
+
         // A new log may take a name that has just become free. After a crash, it must not be mistaken for the old one.
         let committed = self.sync_touched(disk, &touched).and_then(|()| self.write_checkpoint(disk));
         settled.failure = settled.failure.or(committed.err().filter(|error| !error.is_retriable()));
@@ -114,15 +116,22 @@ impl LogDirs {
     /// Returns the steps that the copies of one partition on `disk` need. Drops the entries that have no files.
     fn plan(&self, disk: DiskIndex, image: &Image, key: PartitionKey) -> Vec<(Step, CopyId)> {
         let assignment = Assignment::of(image, key, self.me);
+
+        // Whether a copy may be deleted or used can depend on where its log ends. Read that first, because no disk call
+        // may run under the catalog's lock.
         self.inspect_where(key, |entry| {
             let is_in_place = matches!(assignment, Assignment::Here { .. }) && !self.info_of(entry).is_detached;
             entry.disk == disk && !is_in_place && !matches!(assignment, Assignment::Purged)
         });
+
         let mut catalog = self.catalog();
         // The mover has the partition settled again when it is done.
         if catalog.of(key).any(|(_, entry)| matches!(entry.user, User::Mover)) {
             return Vec::new();
         }
+
+        // All copies are classified together, but only the unused ones on this disk are touched. A hung disk therefore
+        // cannot block the work on the others.
         let mut steps = Vec::new();
         for (id, disposition) in self.classify(&mut catalog, key, assignment) {
             let Some(entry) = catalog.get(id).filter(|entry| entry.is_free()) else { continue };
@@ -170,6 +179,8 @@ impl LogDirs {
         touched.insert(parent.path().to_owned(), parent);
         match step {
             Step::Discard => {
+                // This only renames the directory, so a crash cannot leave half a log under the partition's name.
+                // `remove_discarded` deletes the files later.
                 files.discard(&log, self.world.entropy.uuid())?;
                 self.catalog().remove(id);
                 let path = log.path.display();
@@ -195,6 +206,7 @@ impl LogDirs {
             Step::Install(name) => {
                 let path = files.partition_path(name, index);
                 if path != log.path {
+                    // Only a directory without a manifest and without records may be removed to make room.
                     if !files.is_absent(&path) && files.is_vacant(&path)? {
                         files.remove_all(&path)?;
                     }
